@@ -42,6 +42,7 @@ COMMANDS: Final = {
     "resume": Lazy("pause:resume", "Resume deliveries to a sink."),
     "keys": Lazy("keys:keys", "List and release keys whose messages wait for an earlier one."),
     "adopt": Lazy("adopt:adopt", "Look at other libraries' queues before their jobs are moved."),
+    "cutover": Lazy("cutover:cutover", "Move an adopted queue to its sink by share, and back."),
     "reshard": Lazy("reshard:reshard", "Change the number of a sink's shards."),
     "publish": Lazy("write:publish", "Write a message."),
     "enqueue": Lazy("write:enqueue", "Write a job."),

@@ -39,7 +39,13 @@ class Adoptions:
     ) -> None:
         self._broken = settings.broken_adoptions
         self._movers = {
-            name: Mover(adoption, database(f"adopt {name}", brief=True), wait=wait, moved=moved)
+            name: Mover(
+                adoption,
+                database(f"adopt {name}", brief=True),
+                wait=wait,
+                moved=moved,
+                share=100 if adoption.cutover is None else 0,
+            )
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only
         }

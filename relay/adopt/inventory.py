@@ -20,7 +20,8 @@ from psycopg.sql import SQL
 from relay.adopt import catalog
 from relay.adopt.jobs import Content, Job
 from relay.adopt.library import Library
-from relay.adopt.moving import Left, LenientText, content_of, filters, job_of, message_headers
+from relay.adopt.moving import Left, LenientText, content_of, filters, job_of
+from relay.adopt.writing import message_headers
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -104,13 +105,8 @@ def take_stock(
     """
     library: Library = adoption.at
     with database.transaction() as conn:
-        conn.execute(statement("adopt/inventory/begin"))
-        wrong = catalog.problems(conn, library)
-        if wrong:
-            raise ActionRequired("; ".join(wrong))
-        asked = {**library.values(), **filters(adoption)}
-        counts = [_count(**row) for row in _rows(conn, "counts", library, "inventory", asked)]
-        limits = {**asked, "limit": sample, "bytes": SAMPLE_BYTES}
+        counts = _counts(conn, adoption)
+        limits = {**library.values(), **filters(adoption), "limit": sample, "bytes": SAMPLE_BYTES}
         jobs = _rows(conn, "sample", library, "sample", limits)
         schema, table = library.table
         cursor = conn.cursor(row_factory=dict_row)
@@ -125,6 +121,25 @@ def take_stock(
     return Inventory(
         library.name, f"{schema}.{table}", counts, len(jobs), complete, problems, workers, sessions, grants
     )
+
+
+def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount]:
+    """Only the counts.
+
+    Raises:
+        ActionRequired: as `take_stock`.
+    """
+    with database.transaction() as conn:
+        return _counts(conn, adoption)
+
+
+def _counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
+    conn.execute(statement("adopt/inventory/begin"))
+    wrong = catalog.problems(conn, adoption.at)
+    if wrong:
+        raise ActionRequired("; ".join(wrong))
+    asked = {**adoption.at.values(), **filters(adoption)}
+    return [_count(**row) for row in _rows(conn, "counts", adoption.at, "inventory", asked)]
 
 
 def _rows(

@@ -15,13 +15,16 @@ that mean themselves are doubled. Ids are text on our side, whatever they are in
 `take`: locks up to `limit` due jobs by the library's own rule of claiming: its kind of lock, its order, its conditions;
     it waits for no lock. It changes nothing, as it becomes a CTE of `sql/adopt/take.sql`. It leaves out what others
     hold, and what the mover may not have: `queues` (text[]; null = all), `kinds` (text[] of patterns of LIKE; null =
-    all), `staying` (text[] of ids), and, unless `scheduled` (boolean), what is not due yet. Answers the columns of
-    `TAKEN`, in the order in which the jobs should run.
+    all), `staying` (text[] of ids), unless `scheduled` (boolean) what is not due yet, and jobs whose
+    `relay.bucket_of(key, id, null)` is not below `share` (100 = all). Answers the columns of `TAKEN`, in the order in
+    which the jobs should run.
 `finish`: leaves in the table what the library leaves after a success of the jobs with these `ids` (text[]). It changes,
     or returns, as many rows as there are ids, or the whole batch is rolled back. It may be several statements, such as
     one by which the library's triggers see a job begin: `finishing`. Triggers of the table run in it, with the rights
     of the relay's role, and with the schema of the table in the `search_path`: polymorphic functions and operators
     say `pg_catalog`, or whoever may create objects in that schema could bring better ones.
+`restored`: what the library's other tables need, once jobs with these `ids` are back in the main table, as they were
+    before `finish`; the file may be missing.
 `sample`: reads up to `limit` jobs that the mover would take at some time, due or not, the oldest first, and locks
     nothing. Parameters: `limit`, `queues`, `kinds`. Answers the columns of `TAKEN`, and `age`: seconds since the job
     was written, null where the table does not tell.
@@ -99,6 +102,9 @@ class Library:
     without a schema; several with "|" between them. They are looked up before the first job is moved."""
     statements: ClassVar[Path | None] = None
     """The folder of its statements; None: in `sql/adopt/`."""
+    id_columns: ClassVar[Mapping[str, LiteralString]] = {"id": "bigint"}
+    """Columns of the main table that tell jobs apart, with their types. Of one column the text is a job's `id`; with
+    several, a statement `save` has to find jobs by their `id`: see `sql/adopt/way_back/save.sql`."""
     drain_first: ClassVar[str | None] = None
     """How to end native workers, where they cannot run beside the relay; None: they can."""
     Options: ClassVar[type[LibraryOptions]] = LibraryOptions
@@ -126,9 +132,15 @@ class Library:
         schema, table = self.table
         return {name: (schema, table if name == main else default) for name, default in self.tables.items()}
 
+    def identity(self) -> Mapping[str, LiteralString]:
+        """See `id_columns`."""
+        return self.id_columns
+
     def names(self) -> Mapping[str, Composable]:
         """What the placeholders of its statements stand for."""
-        return {name: identifier(*relation) for name, relation in self.relations().items()}
+        column, type_name = next(iter(self.identity().items()))
+        tables = {name: identifier(*relation) for name, relation in self.relations().items()}
+        return {**tables, "id": identifier(column), "id_type": SQL(type_name)}
 
     def values(self) -> Mapping[str, Any]:
         """Parameters of its statements beside those of the table above."""
@@ -143,7 +155,7 @@ class Library:
         return SQL(self._text(name)).format(**self.names())
 
     def has(self, name: str) -> bool:
-        """Whether it has such a statement: `workers` may be missing."""
+        """Whether it has such a statement: some may be missing."""
         try:
             return bool(self._text(name))
         except FileNotFoundError:

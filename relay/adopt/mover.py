@@ -18,6 +18,7 @@ from relay.adopt import catalog
 from relay.adopt.library import Library
 from relay.adopt.moving import Batch, move
 from relay.adopt.staying import MOST, Staying
+from relay.adopt.writing import Course
 from relay.backoff import Backoff
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -28,9 +29,14 @@ log = structlog.get_logger("relay")
 
 SHORTEST_S: Final = 0.05
 LONGEST_S: Final = 2.0
+LONGEST_LOOK_S: Final = 30.0
 FULL_S: Final = 0.25
 """Longest time between two looks while enough of its messages wait."""
+LOOKING: Final = 0.05
+"""Part of the time that looks may take which find nothing: where others' jobs wait, they read them all."""
 SAY_EVERY_S: Final = 60.0
+WATCH_EVERY_S: Final = 2.0
+"""So often it is noted who uses the table of a cut-over."""
 
 
 class Mover:
@@ -38,6 +44,7 @@ class Mover:
 
     Args:
         database: a connection of its own.
+        share: percentage of the jobs that move before a cut-over says otherwise.
         wait: waits so many seconds; True where the process is to stop.
         moved: called after each batch: there is work for the sinks.
     """
@@ -49,6 +56,7 @@ class Mover:
         *,
         wait: Callable[[float], bool],
         moved: Callable[[], None] = lambda: None,
+        share: int = 100,
     ) -> None:
         self.adoption = adoption
         self.trouble: str | None = None
@@ -60,10 +68,13 @@ class Mover:
         self._database = database
         self._wait = wait
         self._moved = moved
+        self._course = Course(share)
+        self._share = share
         self._staying = Staying(adoption.name)
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
         self._checked = 0
+        self._watch_at = 0.0
         self._say_at = 0.0
 
     def run(self) -> None:
@@ -73,8 +84,10 @@ class Mover:
 
     def round(self) -> float:
         """Move a batch; returns the seconds until the next."""
+        started = time.monotonic()
         try:
             waiting, batch = self._batch()
+            self._watch()
         except RelayError as error:
             self._note(_told(error, self.adoption.at))
             return self._backoff.next()
@@ -89,7 +102,7 @@ class Mover:
         self.idle = not batch.moved and not new
         if self.idle:
             self._pause = min(self._pause * 2, LONGEST_S) * random.uniform(0.8, 1.0)
-            return self._pause
+            return max(self._pause, min((time.monotonic() - started) / LOOKING, LONGEST_LOOK_S))
         self._pause = SHORTEST_S
         if batch.moved:
             self._moved()
@@ -102,6 +115,7 @@ class Mover:
             "table": ".".join(self.adoption.at.table),
             "sink": self.adoption.sink,
             "moved": self.moved,
+            "share": self._course.share,
             "staying": self._staying.shown(),
             "waits": self.trouble,
         }
@@ -110,14 +124,21 @@ class Mover:
         """Why nothing may be moved, if so; and the batch, None where there is no room for one."""
         library: Library = self.adoption.at
         with self._database.transaction() as conn:
-            conn.execute(statement("adopt/begin"))
+            is_free, *_ = conn.execute(statement("adopt/begin"), {"adoption": self.adoption.name}).fetchone() or (
+                False,
+            )
+            if not is_free:  # Its share is being changed.
+                return None, None
             if self._checked != self._database.connections:
                 self._check(conn)
             asked = {"sink": self.adoption.sink, "adoption": self.adoption.name, "most": self.adoption.ahead}
             row = conn.execute(statement("adopt/waiting"), asked).fetchone()
-            waiting, paused = row or (None, None)
+            waiting, paused, share, may_return = row or (None, None, None, False)
+            self._course = Course(self._share if share is None else share, may_return)
             if waiting is None:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
+            if not self._course.share:
+                return None, Batch()
             if paused is not None or waiting >= self.adoption.ahead:
                 return None, None
             if library.drain_first is not None:
@@ -125,7 +146,16 @@ class Mover:
                 if workers:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
             limit = min(self.adoption.batch_messages, self.adoption.ahead - waiting)
-            return None, move(conn, self.adoption, limit, self._staying.ids())
+            return None, move(conn, self.adoption, limit, self._staying.ids(), self._course)
+
+    def _watch(self) -> None:
+        if not self._course.may_return or time.monotonic() < self._watch_at:
+            return
+        self._watch_at = time.monotonic() + WATCH_EVERY_S
+        schema, table = self.adoption.at.table
+        asked = {"adoption": self.adoption.name, "schema": schema, "table": table}
+        for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
+            self._database.run(statement(name), asked)
 
     def _check(self, conn: psycopg.Connection[Any]) -> None:
         # Once a connection: a table that is changed later makes a statement fail, and that ends the connection.

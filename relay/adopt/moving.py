@@ -11,30 +11,20 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID, uuid5
 
 import psycopg
-from psycopg import errors as pg
 from psycopg.adapt import Buffer, Loader
 from psycopg.rows import dict_row
 from psycopg.sql import SQL
 
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.library import Library
+from relay.adopt.writing import ALL, Course, Move, write
 from relay.config.adoptions import AdoptionSettings
 from relay.errors import ActionRequired
 from relay.statements import statement
 
 NAMESPACE: Final = UUID("5c0a5a1e-4b0f-5e0e-9b0c-6f1d0f6f7a11")
 """Of the message_ids of adopted jobs: a job that is moved twice is one message."""
-MOST_ATTEMPTS: Final = 2**31 - 2
 LONGEST_NAME: Final = 255
-
-_GUILTY: Final = (
-    psycopg.DataError,
-    psycopg.IntegrityError,
-    pg.ProgramLimitExceeded,
-    pg.StatementTooComplex,
-    UnicodeError,
-)
-"""What the database, or the way to it, says of a job that no message can be made of."""
 
 
 class Left(NamedTuple):
@@ -53,19 +43,6 @@ class Batch:
     left: list[Left] = field(default_factory=list)
 
 
-class _Move(NamedTuple):
-    job: Job
-    content: Content
-    message_id: UUID
-
-
-class _Unrouted(Exception):
-    """No route matches some of the messages."""
-
-    def __init__(self, message_ids: set[UUID]) -> None:
-        self.message_ids = message_ids
-
-
 class LenientText(Loader):
     """Text of which a byte may be wrong: some databases take any."""
 
@@ -73,7 +50,13 @@ class LenientText(Loader):
         return bytes(data).decode("utf-8", "surrogateescape")
 
 
-def move(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, staying: Sequence[str]) -> Batch:
+def move(
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    limit: int,
+    staying: Sequence[str],
+    course: Course = ALL,
+) -> Batch:
     """Move up to so many jobs, in the transaction that is open on `conn`.
 
     Args:
@@ -86,7 +69,7 @@ def move(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
     library: Library = adoption.at
     batch = Batch()
     moves = []
-    for job in take(conn, adoption, limit, staying):
+    for job in take(conn, adoption, limit, staying, course.share):
         if isinstance(job, Left):
             batch.left.append(job)
             continue
@@ -94,8 +77,8 @@ def move(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
         if isinstance(content, Left):
             batch.left.append(content)
         else:
-            moves.append(_Move(job, content, uuid5(NAMESPACE, _native_name(conn, library, job.id))))
-    left = dict(_write(conn, adoption, moves))
+            moves.append(Move(job, content, uuid5(NAMESPACE, _native_name(conn, library, job.id))))
+    left = dict(write(conn, adoption, moves, course))
     batch.left += [Left(one.job.id, one.job.kind, left[one.message_id]) for one in moves if one.message_id in left]
     done = [one.job.id for one in moves if one.message_id not in left]
     if done:
@@ -105,7 +88,7 @@ def move(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
 
 
 def take(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, staying: Sequence[str]
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, staying: Sequence[str], share: int
 ) -> Iterator[Job | Left]:
     """Lock due jobs by the library's own rule; those that fit a batch."""
     library: Library = adoption.at
@@ -116,6 +99,7 @@ def take(
         **filters(adoption),
         "limit": limit,
         "staying": list(staying),
+        "share": share,
         "scheduled": adoption.scheduled == "now",
         "bytes": adoption.batch_bytes,
         "message_bytes": adoption.message_bytes,
@@ -181,54 +165,6 @@ def _native_name(conn: psycopg.Connection[Any], library: Library, native_id: str
     return json.dumps([conn.info.dbname, library.name, *library.table, native_id])
 
 
-def _write(conn: psycopg.Connection[Any], adoption: AdoptionSettings, moves: list[_Move]) -> Iterator[tuple[UUID, str]]:
-    """Insert messages; answers those that could not be, with the reason."""
-    if not moves:
-        return
-    try:
-        with conn.transaction():
-            unrouted = _insert(conn, adoption, moves)
-            if unrouted:
-                raise _Unrouted(unrouted)
-    except _Unrouted as error:
-        yield from ((message_id, "no route matches its kind") for message_id in error.message_ids)
-        yield from _write(conn, adoption, [one for one in moves if one.message_id not in error.message_ids])
-    except _GUILTY as error:
-        half = len(moves) // 2
-        if half:
-            yield from _write(conn, adoption, moves[:half])
-            yield from _write(conn, adoption, moves[half:])
-        else:
-            yield moves[0].message_id, f"the database refuses its message: {_words(error)}"
-
-
-def _insert(conn: psycopg.Connection[Any], adoption: AdoptionSettings, moves: Sequence[_Move]) -> set[UUID]:
-    columns: dict[str, Any] = {
-        "sink": adoption.sink,
-        "kind": [one.content.kind for one in moves],
-        "key": [one.content.key for one in moves],
-        "payload": [one.content.payload for one in moves],
-        "body": [one.content.body for one in moves],
-        "headers": [_headers(adoption, one) for one in moves],
-        "message_id": [one.message_id for one in moves],
-        "run_at": [one.job.run_at for one in moves],
-        "attempts": [min(max(one.job.attempts, 0), MOST_ATTEMPTS) for one in moves],
-        "max_attempts": [one.job.max_attempts for one in moves],
-    }
-    return {message_id for (message_id,) in conn.execute(statement("adopt/insert"), columns)}
-
-
-def message_headers(adoption: AdoptionSettings, job: Job, content: Content) -> dict[str, Any]:
-    """The job's own, its queue, what its translator adds, and where it is from."""
-    queue = {} if job.queue is None else {"queue": job.queue}
-    ours = {"adopted_from": adoption.name, "native_id": job.id}
-    return {**job.headers, **queue, **content.headers, **ours}
-
-
-def _headers(adoption: AdoptionSettings, one: _Move) -> str:
-    return json.dumps(message_headers(adoption, one.job, one.content), ensure_ascii=False)
-
-
 def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str]) -> None:
     conn.execute(statement("adopt/enter_schema"), {"schema": library.table[0]})
     finished = 0
@@ -239,10 +175,3 @@ def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str]) -> 
             f"expected to finish {len(ids)} jobs of {'.'.join(library.table)}, got {finished}: a trigger, a rule or "
             "row security of the table is in the way; nothing was moved"
         )
-
-
-def _words(error: BaseException) -> str:
-    """What the database says, without what it quotes of the job."""
-    if isinstance(error, psycopg.Error) and error.sqlstate:
-        return f"{(error.diag.message_primary or '').partition(':')[0]} ({error.sqlstate})"
-    return "a text that it cannot keep"

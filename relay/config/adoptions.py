@@ -15,6 +15,7 @@ from relay.config.tree import nearest
 from relay.config.types import Count, Size
 from relay.errors import ConfigError, UsageError
 from sinks.base import BadOption
+from sinks.quantities import Seconds
 
 _NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
 Identifier = Annotated[str, Field(min_length=1, max_length=63)]
@@ -44,6 +45,25 @@ class AdoptKeys(BaseModel):
     message_bytes: Size = 64 * 2**20
 
 
+class Gates(BaseModel):
+    """What has to hold before a cut-over is finished. Durations are seconds; 0: not asked."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
+
+    quiet: Seconds = 86_400.0
+    """So long nobody but relays has written to the native table."""
+    deployed: bool = True
+    """Whoever used that table has connected again since the last change of share."""
+
+
+class CutoverSettings(BaseModel):
+    """One `[cutover.NAME]`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    gates: Gates = Gates()
+
+
 class AdoptionSettings(AdoptKeys):
     """One configured adoption, with its library at its place."""
 
@@ -51,6 +71,8 @@ class AdoptionSettings(AdoptKeys):
     options: SerializeAsAny[BaseModel]
     at: Any = Field(exclude=True, repr=False)
     """A `relay.adopt.library.Library`, which this floor does not know."""
+    cutover: CutoverSettings | None = Field(default=None, exclude=True)
+    """Where there is one, no job moves before `relay cutover` says so."""
 
 
 def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
@@ -75,6 +97,9 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
         sources.problem((*path, "library"), error.expected, None if isinstance(error, UnknownPlugIn) else error.got)
         return None
     options = build(sources, library.Options, path, besides=fields)
+    cutover = build(sources, CutoverSettings, ("cutover", name)) if sources.at("cutover", name) is not None else None
+    if cutover is not None and keys is not None and keys.sink is None:
+        sources.problem((*path, "sink"), "a configured sink, as there is a cut-over of this adoption")
     if keys is None or options is None:
         return None
     sink_type = sources.at("sinks", keys.sink, "type") if keys.sink is not None else None
@@ -83,7 +108,7 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     except BadOption as error:
         sources.problem((*path, error.name), error.expected)
         return None
-    return AdoptionSettings(**keys.model_dump(by_alias=True), name=name, options=options, at=at)
+    return AdoptionSettings(**keys.model_dump(by_alias=True), name=name, options=options, at=at, cutover=cutover)
 
 
 def default_adoption(library: str) -> AdoptionSettings:

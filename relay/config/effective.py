@@ -42,6 +42,9 @@ def _dump(settings: Settings) -> dict[str, Any]:
     dumped = settings.model_dump(by_alias=True)
     for table in [*dumped["sinks"].values(), *dumped["adopt"].values()]:
         table |= table.pop("options")
+    dumped["cutover"] = {
+        name: adoption.cutover.model_dump() for name, adoption in settings.adopt.items() if adoption.cutover is not None
+    }
     return {section: dumped[section] for section in SECTIONS}
 
 

@@ -13,9 +13,9 @@ from typing import Any, Final
 from relay.config.tree import MISSING, KeyPath, find, nearest, put, spell
 
 PREFIX: Final = "RELAY_"
-SECTIONS: Final = ("database", "sinks", "routes", "adopt", "log")
-_NAMED: Final = ("sinks", "adopt")
-"""Sections of tables that have names."""
+SECTIONS: Final = ("database", "sinks", "routes", "adopt", "cutover", "log")
+NAMED: Final = {"sinks": "sink", "adopt": "adoption", "cutover": "cut-over"}
+"""Sections of tables that have names, and what each table is."""
 ROUTES: Final = "RELAY_ROUTES"
 AS_TEXT: Final = "as TOML or JSON"
 """How a variable holds a list or a table."""
@@ -33,7 +33,7 @@ def apply_environment(
     """Write the environment's values over the file's, in place.
 
     Args:
-        known: the keys of each section (of one table in it, for `sinks` and `adopt`), to suggest where a name is wrong.
+        known: the keys of each section (of one table in it, where these have names), to suggest where a name is wrong.
 
     Returns:
         The name of the variable that set each path.
@@ -52,8 +52,9 @@ def apply_environment(
         elif taken:
             problem = f"one variable for {spell(path)}, got {taken} as well"
         elif _unknown_table(tree, path):
-            what = "sink" if path[0] == "sinks" else "adoption"
-            problem = f'a configured {what} ({nearest(str(path[1]), _tables(tree, path[0]))}), got "{path[1]}"'
+            problem = (
+                f'a configured {NAMED[str(path[0])]} ({nearest(str(path[1]), _tables(tree, path[0]))}), got "{path[1]}"'
+            )
         else:
             try:
                 put(tree, path, parse_value(env[name]))
@@ -119,9 +120,9 @@ def _step(node: Any, rest: str) -> tuple[str | int, str]:
 
 
 def _unknown_table(tree: dict[str, Any], path: KeyPath) -> bool:
-    """Whether a variable is about a sink or an adoption that nothing has configured. `RELAY_SINKS__NAME` makes one,
-    and so does `…__TYPE`, of an adoption `…__LIBRARY`."""
-    if path[0] not in _NAMED or len(path) < 3 or path[2] in ("type", "library"):
+    """Whether a variable is about a sink, an adoption or a cut-over that nothing has configured. `RELAY_SINKS__NAME`
+    makes one, and so does `…__TYPE`, of an adoption `…__LIBRARY`."""
+    if path[0] not in NAMED or len(path) < 3 or path[2] in ("type", "library"):
         return False
     return find(tree, path[:2]) is MISSING
 
@@ -139,5 +140,5 @@ def _routes(tree: dict[str, Any]) -> str:
 
 def _known_names(tree: dict[str, Any], known: Mapping[str, Iterable[str]]) -> list[str]:
     keys = [f"{section}_{key}" for section in _FLAT for key in known[section]]
-    keys += [f"{named}__{table}__{key}" for named in _NAMED for table in _tables(tree, named) for key in known[named]]
-    return [*_OTHERS, *(PREFIX + re.sub(r"[-.]", "_", key).upper() for key in [*keys, *_NAMED, "routes"])]
+    keys += [f"{named}__{table}__{key}" for named in NAMED for table in _tables(tree, named) for key in known[named]]
+    return [*_OTHERS, *(PREFIX + re.sub(r"[-.]", "_", key).upper() for key in [*keys, *NAMED, "routes"])]

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from relay.config.adoptions import AdoptKeys, read_adoption, usable_adoption
+from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption, usable_adoption
 from relay.config.check import build, check_sections
 from relay.config.env import ROUTES_FORM
 from relay.config.registry import PlugInError, UnknownPlugIn, load_sink
@@ -48,6 +48,7 @@ class _Sections(BaseModel):
     sinks: dict[str, dict[str, Any]] = Field(default_factory=dict)
     routes: list[dict[str, Any]] = Field(default_factory=list, description=ROUTES_FORM)
     adopt: dict[str, dict[str, Any]] = Field(default_factory=dict)
+    cutover: dict[str, dict[str, Any]] = Field(default_factory=dict)
     log: dict[str, Any] = Field(default_factory=dict)
 
 
@@ -68,6 +69,11 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
     sources.resolve(("routes",))
     parts["routes"] = [_route(sources, index) for index in range(len(sources.at("routes") or ()))]
     parts["adopt"] = {name: read_adoption(sources, name) for name in sources.at("adopt") or ()}
+    for name in sources.at("cutover") or ():
+        if name not in parts["adopt"]:
+            sources.problem(
+                ("cutover", name), f"a configured adoption ({nearest(name, list(parts['adopt']))})", f'"{name}"'
+            )
     sources.refuse_problems()
     return Settings.model_validate(parts)
 
@@ -122,7 +128,16 @@ def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[st
     sections: dict[str, type[BaseModel]] = {"database": DatabaseSettings, "log": LogSettings}
     known = {section: list(model.model_fields) for section, model in sections.items()}
     adopt = [field.alias or key for key, field in AdoptKeys.model_fields.items()]
-    sources = read_sources(config, env, {**known, "sinks": [*SinkKeys.model_fields, "url"], "adopt": adopt})
+    sources = read_sources(
+        config,
+        env,
+        {
+            **known,
+            "sinks": [*SinkKeys.model_fields, "url"],
+            "adopt": adopt,
+            "cutover": list(CutoverSettings.model_fields),
+        },
+    )
     check_sections(sources, _Sections)
     parts: dict[str, Any] = {"sources": sources}
     for section, model in sections.items():

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from relay.config.env import apply_environment
+from relay.config.env import NAMED, apply_environment
 from relay.config.interpolation import BadReference, interpolate, look_up, show
 from relay.config.masking import mask_value, mask_wrong
 from relay.config.tree import MISSING, KeyPath, find, put, spell
@@ -111,7 +111,7 @@ class Sources:
         if variable:
             return f"environment {variable}"
         table = find(self._written, path[:2])
-        if path[0] in ("sinks", "adopt") and isinstance(table, dict) and table:
+        if path[0] in NAMED and isinstance(table, dict) and table:
             # A key is missing of a table that only the environment has: no file is to blame.
             variables = [self.variable((*path[:2], key)) for key in table]
             if all(variables):
@@ -138,7 +138,7 @@ class Sources:
 def setting_names(path: KeyPath) -> list[str]:
     """The names in a path that may say "this is a secret": a sink may be called anything, its keys may not."""
     names = [part for part in path if isinstance(part, str)]
-    return names[2:] if names[0] in ("sinks", "adopt") else names
+    return names[2:] if names[0] in NAMED else names
 
 
 def config_file(config: Path | None, env: Mapping[str, str]) -> Path:

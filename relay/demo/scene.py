@@ -3,7 +3,8 @@
 1. servers of its own, schema and sinks as by `relay migrate` and `relay apply`, twice `relay run`;
 2. several connections write; every so manyth transaction is rolled back;
 3. half-way one relay is killed in the middle of a batch; the other one takes over what it held;
-4. once the queue is empty, the brokers are asked what they hold.
+4. once the queue is empty, the brokers are asked what they hold;
+5. the second act: `moving.py`.
 """
 
 from __future__ import annotations
@@ -18,20 +19,23 @@ from pathlib import Path
 from typing import Final
 
 import click
+import redis
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
+from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.config.settings import Route
 from relay.database.connection import Database
 from relay.database.schema import migrate
-from relay.demo import servers
+from relay.demo import moving, servers
 from relay.demo.brokers import Broker, add_up, connected, messages_for, report
 from relay.demo.processes import Relay, end, relay, wait_for
 from relay.demo.writers import Transaction, plan, writing
 from relay.errors import RelayError
 from relay.process.store import Store
+from relay.statements import statement
 
 WRITTEN: Final = "written"
 CAUGHT_IN: Final = {"stream", "jobs"}
@@ -52,6 +56,9 @@ class Scene:
     """Of the database."""
     database: Database
     routes: Sequence[Route]
+    adoption: AdoptionSettings
+    """Of the second act."""
+    redis: redis.Redis
     brokers: Mapping[str, Broker]
     victim: Relay
     heir: Relay
@@ -77,14 +84,20 @@ def run(messages: int) -> None:
         scene = _set_up(stack, folder, messages)
         click.echo(f"ready after {time.monotonic() - began:.1f} s: 2 relays, {len(scene.transactions)} transactions")
         _play(scene)
+        _add_up(scene)
+        click.echo("\nSecond act: jobs of a table move to a stream, by share and back.")
+        moving.play(scene.database, scene.url, scene.adoption, scene.redis)
         code = end(scene.heir.process)
         if code:
             raise RelayError(f"{scene.heir.name} ended with {code} when it was asked to stop")
-        click.echo("asking the brokers what they hold")
-        sums = {
-            sink: add_up(broker, scene.messages(sink), scene.messages(sink, rolled_back=True))
-            for sink, broker in scene.brokers.items()
-        }
+
+
+def _add_up(scene: Scene) -> None:
+    click.echo("asking the brokers what they hold")
+    sums = {
+        sink: add_up(broker, scene.messages(sink), scene.messages(sink, rolled_back=True))
+        for sink, broker in scene.brokers.items()
+    }
     report({scene.brokers[sink].title: line for sink, line in sums.items()})
     everywhere = set.intersection(*(set(scene.messages(sink)) for sink in sums))
     click.echo(f"It adds up: {len(everywhere):,} messages, each inserted once, are in all {len(sums)} of them.")
@@ -99,11 +112,14 @@ def _set_up(stack: ExitStack, folder: Path, messages: int) -> Scene:
     database = stack.enter_context(closing(Database(running.database)))
     migrate(database)
     apply(database, settings)
+    database.run(statement("demo/create_jobs"))
     only = [part for sink in VICTIMS_SINKS for part in ("--sink", sink)]
     scene = Scene(
         url=running.database,
         database=database,
         routes=settings.routes,
+        adoption=settings.adopt[moving.SINK],
+        redis=stack.enter_context(closing(redis.Redis.from_url(running.redis))),
         brokers=stack.enter_context(connected(running)),
         victim=stack.enter_context(relay("relay 1", folder, variables, *only)),
         heir=stack.enter_context(relay("relay 2", folder, variables)),

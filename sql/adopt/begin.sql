@@ -1,3 +1,5 @@
 -- For the rest of the transaction: no lock of a table is waited for, as others would queue up behind us; and whatever a
--- trigger of the other library's makes of a time is not left to the role's or the database's settings.
-select set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true)
+-- trigger of the other library's makes of a time is not left to the role's or the database's settings. Whoever changes the
+-- share of a cut-over waits for this lock: then nobody moves jobs by the old share.
+select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adoption)s), 0) as is_free,
+       set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true)

@@ -1,15 +1,19 @@
 -- Messages of adopted jobs, in their order. Attempts are carried over: where the job has no limit above them, the sink's own
 -- attempts come on top. Answers those that no route matched.
-with inserted as (
-  insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts)
+with saved as materialized (
+{save}
+), inserted as (
+  insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, native)
   select %(sink)s::text, m.kind, m.key, m.payload::json, m.body, m.headers::jsonb, m.message_id, m.run_at::timestamptz,
          m.attempts,
          case when m.max_attempts > m.attempts then m.max_attempts
               when m.attempts > 0
-              then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end
+              then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end,
+         (select s.job from saved s where s.id = m.native_id)
     from unnest(%(kind)s::text[], %(key)s::text[], %(payload)s::text[], %(body)s::bytea[], %(headers)s::text[],
-                %(message_id)s::uuid[], %(run_at)s::text[], %(attempts)s::integer[], %(max_attempts)s::integer[])
-           with ordinality as m(kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, nth)
+                %(message_id)s::uuid[], %(run_at)s::text[], %(attempts)s::integer[], %(max_attempts)s::integer[],
+                %(ids)s::text[])
+           with ordinality as m(kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, native_id, nth)
    order by m.nth
   returning message_id, sink
 )

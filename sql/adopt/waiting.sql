@@ -1,6 +1,6 @@
 -- How many messages of an adoption wait, up to a number: ready or claimed, for an unavailable destination or an earlier
 -- message of their key, or for another attempt. (Those that wait for a time of their own do not count.) So many messages of
--- all are looked at; where others fill that, nothing more should come. Null: this sink is not applied.
+-- all are looked at; where others fill that, nothing more should come. Null: this sink is not applied. And its cut-over.
 with given as materialized (
   select array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s) as sinks
 ), looked as (
@@ -19,6 +19,8 @@ with given as materialized (
 select case when cardinality(given.sinks) > 0
             then greatest(sum(looked.adopted), max(case when looked.messages >= %(most)s * 10 then %(most)s end))::bigint
        end as waiting,
-       (select s.paused_reason from relay.sinks s where s.name = %(sink)s) as paused
+       (select s.paused_reason from relay.sinks s where s.name = %(sink)s) as paused,
+       (select c.share from relay.cutovers c where c.adoption = %(adoption)s) as share,
+       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.finished_at is null) as may_return
   from looked cross join given
  group by given.sinks

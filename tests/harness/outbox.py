@@ -101,6 +101,7 @@ class Outbox:
         routes: Sequence[Mapping[str, Any]] | None = None,
         database: Mapping[str, Any] | None = None,
         adopt: Mapping[str, Mapping[str, Any]] | None = None,
+        cutover: Mapping[str, Mapping[str, Any]] | None = None,
         applied: bool = True,
         **keys: Any,
     ) -> None:
@@ -111,6 +112,7 @@ class Outbox:
             routes: default: everything goes to the first sink.
             database: keys of `[database]` besides `url`.
             adopt: adoptions, by name.
+            cutover: their cut-overs.
             applied: False: leave the database as it is.
             keys: further keys of every sink.
         """
@@ -121,6 +123,7 @@ class Outbox:
             "RELAY_ROUTES": json.dumps(routes or [{"kind": "*", "sink": next(iter(whole))}]),
             "RELAY_DATABASE": json.dumps({"url": self.url, "timeout": "5s", **(database or {})}),
             "RELAY_ADOPT": json.dumps(adopt or {}),
+            "RELAY_CUTOVER": json.dumps(cutover or {}),
             "RELAY_LOG": json.dumps({"format": "json", "level": "info"}),
         }
         if applied:

@@ -24,6 +24,7 @@ class GoodJob(ActiveJobLibrary):
 
     name = "good_job"
     title = "GoodJob 4 (Ruby)"
+    id_columns: ClassVar = {"id": "uuid"}
     tables: ClassVar = {
         "jobs": "good_jobs",
         "executions": "good_job_executions",

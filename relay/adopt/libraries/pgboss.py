@@ -15,6 +15,7 @@ class PgBoss(Library):
     name = "pgboss"
     title = "pg-boss 12 (Node)"
     schema = "pgboss"
+    id_columns: ClassVar = {"name": "text", "id": "uuid"}
     tables: ClassVar = {"jobs": "job", "instances": "instance"}
     columns: ClassVar = {
         "jobs": {

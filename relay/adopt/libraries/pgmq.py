@@ -40,6 +40,7 @@ class Pgmq(Library):
         }
         for name in ("jobs", "archive")
     }
+    id_columns: ClassVar = {"msg_id": "bigint"}
     Options = PgmqOptions
     options: PgmqOptions
 

@@ -48,8 +48,13 @@ class PgQueuer(Library):
         if place.table is not None:
             raise BadOption("table", "no such key: PgQueuer has several tables, and prefix names them")
 
+    @property
+    def table(self) -> tuple[str, str]:
+        return self.relations()["jobs"]
+
     def relations(self) -> Mapping[str, tuple[str, str]]:
-        return {name: (schema, self.options.prefix + table) for name, (schema, table) in super().relations().items()}
+        schema = self.place.schema or self.schema
+        return {name: (schema, self.options.prefix + table) for name, table in self.tables.items()}
 
     def finishing(self) -> Sequence[str]:
         return ("start", "finish")

@@ -117,13 +117,14 @@ class Table(Library):
     def values(self) -> Mapping[str, Any]:
         return {"time_zone": self.options.time_zone}
 
+    def identity(self) -> Mapping[str, LiteralString]:
+        return {self.options.id: _known(self._types.get(self.options.id, "bigint"), IDS)}
+
     def names(self) -> Mapping[str, Composable]:
         given = self.options
         run_at = self._time(given.run_at)
         return {
-            "jobs": identifier(*self.table),
-            "id": identifier(given.id),
-            "id_type": SQL(_known(self._types.get(given.id, "bigint"), IDS)),
+            **super().names(),
             "kind": self._text_of(given.kind) if given.kind else _value(given.kind_is),
             "body": _part("plain" if self._types.get(given.body) == "bytea" else "text", given.body),
             "queue": self._text_of(given.queue),

@@ -105,9 +105,9 @@ class NativeSide:
         return AdoptionSettings(**given, name="jobs", options=options, at=at)
 
     @contextmanager
-    def mover(self, url: str, **keys: Any) -> Iterator[Mover]:
+    def mover(self, url: str, share: int = 100, **keys: Any) -> Iterator[Mover]:
         with closing(Database(url, brief=True)) as database:
-            yield Mover(self.adoption(**keys), database, wait=lambda _: True)
+            yield Mover(self.adoption(**keys), database, wait=lambda _: True, share=share)
 
     def move_all(self, mover: Mover) -> None:
         """Until there is nothing to move, or no room."""

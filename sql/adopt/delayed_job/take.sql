@@ -20,6 +20,7 @@ select j.id::text as id, j.queue::text as queue,
                         else coalesce(substring(left(j.handler, 200) from '^--- !ruby/[\w-]+:([\w:]+)'), 'unknown') end
                    like any (%(kinds)s::text[]))
            and j.id <> all (%(staying)s::text[]::bigint[])
+           and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
          order by j.priority, j.run_at
          limit %(limit)s
            for update of j skip locked) j

@@ -11,6 +11,7 @@
      and (%(queues)s::text[] is null or q.queue_name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or t.identifier like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(q.queue_name, j.id::text, null) < %(share)s)
      and (j.job_queue_id is null
           or j.job_queue_id in (select free.id from {queues} free where free.is_available for update skip locked))
    order by j.priority, j.run_at, j.id

@@ -11,6 +11,7 @@
      and (%(queues)s::text[] is null or j.queue = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.worker like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
    order by j.priority, j.scheduled_at, j.id
    limit %(limit)s
      for update of j skip locked

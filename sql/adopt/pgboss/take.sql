@@ -14,6 +14,7 @@
      and (%(queues)s::text[] is null or j.name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.name like any (%(kinds)s::text[]))
      and j.id || '/' || j.name <> all (%(staying)s::text[])
+     and (%(share)s = 100 or relay.bucket_of(j.group_id, j.id || '/' || j.name, null) < %(share)s)
    order by j.priority desc, j.created_on, j.id
    limit %(limit)s
      for update of j skip locked

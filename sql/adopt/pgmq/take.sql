@@ -9,6 +9,7 @@
      and (%(kinds)s::text[] is null
           or coalesce(j.message ->> %(kind_field)s::text, %(kind)s::text) like any (%(kinds)s::text[]))
      and j.msg_id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(null, j.msg_id::text, null) < %(share)s)
    order by j.msg_id
    limit %(limit)s
      for update of j skip locked

@@ -8,6 +8,7 @@
      and %(queues)s::text[] is null
      and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
    order by j.priority desc, j.id
    limit %(limit)s
      for update of j skip locked

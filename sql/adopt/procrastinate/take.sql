@@ -8,6 +8,7 @@
      and (%(queues)s::text[] is null or j.queue_name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.task_name like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(j.lock, j.id::text, null) < %(share)s)
      and not exists (
            select from {jobs} o
             where o.lock = j.lock

@@ -23,6 +23,7 @@ with recursive names(queue) as (
                      or case j.job_class when 'ActiveJob::QueueAdapters::QueAdapter::JobWrapper'
                              then j.args -> 0 ->> 'job_class' else j.job_class end like any (%(kinds)s::text[]))
                 and j.id <> all (%(staying)s::text[]::bigint[])
+                and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
               order by j.priority, j.run_at, j.id
               limit %(limit)s + 1000  -- others may hold the first ones
            ) d

@@ -10,6 +10,7 @@
      and (%(queues)s::text[] is null or j.queue = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.kind like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
      and not exists (select from {queues} q where q.name = j.queue and q.paused_at is not null)
    order by j.priority, j.scheduled_at, j.id
    limit %(limit)s

@@ -10,6 +10,7 @@ with ready as materialized (
      and (%(queues)s::text[] is null or r.queue_name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.class_name like any (%(kinds)s::text[]))
      and r.job_id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(null, r.job_id::text, null) < %(share)s)
    order by r.priority, r.job_id
    limit %(limit)s
      for update of r skip locked
@@ -23,6 +24,7 @@ with ready as materialized (
      and (%(queues)s::text[] is null or s.queue_name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.class_name like any (%(kinds)s::text[]))
      and s.job_id <> all (%(staying)s::text[]::bigint[])
+     and (%(share)s = 100 or relay.bucket_of(null, s.job_id::text, null) < %(share)s)
    order by s.scheduled_at, s.priority, s.job_id
    limit greatest(0, %(limit)s - (select count(*) from ready))
      for update of s skip locked

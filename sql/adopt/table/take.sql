@@ -8,6 +8,7 @@
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
      and t.{id} <> all (%(staying)s::text[]::{id_type}[])
+     and (%(share)s = 100 or relay.bucket_of({key}, t.{id}::text, null) < %(share)s)
    order by {order}
    limit %(limit)s
      for update of t skip locked

@@ -148,8 +148,9 @@ class TestSolidQueue(LibraryContract):
             )
             for state in ("ready", "scheduled", "claimed", "blocked", "failed"):
                 table = Identifier(f"solid_queue_{state}_executions")
-                query = SQL("select * from {} where job_id = %s").format(table)
-                found += [{**row, "state": state} for row in cursor.execute(query, [int(native_id)])]
+                # An execution is made anew whenever a job comes back: its id and its age say nothing of the job.
+                query = SQL("select job_id, to_jsonb(e) - 'id' - 'created_at' as execution from {} e where job_id = %s")
+                found += [{**row, "state": state} for row in cursor.execute(query.format(table), [int(native_id)])]
         return found
 
     def test_scheduled_job_that_is_due_needs_no_dispatcher(self, url: str, conn: psycopg.Connection[Any]) -> None:

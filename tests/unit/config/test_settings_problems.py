@@ -80,10 +80,13 @@ def test_a_wrong_key_of_a_sink(tmp_path: Path, line: str, problem: str) -> None:
         (DATABASE + "routes = [5]", "routes[0]: expected a table, got 5"),
         (DATABASE + "log.level = 5", "log.level: expected 'debug', 'info', 'warning' or 'error', got 5"),
         (DATABASE + "[sink.x]", 'sink: expected a known key (the nearest is "sinks"), got "sink"'),
-        (DATABASE + "zzz = 1", 'zzz: expected a known key (one of adopt, database, log, routes, sinks), got "zzz"'),
+        (
+            DATABASE + "zzz = 1",
+            'zzz: expected a known key (one of adopt, cutover, database, log, routes, sinks), got "zzz"',
+        ),
         (
             DATABASE + '"a key" = 1',
-            '"a key": expected a known key (one of adopt, database, log, routes, sinks), got "a key"',
+            '"a key": expected a known key (one of adopt, cutover, database, log, routes, sinks), got "a key"',
         ),
     ],
 )
@@ -155,7 +158,7 @@ def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
     share = [1, 1]
     """
     found = problems(tmp_path, text, {"RELAY_COLOUR": "red"})
-    assert found[0].startswith('environment RELAY_COLOUR: expected a known name (the nearest is "RELAY_ROUTES")')
+    assert found[0].startswith('environment RELAY_COLOUR: expected a known name (the nearest is "RELAY_CUTOVER")')
     assert [line.split(": ")[1] for line in found[1:]] == [
         "colour",
         *("database.timout", "database.url"),

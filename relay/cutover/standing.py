@@ -1,0 +1,145 @@
+"""Both sides of a cut-over at one look, and who still uses the native table."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from relay.adopt.inventory import KindCount, count_jobs
+from relay.adopt.library import Library
+from relay.config.adoptions import AdoptionSettings
+from relay.cutover.gates import Gate, look_at_gates
+from relay.cutover.steps import State, not_started, read_state
+from relay.database.connection import Database
+from relay.database.unreadable import time_of
+from relay.statements import statement
+
+STEPS: Final = 10
+
+
+class Native(NamedTuple):
+    """The library's own table."""
+
+    due: int
+    scheduled: int
+    retrying: int
+    failed: int
+    running: int
+    oldest_seconds: float | None
+    per_second: float | None
+    """Jobs written a second, over the last hour; None where the table does not tell."""
+
+
+class Ours(NamedTuple):
+    """What the relay has of its jobs."""
+
+    waiting: int
+    oldest_seconds: float | None
+    failed_before: int
+    can_return: int
+    """Of those that wait: how many a rollback would put back."""
+    dead: int
+
+
+class Step(NamedTuple):
+    """A line of the log."""
+
+    at: datetime
+    step: str
+    share: int
+    role: str
+    person: str | None
+    details: dict[str, Any]
+
+
+class Session(NamedTuple):
+    """Somebody who was seen at the native table since the share was last changed."""
+
+    role: str
+    application: str
+    address: str
+    writes: bool
+    first_seen: datetime
+    last_seen: datetime
+
+
+class Leaks(NamedTuple):
+    """Who still uses the native table."""
+
+    sessions: list[Session]
+    """A relay sees what a session does at the moment, or did last: a brief one may take minutes to be seen."""
+    workers: list[str]
+    """The library's own, that are alive by its tables."""
+    inserted_at: datetime | None
+    """When new rows were last found there; None: none since the share was last changed."""
+
+
+@dataclass(frozen=True)
+class Standing:
+    """Where a cut-over stands."""
+
+    state: State
+    native: Native
+    relay: Ours
+    gates: list[Gate]
+    log: list[Step]
+
+    def document(self) -> dict[str, Any]:
+        return {
+            **self.state._asdict(),
+            "native": self.native._asdict(),
+            "relay": self.relay._asdict(),
+            "gates": [gate._asdict() for gate in self.gates],
+            "log": [step._asdict() for step in self.log],
+        }
+
+
+def look(database: Database, adoption: AdoptionSettings) -> Standing:
+    """Read it all.
+
+    Raises:
+        ActionRequired: it was never started, or the native tables are not those of the library.
+    """
+    state = read_state(database, adoption.name)
+    if state is None:
+        raise not_started(adoption.name)
+    counts = count_jobs(database, adoption)
+    asked = {"adoption": adoption.name, "sink": adoption.sink, "steps": STEPS}
+    log = [
+        Step(time_of(at), step, share, role, person, json.loads(details[1:]))
+        for at, step, share, role, person, details in database.query(statement("cutover/read_log"), asked)
+    ]
+    ours = Ours(*database.query(statement("cutover/messages"), asked)[0])
+    return Standing(state, _sum(counts), ours, list(look_at_gates(database, adoption, state, counts)), log)
+
+
+def figures(standing: Standing) -> dict[str, Any]:
+    """What the log keeps of a moment."""
+    return {"native": standing.native._asdict(), "relay": standing.relay._asdict()}
+
+
+def find_leaks(database: Database, adoption: AdoptionSettings) -> Leaks:
+    """Who still uses the native table, beside relays."""
+    library: Library = adoption.at
+    asked = {"adoption": adoption.name}
+    sessions = [
+        Session(role, application, address, writes, time_of(first), time_of(last))
+        for role, application, address, writes, first, last in database.query(statement("cutover/sessions"), asked)
+    ]
+    with database.transaction() as conn:
+        alive = conn.execute(library.statement("workers"), library.values()) if library.has("workers") else ()
+        workers = [name for name, _ in alive]
+    ((inserted_at,),) = database.query(statement("cutover/inserted"), asked) or [(None,)]
+    return Leaks(sessions, workers, None if inserted_at is None else time_of(inserted_at))
+
+
+def _sum(counts: list[KindCount]) -> Native:
+    due, scheduled, retrying, failed, running = (
+        sum(getattr(count, name) for count in counts) for name in Native._fields[:5]
+    )
+    ages = [count.oldest_seconds for count in counts if count.oldest_seconds is not None]
+    rates = [count.per_second for count in counts if count.per_second is not None]
+    oldest = max(ages, default=None)
+    return Native(due, scheduled, retrying, failed, running, oldest, sum(rates) if rates else None)

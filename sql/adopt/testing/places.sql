@@ -1,0 +1,1 @@
+select ctid::text from relay.outbox order by id

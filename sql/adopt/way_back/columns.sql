@@ -1,0 +1,8 @@
+-- Columns of a table that can be written; whether their order matters to none: json of SQL's null and of JSON's looks alike.
+select a.attname::text, a.attidentity <> 'a' as changes, a.atttypid in ('json'::regtype, 'jsonb'::regtype) as is_json,
+       a.attnotnull
+  from pg_attribute a
+  join pg_class c on c.oid = a.attrelid
+  join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = %(schema)s and c.relname = %(table)s and a.attnum > 0 and not a.attisdropped and a.attgenerated = ''
+ order by a.attnum

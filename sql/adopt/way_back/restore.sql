@@ -1,0 +1,19 @@
+-- Messages become jobs again, each exactly as it was: one that its library keeps after a success is changed back, one that
+-- was deleted is inserted. Nothing of the sink may be claimed meanwhile. Runs with the library's schema in the search_path,
+-- for its triggers, so every operator says where it is from. Answers the ids of all, and how many are back.
+with gone as materialized (
+  delete from relay.outbox o
+   where o.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and o.native is not null
+  returning o.native, o.headers operator(pg_catalog.->>) 'native_id' as native_id
+), back as materialized (
+  select r.* from gone g cross join lateral pg_catalog.json_populate_record(null::{jobs}, g.native) r
+), changed as (
+  update {jobs} j set {changes} from back r where {same}
+  returning 1 as one
+), added as (
+  insert into {jobs} ({columns}) overriding system value
+  select {values} from back r where not exists (select from {jobs} j where {same})
+  returning 1 as one
+)
+select (select pg_catalog.array_agg(g.native_id) from gone g),
+       (select pg_catalog.count(*) from changed) operator(pg_catalog.+) (select pg_catalog.count(*) from added)
