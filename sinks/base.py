@@ -32,6 +32,7 @@ from sinks.outcomes import (
     SinkUnavailable,
     Unsendable,
 )
+from sinks.receipts import Receipts
 
 __all__ = [
     "ARRIVED",
@@ -48,6 +49,9 @@ __all__ = [
     "SinkUnavailable",
     "Unsendable",
 ]
+
+SHADOW = "relay.shadow"
+"""Header of a copy that nobody may run: "apart" if it goes to a destination of its own, else "marked"."""
 
 
 class Number(float):
@@ -122,6 +126,8 @@ class Batch:
     that no earlier claim can deliver them from now on, and answers `Delivered(before=True)` for what one has delivered,
     `Reject` for the rest."""
     cancellation: Cancellation = field(default=NEVER, compare=False)
+    receipts: Receipts | None = field(default=None, compare=False)
+    """During a cut-over: where the sink may note more than outcomes say."""
 
     def lost(self) -> bool:
         """True once another relay may own the messages. A sink that sends in several steps asks before each step. Then
@@ -164,6 +170,8 @@ class Sink(ABC, Generic[OptionsT_co]):
     unknown, and asks again under the same token. If options decide it, set it when the object is made."""
     largest: int | None = None
     """This sink rejects every larger message (bytes), so the relay does not read it. None: not known."""
+    shadows: ClassVar[bool] = False
+    """True if it sends shadow copies to destinations of their own: `sinks.wire.destination_of`."""
 
     def __init__(self, config: SinkConfig[OptionsT_co]) -> None:
         self.config = config

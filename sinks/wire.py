@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from sinks.base import Number, Unsendable
+from sinks.base import SHADOW, Message, Number, Unsendable
 
 
 def json_text(value: Any, *, ascii_only: bool = False) -> str:
@@ -48,6 +48,14 @@ def due_at(headers: Mapping[str, Any]) -> float | None:
     if at is None or (isinstance(at, (int, float)) and not isinstance(at, bool)):
         return at
     raise Unsendable(f'header "{DUE_AT}" must be a number of seconds since 1970')
+
+
+def destination_of(message: Message, name: str) -> str:
+    """The topic, queue or stream of a message that is configured to go to `name`: a shadow copy has its own."""
+    if message.headers.get(SHADOW) != "apart":
+        return name
+    stem = name.removesuffix(".fifo")
+    return f"{stem}-shadow{name[len(stem) :]}"
 
 
 def rfc3339(microseconds: int) -> str:

@@ -11,6 +11,7 @@ from confluent_kafka import KafkaException, Producer
 
 from sinks.base import SinkUnavailable
 from sinks.kafka.errors import denied, describe, error_of, library_log
+from sinks.receipts import Receipt
 
 SLICE_S: Final = 0.1
 """The longest wait before it checks whether to go on. From 0.2 s on, confluent-kafka's `poll` waits to the end even if
@@ -33,6 +34,8 @@ class Record(NamedTuple):
     """At least as many bytes as it takes on the wire, uncompressed."""
     partition: int = -1
     """-1: by the key."""
+    receipt: Receipt | None = None
+    """Takes partition and offset."""
 
 
 class Refused(NamedTuple):
@@ -114,16 +117,18 @@ class KafkaClient:
         reports: list[Report] = [UNREPORTED] * len(records)
         failures: list[int] = []
 
-        def note(position: int, error: Any, _message: Any) -> None:
+        def note(position: int, error: Any, message: Any) -> None:
             reports[position] = error
             if error is not None:
                 failures.append(position)
+            elif (receipt := records[position].receipt) is not None and message.offset() is not None:
+                receipt.position = f"{message.partition()}:{message.offset()}"
 
         self.trouble = None
         self.denied = self.down = False
         produce = self.producer.produce
         stuck: set[bytes | None] = set()
-        for position, (topic, value, key, timestamp, headers, _, partition) in enumerate(records):
+        for position, (topic, value, key, timestamp, headers, _, partition, _) in enumerate(records):
             if key in stuck:
                 continue
             report = partial(note, position)

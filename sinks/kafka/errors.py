@@ -87,6 +87,11 @@ def meaning(error: Any) -> Meaning:
     return _MEANINGS.get(error.name(), Meaning.AGAIN if error.fatal() else Meaning.TOPIC)
 
 
+def never_arrived(error: Any) -> bool:
+    """Whether a delivery report with this error proves that Kafka does not have the message."""
+    return meaning(error) is Meaning.SUSPECT or denied(error) or error.name() in _HELP
+
+
 def denied(error: Any) -> bool:
     """Whether this client is not let in, by its credentials or its rights."""
     return error.name() in _NAMES_OF_DENIED

@@ -68,6 +68,8 @@ class KafkaOptions(SinkOptions):
     """Send in transactions, which tell after a crash what was committed, and shut out a sender that has stalled."""
     claims_topic: str = "outbox-relay.{sink}.claims"
     """With `exactly_once`: keeps what became of each claim; `{sink}` is the sink's name. Made where it is missing."""
+    consumer_groups: tuple[str, ...] = ()
+    """A hand-over from this sink waits until these groups have committed its messages."""
 
     @field_validator("topic", mode="before")
     @classmethod

@@ -24,7 +24,7 @@ from sinks.envelopes.cloudevents import CloudEvents
 from sinks.envelopes.debezium import Debezium
 from sinks.kafka.client import Record
 from sinks.template import Template
-from sinks.wire import header_text, rfc3339
+from sinks.wire import destination_of, header_text, rfc3339
 
 MESSAGE_ID: Final = "message_id"
 KIND: Final = "kind"
@@ -50,7 +50,7 @@ def to_record(
     """`time_ms`: the record's timestamp; None: when the message was written. Raises `Unsendable` if the topic's name is
     not legal or cannot be made, the envelope cannot hold the message, or it asks to be a tombstone and cannot be one.
     """
-    topic = template.render(message, sink)
+    topic = destination_of(message, template.render(message, sink))
     problem = topic_problem(topic)
     if problem:
         raise Unsendable(problem)

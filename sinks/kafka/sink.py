@@ -9,27 +9,31 @@ Delivery is at least once: a message whose report never came is sent again, unde
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 from uuid import UUID, uuid4
 
-from sinks.base import Batch, Message, Outcome, Reject, Sink, SinkConfig, Unsendable, never
+from sinks.base import BadOption, Batch, Message, Outcome, Reject, Sink, SinkConfig, Unsendable, never
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
-from sinks.kafka.client import Deadline, KafkaClient, Record
-from sinks.kafka.errors import describe
+from sinks.kafka.client import UNREPORTED, Deadline, KafkaClient, Record, Refused, Report
+from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
+from sinks.kafka.reader import Reader
 from sinks.kafka.records import to_record
 from sinks.kafka.transactions import TransactionalSender
+from sinks.receipts import Consumed, Readable, Receipt, Stored, digest
+from sinks.wire import destination_of
 
 PRODUCERS_A_SEND: Final = 4
 """After this number of fatal errors, `send` leaves the rest to the next one."""
 
 
-class KafkaSink(Sink[KafkaOptions]):
+class KafkaSink(Sink[KafkaOptions], Readable, Consumed):
     """Produces to Kafka."""
 
     Options = KafkaOptions
+    shadows = True
 
     def __init__(self, config: SinkConfig[KafkaOptions]) -> None:
         """Raises `ValueError` if librdkafka does not take an option of `client`, or it would break a promise."""
@@ -37,6 +41,8 @@ class KafkaSink(Sink[KafkaOptions]):
         self._envelope = envelope_of(config)
         self.fenced = config.options.exactly_once
         self._topic = config.options.topic
+        if config.options.consumer_groups and self.sole_destination is None:
+            raise BadOption("consumer_groups", "this key only with one topic for all messages")
         self._classifier = ReportClassifier(producer_options(config))
         self.largest = int(self._classifier.options["message.max.bytes"])
         self._sender: PlainSender | TransactionalSender = (
@@ -68,7 +74,7 @@ class KafkaSink(Sink[KafkaOptions]):
 
     def destination(self, message: Message) -> str | None:
         try:
-            return self._topic.render(message, self.config.name)
+            return destination_of(message, self._topic.render(message, self.config.name))
         except Unsendable:
             return None
 
@@ -95,15 +101,30 @@ class KafkaSink(Sink[KafkaOptions]):
         # Where the claim was lost, some are not decided; nobody uses what is said of them.
         return state.outcomes.complete()
 
+    def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
+        return Reader(self.options, self.config).read_back(destination, since_ms)
+
+    @classmethod
+    def consumer_groups(cls, options: KafkaOptions) -> Sequence[str]:
+        return options.consumer_groups
+
+    def checkpoint(self) -> Callable[[], bool]:
+        return Reader(self.options, self.config).checkpoint()
+
     def _state(self, batch: Batch) -> BatchState:
         # By the database's clock: a wrong one here must not make Kafka refuse a record, or delete it too early.
         time_ms = batch.claimed_us // 1000 if self.config.options.timestamp == "sent" else None
         records: list[Record | Reject] = []
         for message in batch.messages:
             try:
-                records.append(to_record(message, self._topic, self.config.name, time_ms, self._envelope))
+                record = to_record(message, self._topic, self.config.name, time_ms, self._envelope)
             except Unsendable as error:
                 records.append(Reject(str(error)))
+                continue
+            if batch.receipts is not None:
+                receipt = batch.receipts.by_id[message.id] = Receipt(record.topic, digest(record.value))
+                record = record._replace(receipt=receipt)
+            records.append(record)
         return BatchState(batch, records, Deadline(self.config.send_timeout, batch.lost), ordered=self.config.ordered)
 
 
@@ -140,6 +161,7 @@ class PlainSender:
             client = self._client(wave.alone)
             before = state.progress()
             reports = client.deliver([state.record(p) for p in wave.positions], state.deadline, ordered=self._ordered)
+            _note_doubts(state, wave.positions, reports)
             state.outcomes.delivered(self._classifier.classify(state, wave, reports))
             reason = client.trouble or reason
             if self._classifier.check_producer(state, client):
@@ -161,3 +183,11 @@ class PlainSender:
         if alone not in self._clients:
             self._clients[alone] = KafkaClient({**options, "batch.num.messages": 1} if alone else options)
         return self._clients[alone]
+
+
+def _note_doubts(state: BatchState, positions: Sequence[int], reports: Sequence[Report]) -> None:
+    if state.batch.receipts is None:
+        return
+    for position, report in zip(positions, reports, strict=True):
+        if report is UNREPORTED or not (report is None or isinstance(report, Refused) or never_arrived(report)):
+            state.batch.receipts.in_doubt.add(state.messages[position].id)

@@ -10,6 +10,7 @@
 --       5  ids of the messages that the sender itself refuses
 --       6  for an ordered sink a number for the key of each message that is pushed (0: none); else empty
 --       7  "part" where this is not the whole claim, so that the mark must say which messages it speaks of
+--       8  for a ledger: "positions", or the prefix of the keys that count pushes; else empty
 --       then for each earlier claim the ids of the messages that it held
 --       then commands, each with the messages that it pushes:
 --          n, n arguments of the command, how many messages, how many arguments a message, those arguments.
@@ -20,9 +21,11 @@
 -- second copy is better than a lost message.
 --
 -- Answers: {"revoked"}; {"refused", error}, nothing was pushed; {"done", id, error, id, error, …}, with BEFORE in place of
--- an error for each message that an earlier claim had pushed: it is delivered, and no mark lists it.
+-- an error for each message that an earlier claim had pushed: it is delivered, and no mark lists it. If positions
+-- are asked for, "AT ID" stands there for each entry that this call added to a stream.
 
-local TTL, EARLIER, GONE, FIRST = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), 7
+local TTL, EARLIER, GONE, FIRST = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), 8
+local LEDGER, COUNTER_TTL = ARGV[8], 90 * 86400
 
 local function error_of(reply)
   return type(reply) == 'table' and reply.err
@@ -98,6 +101,18 @@ local function fail(id, reason)
   failed[#failed + 1] = (reason:gsub('%s+', ' '))
 end
 
+-- A counter has two bits, and a key those of 10,000 ids. Ids are cut as text: Lua's numbers lose digits of a bigint.
+local positions, counters = {}, {}
+local function note(id, reply)
+  if LEDGER == 'positions' then
+    positions[id] = reply
+  else
+    local key = LEDGER .. id:sub(1, -5)
+    redis.pcall('BITFIELD', key, 'OVERFLOW', 'SAT', 'INCRBY', 'u2', '#' .. tonumber(id:sub(-4)), 1)
+    counters[key] = counters[key] or redis.pcall('EXPIRE', key, COUNTER_TTL)
+  end
+end
+
 for id in each(ARGV[5]) do
   if not delivered[id] then fail(id, 'SENDER') end
 end
@@ -124,7 +139,11 @@ while at <= #ARGV do
   if count == 0 then
     unmet = error_of(redis.pcall(unpack(command)))
   elseif #members > 0 then
-    local reason = unmet or error_of(redis.pcall(unpack(command)))
+    local reply = not unmet and redis.pcall(unpack(command))
+    local reason = unmet or error_of(reply)
+    if not reason and LEDGER ~= '' then
+      for _, member in ipairs(members) do note(ids[member], reply) end
+    end
     for _, member in ipairs(reason and members or {}) do
       fail(ids[member], reason)
       if keys[member] and keys[member] ~= '0' then stuck[keys[member]] = true end
@@ -141,6 +160,10 @@ for i = EARLIER + 2, EARLIER + 1 + GONE do redis.pcall('DEL', KEYS[i]) end
 for id in pairs(delivered) do
   failed[#failed + 1] = id
   failed[#failed + 1] = 'BEFORE'
+end
+for id, entry in pairs(positions) do
+  failed[#failed + 1] = id
+  failed[#failed + 1] = 'AT ' .. entry
 end
 table.insert(failed, 1, 'done')
 return failed

@@ -15,11 +15,14 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Sequence
-from typing import ClassVar, TypeVar
+from itertools import groupby
+from typing import Any, ClassVar, TypeVar
 
 import redis
 
-from sinks.base import DELIVERED, Batch, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
+from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
+from sinks.receipts import Counting, Receipt, digest
+from sinks.redis.connection import request
 from sinks.redis.plan import Plan, Push
 from sinks.redis.script import ask, wait_ms
 from sinks.redis.sentinels import SentinelPrimary
@@ -48,6 +51,10 @@ class ServerFence:
             raise SinkUnavailable(self._cluster_refusal, unknown=False)
         self.largest_argument = check_server(client)
 
+    def read(self, key: str, packed: bytes) -> Any:
+        """The answer to a request about one key. Raises `SinkUnavailable` if there is none."""
+        return self.primary.connection.call(packed)[0]
+
     def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
         """The outcomes of the messages that are not delivered, by id. Raises as `Sink.send` does."""
         try:
@@ -69,6 +76,7 @@ class RedisSink(Sink[RedisOptionsT_co]):
 
     Options: ClassVar[type[SinkOptions]] = RedisOptions
     fenced = True
+    shadows = True
     cluster_refusal: ClassVar[str] = "a node of a Redis Cluster: its URL begins with redis+cluster://"
 
     def __init__(self, config: SinkConfig[RedisOptionsT_co]) -> None:
@@ -94,6 +102,14 @@ class RedisSink(Sink[RedisOptionsT_co]):
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         """What makes the pushes of this batch; it raises `Unsendable` for a message to reject."""
 
+    @abstractmethod
+    def ledger_argument(self, ledger: str) -> str:
+        """What the script notes for this ledger, as `fence.lua` says."""
+
+    @abstractmethod
+    def receipt(self, message: Message, plan: Plan) -> Receipt:
+        """Of a message that was delivered."""
+
     def open(self) -> None:
         self.fence.open()
 
@@ -108,8 +124,37 @@ class RedisSink(Sink[RedisOptionsT_co]):
     def send(self, batch: Batch) -> Sequence[Outcome]:
         if not batch.messages:
             return []
-        plan = Plan(batch.messages, self.pusher(batch), ordered=self.config.ordered, withdrawn=batch.withdrawn)
+        ledger = "" if batch.receipts is None else self.ledger_argument(batch.receipts.ledger)
+        plan = Plan(
+            batch.messages, self.pusher(batch), ordered=self.config.ordered, withdrawn=batch.withdrawn, ledger=ledger
+        )
         outcomes = self.fence.push(batch, plan)
+        if batch.receipts is not None:
+            delivered = (one for one in batch.messages if isinstance(outcomes.get(one.id, DELIVERED), Delivered))
+            batch.receipts.by_id.update((one.id, self.receipt(one, plan)) for one in delivered)
         if not outcomes:
             return [DELIVERED] * len(batch.messages)
         return [outcomes.get(message.id, DELIVERED) for message in batch.messages]
+
+
+class JobSink(RedisSink[RedisOptionsT_co], Counting):
+    """A sink whose consumers remove what they run. For a ledger, the script counts the pushes of each message."""
+
+    def job_id(self, message: Message) -> str:
+        """What consumers call this job."""
+        return str(message.message_id)
+
+    def ledger_argument(self, ledger: str) -> str:
+        return f"outbox-relay:pushes:{ledger}:"
+
+    def receipt(self, message: Message, plan: Plan) -> Receipt:
+        return Receipt(plan.destination(message.id), digest(message.data), self.job_id(message))
+
+    def pushes(self, ledger: str, ids: Sequence[int]) -> list[int]:
+        self.open()
+        counts: list[int] = []
+        for head, neighbours in groupby(map(str, ids), lambda text: text[:-4]):
+            key = self.ledger_argument(ledger) + head
+            fields = [part for text in neighbours for part in ("GET", "u2", f"#{int(text[-4:])}")]
+            counts += self.fence.read(key, request("BITFIELD", key, *fields))
+        return counts

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cached_property
 from typing import Final
 
-from sinks.base import ARRIVED, Message, Outcome, Reject, Retry, Unsendable
+from sinks.base import ARRIVED, DELIVERED, Message, Outcome, Reject, Retry, Unsendable
 from sinks.key_order import BatchOutcomes
 from sinks.redis.connection import Argument, bulk, bulks
 from sinks.redis.errors import BEFORE, outcome_of
@@ -70,7 +70,10 @@ def _refusal(error: Exception) -> Outcome:
 class Part:
     """What one call of the script pushes: all of a batch, or in a cluster what goes to one slot."""
 
-    def __init__(self, groups: Sequence[_Group], refused: Sequence[int], key_numbers: Mapping[int, int] | None) -> None:
+    def __init__(
+        self, groups: Sequence[_Group], refused: Sequence[int], key_numbers: Mapping[int, int] | None, ledger: str
+    ) -> None:
+        self.ledger = ledger
         self.ids = [message_id for group in groups for message_id in group.ids]
         """Of the messages that are pushed, in that order."""
         self.refused = refused
@@ -88,7 +91,8 @@ class Part:
 
 
 class Plan:
-    """The pushes of one batch, grouped by command; for an ordered sink one by one, in id order."""
+    """The pushes of one batch, grouped by command; for an ordered sink one by one, in id order. `ledger`: what the
+    script notes for a ledger, as `fence.lua` says."""
 
     def __init__(
         self,
@@ -97,7 +101,11 @@ class Plan:
         *,
         ordered: bool,
         withdrawn: frozenset[int] = frozenset(),
+        ledger: str = "",
     ) -> None:
+        self._ledger = ledger
+        self.positions: dict[int, str] = {}
+        """Ids of stream entries, by the id of their message, if they were asked for."""
         self.refused: dict[int, Outcome] = {}
         """Messages that are not pushed at all, by id."""
         self._withdrawn: dict[int, str] = {}
@@ -110,7 +118,7 @@ class Plan:
         self._key_numbers = _numbers(messages) if ordered else None
 
     def whole(self) -> Part:
-        return Part(self._groups, list(self.refused), self._key_numbers)
+        return Part(self._groups, list(self.refused), self._key_numbers, self._ledger)
 
     def parts(self, slot_of: Callable[[str], int]) -> dict[int, Part]:
         """One for each slot that something is pushed to, or was so before; what else is refused is in none."""
@@ -121,12 +129,17 @@ class Plan:
         for message_id, key in self._withdrawn.items():
             withdrawn.setdefault(slot_of(key), []).append(message_id)
         slots = [*groups, *(slot for slot in withdrawn if slot not in groups)]
-        return {slot: Part(groups.get(slot, []), withdrawn.get(slot, []), self._key_numbers) for slot in slots}
+        return {
+            slot: Part(groups.get(slot, []), withdrawn.get(slot, []), self._key_numbers, self._ledger) for slot in slots
+        }
 
     def outcome(self, message_id: int, error: str) -> Outcome:
         """The outcome of a message that the script lists with `error`."""
         if error == BEFORE:
             return ARRIVED
+        if error.startswith("AT "):
+            self.positions[message_id] = error.removeprefix("AT ")
+            return DELIVERED
         if message_id in self.refused:
             return self.refused[message_id]
         return outcome_of(error, self.destination(message_id))

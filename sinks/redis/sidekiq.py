@@ -7,14 +7,14 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from sinks.base import Batch, Message, Unsendable
+from sinks.base import SHADOW, Batch, Message, Unsendable
 from sinks.redis.connection import bulk
-from sinks.redis.fence import RedisSink
+from sinks.redis.fence import JobSink
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, SidekiqUrl
 from sinks.template import Template
-from sinks.wire import DUE_AT, due_at
+from sinks.wire import DUE_AT, destination_of, due_at
 
 
 def _possible(queue: Template) -> Template:
@@ -46,7 +46,7 @@ class SidekiqOptions(RedisOptions):
     """Who waits for `run_at`: the relay, or Sidekiq in its own schedule, where its Web UI shows the job."""
 
 
-class SidekiqSink(RedisSink[SidekiqOptions]):
+class SidekiqSink(JobSink[SidekiqOptions]):
     """Pushes messages as jobs."""
 
     Options = SidekiqOptions
@@ -67,7 +67,10 @@ class SidekiqSink(RedisSink[SidekiqOptions]):
         options = self.config.options
         prefix = f"{options.namespace}:" if options.namespace else ""
         queue = attributes(message.headers).get("queue") or options.queue.render(message, self.config.name)
-        return f"{prefix}queue:{queue}"
+        return f"{prefix}queue:{destination_of(message, queue)}"
+
+    def job_id(self, message: Message) -> str:
+        return message.message_id.hex[:24]
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
@@ -83,6 +86,8 @@ class SidekiqSink(RedisSink[SidekiqOptions]):
             if at is not None and at * 1_000_000 <= claimed_us:
                 at = None
             queue = asked.get("queue") or options.queue.render(message, sink)
+            if SHADOW in message.headers:
+                queue, asked = destination_of(message, queue), {**asked, "shadow": True}
             if queue not in queues and not is_queue_name(queue):
                 raise Unsendable(f'"{options.queue}" gives a name that is refused; expected {QUEUE_NAMES}')
             job = jobs.write(message, queue, asked, scheduled=at is not None)

@@ -69,6 +69,9 @@ class SlotFence:
     def close(self) -> None:
         self._cluster.drop()
 
+    def read(self, key: str, packed: bytes) -> Any:
+        return self._cluster.call(slot_of(key), packed)[0]
+
     def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
         parts = plan.parts(slot_of)
         if batch.token != self._token:

@@ -13,22 +13,25 @@ With an envelope, payload and headers are the envelope's.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
 
 from pydantic import Field, field_validator
 
-from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
+from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, Unsendable
 from sinks.envelopes.cloudevents import StructuredOptions, structured
-from sinks.redis.connection import Argument, bulk
+from sinks.receipts import Consumed, Readable, Receipt, Stored, digest
+from sinks.redis.connection import Argument, bulk, request
 from sinks.redis.fence import RedisSink
-from sinks.redis.plan import AT_ONCE, Command, Push, check_size
+from sinks.redis.plan import AT_ONCE, Command, Plan, Push, check_size
 from sinks.redis.url import RedisOptions
 from sinks.template import Template
-from sinks.wire import header_text, rfc3339
+from sinks.wire import destination_of, header_text, rfc3339
 
 _MESSAGE_ID, _KIND, _KEY, _CREATED_AT, _PAYLOAD = map(bulk, ("message_id", "kind", "key", "created_at", "payload"))
 
+PAGE: Final = 200
+"""Entries that are read back at once."""
 
 _RESERVED: Final = frozenset({"queues", "schedule", "retry", "dead", "processes"})
 _RESERVED_PREFIXES: Final = ("queue:", "stat:", "outbox-relay:")
@@ -50,6 +53,8 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
     """The stream's key."""
     maxlen: int | None = Field(default=None, ge=1)
     """About how many entries a stream keeps (`MAXLEN ~`), read or not. None: all of them."""
+    consumer_groups: tuple[str, ...] = ()
+    """A hand-over from this sink waits until these groups have acknowledged its messages."""
 
     @field_validator("stream")
     @classmethod
@@ -61,7 +66,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
         return stream
 
 
-class RedisStreamSink(RedisSink[RedisStreamOptions]):
+class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
     """Adds messages to streams."""
 
     Options = RedisStreamOptions
@@ -70,6 +75,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions]):
         super().__init__(config)
         if config.options.stream.text == "{sink}" and not is_stream_name(config.name):
             raise BadOption("stream", f"{NAMES}; here the sink's name is the stream's")
+        if config.options.consumer_groups and self.sole_destination is None:
+            raise BadOption("consumer_groups", "this key only with one stream for all messages")
         self._envelope = structured(config)
 
     def fingerprint(self) -> str:
@@ -81,7 +88,7 @@ class RedisStreamSink(RedisSink[RedisStreamOptions]):
         return self.config.name if stream.text == "{sink}" else stream.constant
 
     def key_of(self, message: Message) -> str:
-        return self.config.options.stream.render(message, self.config.name)
+        return destination_of(message, self.config.options.stream.render(message, self.config.name))
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
@@ -104,6 +111,52 @@ class RedisStreamSink(RedisSink[RedisStreamOptions]):
             return command, *_entry(message, headers)
 
         return push
+
+    def ledger_argument(self, ledger: str) -> str:
+        return "positions"
+
+    def receipt(self, message: Message, plan: Plan) -> Receipt:
+        data = message.data if self._envelope is None else self._envelope.wrap(message).value
+        return Receipt(plan.destination(message.id), digest(data), plan.positions.get(message.id))
+
+    def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
+        self.open()
+        start, last = str(max(since_ms, 0)), self._last_id(destination)
+        while entries := self._read("XRANGE", destination, start, last, "COUNT", PAGE):
+            for position, flat in entries:
+                fields = _fields(flat)
+                yield Stored(fields.get(b"message_id", b""), digest(fields.get(b"payload")), 0, position.decode())
+            start = f"({entries[-1][0].decode()}"
+
+    @classmethod
+    def consumer_groups(cls, options: RedisStreamOptions) -> Sequence[str]:
+        return options.consumer_groups
+
+    def checkpoint(self) -> Callable[[], bool]:
+        self.open()
+        stream = self.sole_destination or ""
+        last = self._last_id(stream)
+        return lambda: all(self._has_passed(stream, group, last) for group in self.config.options.consumer_groups)
+
+    def _has_passed(self, stream: str, group: str, last: bytes) -> bool:
+        groups = map(_fields, self.fence.read(stream, request("XINFO", "GROUPS", stream)))
+        read = next((one[b"last-delivered-id"] for one in groups if one[b"name"] == group.encode()), None)
+        if read is None:
+            raise SinkUnavailable(f"stream {stream} has no consumer group {group}", unknown=False)
+        unread = self._read("XRANGE", stream, b"(" + read, last, "COUNT", 1)
+        return not unread and not self._read("XPENDING", stream, group, "-", last, 1)
+
+    def _last_id(self, stream: str) -> bytes:
+        entries = self._read("XREVRANGE", stream, "+", "-", "COUNT", 1)
+        return bytes(entries[0][0]) if entries else b"0-0"
+
+    def _read(self, command: str, stream: str, *arguments: Argument) -> Any:
+        return self.fence.read(stream, request(command, stream, *arguments))
+
+
+def _fields(answer: list[Any] | dict[bytes, Any]) -> dict[bytes, Any]:
+    """Names and values, which protocol 2 sends as one list."""
+    return answer if isinstance(answer, dict) else dict(zip(answer[::2], answer[1::2], strict=True))
 
 
 def _xadd(stream: str, maxlen: int | None) -> Command:

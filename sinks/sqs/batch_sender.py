@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 from sinks.base import DELIVERED, Batch, Hold, Outcome, SinkConfig
 from sinks.events import Events
 from sinks.key_order import BatchOutcomes
+from sinks.receipts import Receipt, digest
 from sinks.sqs.call_planner import CallPlanner
 from sinks.sqs.client import Queue, SqsClient
 from sinks.sqs.entries import Entry, EntryMaker
@@ -152,6 +153,8 @@ class BatchSender:
         try:
             answer = future.result()
         except (Refused, NotSent) as error:
+            if isinstance(error, Refused) and error.cause is Cause.UNAVAILABLE:
+                self._doubt(call)
             if isinstance(error, Refused) and error.cause is Cause.CONTENT:
                 self._content_refused(call, error)
             else:
@@ -165,14 +168,14 @@ class BatchSender:
         queue = call[0].queue
         taken, failed = read_answer(answer)
         asked = {str(number) for number in range(len(call))}
-        if strange := (taken | failed.keys()) - asked:
+        if strange := (taken.keys() | failed.keys()) - asked:
             log.warning(
                 "queue %s: the answer has %d entries that were not sent",
                 queue,
                 len(strange),
                 code="sqs_unexpected_entries",
             )
-        if not asked & (taken | failed.keys()):
+        if not asked & (taken.keys() | failed.keys()):
             self._unanswered(call, Unanswered("the answer contains none of the messages"))
             return
         for number, entry in enumerate(call):
@@ -180,12 +183,14 @@ class BatchSender:
                 outcome = self._of_failed(entry, failed[str(number)])
             elif str(number) in taken:
                 outcome = DELIVERED
+                self._receipt(entry, taken[str(number)])
             else:
                 outcome = NOT_SPOKEN_OF
+                self._doubt([entry])
             self._outcomes[entry.position] = outcome
-        if asked & taken:
+        if asked & taken.keys():
             self.failures.takes.add(queue)
-        if asked <= taken:
+        if asked <= taken.keys():
             self._client.pace(queue).took()
         self._planner.ended(call)
 
@@ -194,6 +199,7 @@ class BatchSender:
         if not isinstance(outcome, Hold):
             return outcome
         if failed_inside(failure):
+            self._doubt([entry])
             self.failures.failed_inside[entry.position] = (entry.queue, outcome)
         else:
             # As if the whole call had been refused: nothing else goes to this queue now.
@@ -210,7 +216,17 @@ class BatchSender:
         self._all(call, refused_alone(error, call[0].size, self._limit(call[0].queue)))
 
     def _unanswered(self, call: list[Entry], error: Exception) -> None:
+        self._doubt(call)
         self._all(call, self.failures.unanswered(error))
+
+    def _receipt(self, entry: Entry, sqs_id: str) -> None:
+        if self._batch.receipts is not None:
+            message = self._batch.messages[entry.position]
+            self._batch.receipts.by_id[message.id] = Receipt(entry.queue, digest(message.data), sqs_id)
+
+    def _doubt(self, entries: Iterable[Entry]) -> None:
+        if self._batch.receipts is not None:
+            self._batch.receipts.in_doubt.update(self._batch.messages[entry.position].id for entry in entries)
 
     def _note(self, error: SqsError, queue: str) -> Outcome:
         if not isinstance(error, Refused):

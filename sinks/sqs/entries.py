@@ -28,7 +28,7 @@ from sinks.base import Batch, Message, Outcome, Reject, Retry, SinkConfig, Unsen
 from sinks.envelopes.cloudevents import structured
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
 from sinks.template import Template, TemplateError
-from sinks.wire import DUE_AT, digits_kept, due_at, header_text, rfc3339
+from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, header_text, rfc3339
 
 LONGEST_DELAY_S: Final = 900
 """`DelaySeconds` at most; botocore's service model."""
@@ -122,7 +122,7 @@ class EntryMaker:
     def queue_of(self, message: Message) -> str:
         """Raises `Unsendable` if the template gives no queue."""
         try:
-            queue = self._queue.render(message, self._sink)
+            queue = destination_of(message, self._queue.render(message, self._sink))
         except TemplateError as error:
             raise Unsendable(f"queue: {error}") from None
         if not is_queue(queue):

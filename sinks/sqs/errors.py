@@ -178,9 +178,9 @@ def too_large(size: int, limit: int, said: str = "") -> Reject:
     return Reject(describe(f"too large: {size} bytes, limit {limit}", said))
 
 
-def read_answer(answer: Mapping[str, Any]) -> tuple[set[str], dict[str, Refused]]:
-    """The ids of entries that were taken, and the errors of those that were not (`BatchResultErrorEntry`)."""
-    taken = {str(entry.get("Id")) for entry in answer.get("Successful") or ()}
+def read_answer(answer: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Refused]]:
+    """By entry: SQS's ids of those that were taken, and the errors of the others (`BatchResultErrorEntry`)."""
+    taken = {str(entry.get("Id")): str(entry.get("MessageId")) for entry in answer.get("Successful") or ()}
     return taken, {str(entry.get("Id")): _entry_error(entry) for entry in answer.get("Failed") or ()}
 
 

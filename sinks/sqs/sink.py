@@ -22,6 +22,7 @@ class SqsSink(Sink[SqsOptions]):
     """Ten messages a call, several calls in flight. boto3's own retries are off: the relay alone sends again."""
 
     Options = SqsOptions
+    shadows = True
 
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
         """Raises `ValueError` if boto3 does not know an option of `client`."""

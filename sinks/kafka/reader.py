@@ -1,0 +1,130 @@
+"""Reads a sink's topics as a consumer of committed records does. It joins no group and commits nothing."""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from typing import Any, Final
+
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
+
+from sinks.base import SinkConfig, SinkUnavailable
+from sinks.kafka.client import SLICE_S
+from sinks.kafka.errors import describe, error_of, library_log
+from sinks.kafka.options import KafkaOptions
+from sinks.kafka.records import MESSAGE_ID
+from sinks.receipts import Stored, digest
+
+Offsets = dict[tuple[str, int], int]
+"""By topic and partition."""
+
+RECORDS: Final = 1000
+"""At once."""
+ID_HEADERS: Final = {"raw": MESSAGE_ID, "debezium": "id", "cloudevents": "ce_id", "cloudevents-structured": "ce_id"}
+_STRUCTURED_ID: Final = re.compile(rb'\{"specversion":"1.0","id":"([^"]*)"')
+_READING: Final = {
+    "enable.auto.commit": False,
+    "allow.auto.create.topics": False,
+    "auto.offset.reset": "earliest",
+    "fetch.wait.max.ms": 20,
+    "fetch.queue.backoff.ms": 20,
+    "queued.max.messages.kbytes": 8192,
+    "log_level": 2,  # else it complains of each option that is for producers
+}
+
+
+class Reader:
+    """`options`: those of the sink's producers. Every method raises `SinkUnavailable` if Kafka does not answer."""
+
+    def __init__(self, options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> None:
+        self._options = {**options, **_READING}
+        self._config = config
+        self._timeout = config.send_timeout
+
+    def read_back(self, topic: str, since_ms: int) -> Iterator[Stored]:
+        header = ID_HEADERS[self._config.options.envelope]
+        with self._consumer("read_uncommitted") as consumer:
+            ends = self._ends(consumer, topic)
+            times = [TopicPartition(*where, max(since_ms, 0)) for where in ends]
+            found = consumer.offsets_for_times(times, self._timeout) if times else []
+        starts = {where: offset for where, offset in _offsets(found).items() if offset >= 0}
+        for record in self._between(starts, ends):
+            value, partition = record.value(), record.partition()
+            message_id = dict(record.headers() or ()).get(header) or _structured_id(value)
+            yield Stored(message_id, digest(value), partition, f"{partition}:{record.offset()}")
+
+    def checkpoint(self) -> Callable[[], bool]:
+        with self._consumer("read_uncommitted") as consumer:
+            ends = self._ends(consumer, self._config.options.topic.constant or "")
+        return lambda: all(self._has_passed(group, ends) for group in self._config.options.consumer_groups)
+
+    def _has_passed(self, group: str, ends: Offsets) -> bool:
+        with self._consumer("read_committed", group) as consumer:
+            found = consumer.committed([TopicPartition(*where) for where in ends], self._timeout) if ends else []
+        starts = {where: OFFSET_BEGINNING if offset < 0 else offset for where, offset in _offsets(found).items()}
+        # Offsets alone do not tell: a consumer does not commit past the marker that ends a transaction.
+        return next(self._between(starts, ends), None) is None
+
+    def _ends(self, consumer: Consumer, topic: str) -> Offsets:
+        """Of the partitions that hold records; open transactions count."""
+        found = consumer.list_topics(topic, self._timeout).topics[topic]
+        if found.error is not None and found.error.name() != "UNKNOWN_TOPIC_OR_PART":
+            raise KafkaException(found.error)
+        ends: Offsets = {}
+        for partition in found.partitions:
+            low, high = consumer.get_watermark_offsets(TopicPartition(topic, partition), self._timeout)
+            if low < high:
+                ends[topic, partition] = high
+        return ends
+
+    def _between(self, starts: Offsets, ends: Offsets) -> Iterator[Any]:
+        left = {where for where, start in starts.items() if start < ends[where]}
+        if not left:
+            return
+        with self._consumer("read_committed") as consumer:
+            consumer.assign([TopicPartition(*where, starts[where]) for where in left])
+            heard_at = time.monotonic()
+            while left:
+                records: list[Any] = consumer.consume(RECORDS, SLICE_S)
+                for record in records:
+                    if _is_data(record) and record.offset() < ends[record.topic(), record.partition()]:
+                        yield record
+                        heard_at = time.monotonic()
+                reached = _offsets(consumer.position([TopicPartition(*where) for where in left]))
+                left = {where for where in left if reached[where] < ends[where]}
+                # Kafka ends the open transaction of a killed relay within two send time-outs.
+                if left and time.monotonic() - heard_at > 3 * self._timeout:
+                    reason = "topic {}, partition {}: no answer, or an open transaction hides its last records"
+                    raise SinkUnavailable(reason.format(*min(left)), unknown=False)
+
+    @contextmanager
+    def _consumer(self, isolation: str, group: str | None = None) -> Iterator[Consumer]:
+        own = {"isolation.level": isolation, "group.id": group or f"outbox-relay.{self._config.name}"}
+        try:
+            with closing(Consumer({**self._options, **own}, logger=library_log)) as consumer:
+                consumer.poll(0)  # With OAUTHBEARER this fetches the token.
+                yield consumer
+        except KafkaException as error:
+            raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
+
+
+def _is_data(record: Any) -> bool:
+    """Raises `KafkaException` for an error. Reading needs no group, so one that is denied is no error."""
+    error = record.error()
+    if error is not None and error.name() != "GROUP_AUTHORIZATION_FAILED":
+        raise KafkaException(error)
+    return error is None
+
+
+def _offsets(partitions: list[TopicPartition]) -> Offsets:
+    for one in partitions:
+        if one.error is not None:
+            raise SinkUnavailable(f"topic {one.topic}: {describe(one.error)}", unknown=False)
+    return {(one.topic, one.partition): one.offset for one in partitions}
+
+
+def _structured_id(value: bytes | None) -> bytes:
+    found = _STRUCTURED_ID.match(value or b"")
+    return found[1] if found else b""
