@@ -12,6 +12,7 @@ from typing import Any, LiteralString
 from psycopg import Connection
 
 from relay.admin.difference import Difference, difference
+from relay.adopt.moving import like
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
 from relay.database.locks import Say, with_patience
@@ -78,7 +79,7 @@ def _apply(database: Database, settings: Settings, may_remove: Collection[tuple[
         changes = difference(conn.execute, settings)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("sinks or routes were changed meanwhile; nothing was applied: run it again")
-        if any(_leaves_messages(change.old, change.new) for change in changes.sinks):
+        if changes.handovers or any(_leaves_messages(change.old, change.new) for change in changes.sinks):
             conn.execute(statement("admin/apply/lock_writers"))
             refuse(lambda sql, params: conn.execute(sql, params).fetchall(), changes)
         _write(conn, changes)
@@ -137,6 +138,9 @@ def _write(conn: Connection[Any], changes: Difference) -> None:
         conn.execute(statement("admin/apply/write_routes"), _columns(routes))
     if gone_sinks:
         conn.execute(statement("admin/apply/delete_sinks"), _columns(gone_sinks))
+    for one in changes.handovers:
+        patterns = {"old_kinds": like(one.old_kinds), "new_kinds": like(one.new_kinds)}
+        conn.execute(statement("handover/begin"), one._asdict() | patterns)
 
 
 def _columns(rows: list[Any]) -> dict[str, list[Any]]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
@@ -22,6 +24,7 @@ class SinkRow(NamedTuple):
     max_attempts: int
     hand_over: int | None
     strict: bool
+    awaits_consumers: bool = False
 
     @property
     def key(self) -> tuple[Any, ...]:
@@ -49,6 +52,16 @@ class Change(NamedTuple, Generic[T]):
     new: T | None
 
 
+class Handover(NamedTuple):
+    """Buckets that a route of one ordered sink loses to a route of another."""
+
+    old_sink: str
+    old_kinds: str
+    new_sink: str
+    new_kinds: str
+    buckets: list[int]
+
+
 @dataclass(frozen=True, slots=True)
 class Difference:
     """Rows that an apply writes."""
@@ -57,6 +70,7 @@ class Difference:
     routes: list[Change[RouteRow]]
     wanted: list[RouteRow]
     """Every route of the file."""
+    handovers: list[Handover]
 
     def __iter__(self) -> Iterator[Change[SinkRow] | Change[RouteRow]]:
         yield from self.sinks
@@ -86,7 +100,14 @@ def difference(query: Query, settings: Settings) -> Difference:
     if there and not settings.sinks:
         raise UsageError("expected sinks in the configuration, got none: is it the right file, and where it should be?")
     sinks = [
-        SinkRow(sink.name, sink.shards, sink.max_attempts, sink.sink_class.hand_over_s(sink.options), sink.strict)
+        SinkRow(
+            sink.name,
+            sink.shards,
+            sink.max_attempts,
+            sink.sink_class.hand_over_s(sink.options),
+            sink.strict,
+            sink.awaits_consumers,
+        )
         for sink in settings.sinks.values()
     ]
     routes = [RouteRow(route.kind, route.sink, *route.share, route.shadow) for route in settings.routes]
@@ -95,11 +116,36 @@ def difference(query: Query, settings: Settings) -> Difference:
         raise UsageError(
             f"expected one route for kind {twice.kind}, sink {twice.sink} and share from {twice.lo}, got several"
         )
-    return Difference(
-        _changes(there, sinks),
-        _changes(map(RouteRow._make, query(statement("admin/apply/configured_routes"))), routes),
-        routes,
-    )
+    old = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
+    # Also from a sink that is removed: it is empty, but its buckets may still wait for a third one.
+    ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}
+    return Difference(_changes(there, sinks), _changes(old, routes), routes, _handovers(old, routes, ordered))
+
+
+def _handovers(old: list[RouteRow], new: list[RouteRow], ordered: set[str]) -> list[Handover]:
+    lost, gained = _only_in(old, new), _only_in(new, old)
+    return [
+        Handover(old_sink, old_kinds, new_sink, new_kinds, sorted(gone & come))
+        for (old_sink, old_kinds), gone in lost.items()
+        for (new_sink, new_kinds), come in gained.items()
+        if gone & come and old_sink != new_sink and {old_sink, new_sink} <= ordered and _overlap(old_kinds, new_kinds)
+    ]
+
+
+def _only_in(these: list[RouteRow], others: list[RouteRow]) -> dict[tuple[str, str], set[int]]:
+    """Buckets, by sink and pattern."""
+    buckets: defaultdict[tuple[str, str], set[int]] = defaultdict(set)
+    for route in these:
+        buckets[route.sink, route.kind].update(range(route.lo, route.hi))
+    for route in others:
+        buckets[route.sink, route.kind].difference_update(range(route.lo, route.hi))
+    return buckets
+
+
+def _overlap(one: str, other: str) -> bool:
+    """Whether a kind may match both patterns, by how they begin and end. A wrong yes only makes keys wait a little."""
+    a, b = (re.split(r"[*?]", pattern) for pattern in (one, other))
+    return (a[0].startswith(b[0]) or b[0].startswith(a[0])) and (a[-1].endswith(b[-1]) or b[-1].endswith(a[-1]))
 
 
 def _changes(there: Iterable[T], wanted: Iterable[T]) -> list[Change[T]]:

@@ -106,7 +106,7 @@ def take_stock(
     library: Library = adoption.at
     with database.transaction() as conn:
         counts = _counts(conn, adoption)
-        limits = {**library.values(), **filters(adoption), "limit": sample, "bytes": SAMPLE_BYTES}
+        limits = {**library.values(), **filters(adoption), "limit": sample, "bytes": SAMPLE_BYTES, "copying": False}
         jobs = _rows(conn, "sample", library, "sample", limits)
         schema, table = library.table
         cursor = conn.cursor(row_factory=dict_row)

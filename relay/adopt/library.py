@@ -27,7 +27,8 @@ that mean themselves are doubled. Ids are text on our side, whatever they are in
     before `finish`; the file may be missing.
 `sample`: reads up to `limit` jobs that the mover would take at some time, due or not, the oldest first, and locks
     nothing. Parameters: `limit`, `queues`, `kinds`. Answers the columns of `TAKEN`, and `age`: seconds since the job
-    was written, null where the table does not tell.
+    was written, null where the table does not tell. For shadow copies `copying` (boolean) is true, and `{jobs}` is a
+    subquery of rows as they were inserted: then locks and other tables must not leave out a job that has run since.
 `inventory`: counts by kind and queue, for `queues` and `kinds`. Answers the columns of `COUNTED`.
 `workers`: the library's own workers that are alive now; the file is missing where that cannot be told. Answers the
     columns of `Worker`.
@@ -150,9 +151,9 @@ class Library:
         """Types of columns, by table: see `columns`."""
         return {relation: self.columns.get(name, {}) for name, relation in self.relations().items()}
 
-    def statement(self, name: str) -> Composed:
+    def statement(self, name: str, **instead: Composable) -> Composed:
         """One of its statements, with its placeholders filled in."""
-        return SQL(self._text(name)).format(**self.names())
+        return SQL(self._text(name)).format(**{**self.names(), **instead})
 
     def has(self, name: str) -> bool:
         """Whether it has such a statement: some may be missing."""

@@ -17,6 +17,7 @@ from psycopg import errors as pg
 from relay.adopt import catalog
 from relay.adopt.library import Library
 from relay.adopt.moving import Batch, move
+from relay.adopt.shadow import copy
 from relay.adopt.staying import MOST, Staying
 from relay.adopt.writing import Course
 from relay.backoff import Backoff
@@ -99,12 +100,12 @@ class Mover:
         self.moved += batch.moved
         new = self._staying.note(batch.left)
         self._note(self._too_many() if batch.left and not new else None)
-        self.idle = not batch.moved and not new
+        self.idle = not (batch.moved or batch.copied or new)
         if self.idle:
             self._pause = min(self._pause * 2, LONGEST_S) * random.uniform(0.8, 1.0)
             return max(self._pause, min((time.monotonic() - started) / LOOKING, LONGEST_LOOK_S))
         self._pause = SHORTEST_S
-        if batch.moved:
+        if batch.moved or batch.copied:
             self._moved()
         return 0.0
 
@@ -124,38 +125,35 @@ class Mover:
         """Why nothing may be moved, if so; and the batch, None where there is no room for one."""
         library: Library = self.adoption.at
         with self._database.transaction() as conn:
-            is_free, *_ = conn.execute(statement("adopt/begin"), {"adoption": self.adoption.name}).fetchone() or (
-                False,
-            )
+            ((is_free, *_),) = conn.execute(statement("adopt/begin"), {"adoption": self.adoption.name})
             if not is_free:  # Its share is being changed.
                 return None, None
             if self._checked != self._database.connections:
                 self._check(conn)
             asked = {"sink": self.adoption.sink, "adoption": self.adoption.name, "most": self.adoption.ahead}
             row = conn.execute(statement("adopt/waiting"), asked).fetchone()
-            waiting, paused, share, may_return = row or (None, None, None, False)
-            self._course = Course(self._share if share is None else share, may_return)
+            waiting, paused, share, may_return, shadow = row or (None, None, None, False, False)
+            self._course = Course(self._share if share is None else share, may_return, shadow)
             if waiting is None:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
-            if not self._course.share:
+            if not (self._course.share or shadow):
                 return None, Batch()
             if paused is not None or waiting >= self.adoption.ahead:
                 return None, None
+            limit = min(self.adoption.batch_messages, self.adoption.ahead - waiting)
+            if shadow:
+                return None, copy(conn, self.adoption, limit, self._course)
             if library.drain_first is not None:
                 workers = [name for name, _ in conn.execute(library.statement("workers"), library.values())]
                 if workers:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
-            limit = min(self.adoption.batch_messages, self.adoption.ahead - waiting)
             return None, move(conn, self.adoption, limit, self._staying.ids(), self._course)
 
     def _watch(self) -> None:
         if not self._course.may_return or time.monotonic() < self._watch_at:
             return
         self._watch_at = time.monotonic() + WATCH_EVERY_S
-        schema, table = self.adoption.at.table
-        asked = {"adoption": self.adoption.name, "schema": schema, "table": table}
-        for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
-            self._database.run(statement(name), asked)
+        watch(self._database, self.adoption)
 
     def _check(self, conn: psycopg.Connection[Any]) -> None:
         # Once a connection: a table that is changed later makes a statement fail, and that ends the connection.
@@ -177,6 +175,13 @@ class Mover:
             self._say_at = time.monotonic() + SAY_EVERY_S
             log.error("jobs are not moved", code="adoption_failed", adoption=self.adoption.name, reason=trouble)
         self.trouble = trouble
+
+
+def watch(database: Database, adoption: AdoptionSettings) -> None:
+    """Note who uses the native table of a cut-over now. Raises as `Database.query` does."""
+    schema, table = adoption.at.table
+    for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
+        database.run(statement(name), {"adoption": adoption.name, "schema": schema, "table": table})
 
 
 def _told(error: RelayError, library: Library) -> str:

@@ -13,7 +13,7 @@ from uuid import UUID, uuid5
 import psycopg
 from psycopg.adapt import Buffer, Loader
 from psycopg.rows import dict_row
-from psycopg.sql import SQL
+from psycopg.sql import SQL, Composed
 
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.library import Library
@@ -40,6 +40,8 @@ class Batch:
     """What became of one transaction."""
 
     moved: int = 0
+    copied: int = 0
+    """Rows that were looked at for shadow copies."""
     left: list[Left] = field(default_factory=list)
 
 
@@ -91,20 +93,18 @@ def take(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, staying: Sequence[str], share: int
 ) -> Iterator[Job | Left]:
     """Lock due jobs by the library's own rule; those that fit a batch."""
-    library: Library = adoption.at
+    asked = {"limit": limit, "staying": list(staying), "share": share, "scheduled": adoption.scheduled == "now"}
+    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, "bytes": adoption.batch_bytes})
+
+
+def read_jobs(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, jobs: Composed, asked: Mapping[str, Any]
+) -> Iterator[Job | Left]:
+    """Run a statement that answers the columns of `TAKEN`."""
     cursor = conn.cursor(row_factory=dict_row)
     cursor.adapters.register_loader("text", LenientText)
-    asked = {
-        **library.values(),
-        **filters(adoption),
-        "limit": limit,
-        "staying": list(staying),
-        "share": share,
-        "scheduled": adoption.scheduled == "now",
-        "bytes": adoption.batch_bytes,
-        "message_bytes": adoption.message_bytes,
-    }
-    cursor.execute(SQL(statement("adopt/take")).format(take=library.statement("take")), asked)
+    values = {**adoption.at.values(), **filters(adoption), "message_bytes": adoption.message_bytes, **asked}
+    cursor.execute(SQL(statement("adopt/take")).format(take=jobs), values)
     for row in cursor.fetchall():
         size, body = row.pop("size"), row.pop("body")
         if body is not None:

@@ -45,6 +45,7 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
         )
     if ids and library.has("restored"):
         conn.execute(library.statement("restored"), {**library.values(), "ids": ids})
+    conn.execute(statement("adopt/leave_schema"))
     return back
 
 

@@ -18,7 +18,7 @@ from relay.statements import statement
 
 MOST_ATTEMPTS: Final = 2**31 - 2
 
-_GUILTY: Final = (
+GUILTY: Final = (
     psycopg.DataError,
     psycopg.IntegrityError,
     pg.ProgramLimitExceeded,
@@ -34,7 +34,9 @@ class Course(NamedTuple):
     share: int = 100
     """Percentage of the jobs that move."""
     may_return: bool = False
-    """Whether messages keep what makes jobs of them again."""
+    """Whether messages keep what makes jobs of them again, and enter the ledger."""
+    shadow: bool = False
+    """Whether the messages are copies of jobs that stay."""
 
 
 ALL: Final = Course()
@@ -69,7 +71,7 @@ def write(
     except _Unrouted as error:
         yield from ((message_id, "no route matches its kind") for message_id in error.message_ids)
         yield from write(conn, adoption, [one for one in moves if one.message_id not in error.message_ids], course)
-    except _GUILTY as error:
+    except GUILTY as error:
         half = len(moves) // 2
         if half:
             yield from write(conn, adoption, moves[:half], course)
@@ -93,7 +95,9 @@ def _insert(
         "attempts": [min(max(one.job.attempts, 0), MOST_ATTEMPTS) for one in moves],
         "max_attempts": [one.job.max_attempts for one in moves],
         "ids": [one.job.id for one in moves],
-        "save": course.may_return,
+        "adoption": adoption.name,
+        "ledger": course.may_return,
+        "save": course.may_return and not course.shadow,
     }
     insert = SQL(statement("adopt/insert")).format(save=saving(adoption.at))
     return {message_id for (message_id,) in conn.execute(insert, columns)}

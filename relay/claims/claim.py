@@ -12,6 +12,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import EPOCH_2000_US
 from relay.database.unreadable import Unreadable, headers_of
 from sinks.base import Message
+from sinks.receipts import Receipts
 
 NO_HEADERS: Mapping[str, Any] = {}
 
@@ -121,11 +122,15 @@ class Claim:
     """Bytes of all payloads and bodies."""
     unsent: dict[int, str] = field(default_factory=dict)
     """Ids of messages that are given up unsent, and why: unreadable, or their last attempt died with its relay."""
+    receipts: Receipts | None = None
+    """What its sink notes for the ledger; None outside of a cut-over."""
     ordered: bool = False
     """Whether shards are claimed as a whole. What follows is of such a claim only."""
     shards: tuple[int, ...] = ()
     waiting: list[Row] = field(default_factory=list)
     """Not to be sent, as an earlier message of its key waits."""
+    handed_over: Mapping[int, str] = field(default_factory=dict)
+    """Ids of messages that wait for earlier ones in another sink, and the reason."""
     stuck: bool = False
     """Whether a key of it is in relay.stuck_keys."""
     snapshot: Snapshot | None = None
@@ -167,7 +172,7 @@ def claim_of(rows: list[Row], token: UUID, settings: SinkSettings, claimed_us: i
         limit = settings.message_bytes
         unsent.update((row.id, too_large(row.size, limit)) for row in rows if row.size > limit)
     messages = [row.message(unsent) for row in rows]
-    return Claim(token, settings.name, rows, messages, claimed_us, size_of(rows), unsent, settings.ordered)
+    return Claim(token, settings.name, rows, messages, claimed_us, size_of(rows), unsent, ordered=settings.ordered)
 
 
 def too_large(size: int, largest: int) -> str:

@@ -13,6 +13,8 @@ from sinks.base import ARRIVED, DELIVERED, Batch, Cancellation, Delivered, Hold,
 LONGEST_REASON = 500
 """Characters."""
 LONGEST_WAIT_S = 365 * 86_400.0
+HANDOVER_S = 600.0
+"""The end of a hand-over releases its keys. One that it missed is looked at again after this time."""
 
 
 def validate(outcomes: Sequence[Any]) -> Sequence[Outcome]:
@@ -44,10 +46,22 @@ def _validate(outcome: Any) -> Outcome:
 def not_sent(claim: Claim, held_back: Mapping[int, Outcome], *, fenced: bool) -> dict[int, Outcome]:
     """Outcomes, by position, of the messages of a claim that the sink is not given. What is given up unsent is for a
     fenced sink only, which asks its broker about it."""
-    decided = dict(held_back)
+    decided = {**held_back, **_handed_over(claim)}
     if claim.unsent and not fenced:
         reasons = ((at, claim.unsent.get(message.id)) for at, message in enumerate(claim.messages))
         decided.update((at, Reject(sanitize(reason))) for at, reason in reasons if reason is not None)
+    return decided
+
+
+def _handed_over(claim: Claim) -> dict[int, Outcome]:
+    """A message that waits for another sink makes its key wait, whatever the kinds of the later ones."""
+    decided: dict[int, Outcome] = {}
+    waiting: dict[str | None, Outcome] = {}
+    for at, row in enumerate(claim.rows if claim.handed_over else ()):
+        if row.id in claim.handed_over:
+            waiting.setdefault(row.key, Retry(claim.handed_over[row.id], HANDOVER_S, counted=False))
+        if row.key in waiting:
+            decided[at] = waiting[row.key]
     return decided
 
 
@@ -62,7 +76,8 @@ def batch_of(
     """What the sink is given of a claim: all that is not decided."""
     messages = [one for at, one in enumerate(claim.messages) if at not in decided] if decided else claim.messages
     withdrawn = frozenset(one.id for one in messages if one.id in claim.unsent) if claim.unsent else frozenset[int]()
-    return Batch(claim.token, messages, claim.claimed_us, tuple(settled), withdrawn, Cancellation(lost, stopping))
+    cancellation = Cancellation(lost, stopping)
+    return Batch(claim.token, messages, claim.claimed_us, tuple(settled), withdrawn, cancellation, claim.receipts)
 
 
 def whole(claim: Claim, outcomes: Sequence[Outcome], decided: Mapping[int, Outcome]) -> Sequence[Outcome]:

@@ -18,6 +18,7 @@ from relay.claims.circuit import Circuit
 from relay.claims.claim import Claim, LostClaim, Row
 from relay.claims.ctid import Ctids, bits_of, lock_rows
 from relay.claims.destinations import Destinations
+from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
 from relay.claims.scan import BatchSizer, StartHint
 from relay.claims.settlement import Settlement, decide
@@ -28,6 +29,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.statements import statement
 from sinks.base import Outcome
+from sinks.receipts import Receipt, Receipts, digest
 
 
 class Shared:
@@ -77,6 +79,12 @@ class Queue(ABC):
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         """Claim up to `limit` ready messages; None where there are none. The token must be fresh."""
 
+    def ask_for_receipts(self, claim: Claim) -> None:
+        """During a cut-over, give a claim that may have adopted jobs its `receipts`."""
+        if claim.unread is not None or any("adopted_from" in message.headers for message in claim.messages):
+            found = self._database.query(statement("ledger/name"))
+            claim.receipts = Receipts(found[0][0]) if found else None
+
     def read(self, claim: Claim, largest: int) -> None:
         """Read the data of a message that was claimed without it. Raises as `unread.read` does."""
         read(self._database, claim, largest)
@@ -97,6 +105,8 @@ class Queue(ABC):
         """
         with suppress(_AlreadyEnded), self._database.transaction() as conn:
             self._end(conn, claim.token)
+            if claim.receipts is not None:
+                _write_receipts(conn, claim, claim.receipts, settlement.delivered)
             if settlement.delivered:
                 _delete(conn, claim.sink, settlement.delivered)
             _write_undelivered(conn, claim, settlement, self._settings)
@@ -116,9 +126,9 @@ class Queue(ABC):
         with suppress(_AlreadyEnded), self._database.transaction() as conn:
             self._end(conn, claim.token)
             if unknown or died:
-                facts = {"delay": 0.0, "unknown": unknown, "died": died, "reason": reason, "token": claim.token}
-                ctids = lock_rows(conn, claim.sink, claim.rows)
-                conn.execute(statement("settle/settle_release"), facts | {"ctids": ctids})
+                _release(conn, claim, claim.rows, reason=reason, unknown=unknown, died=died)
+            elif claim.receipts is not None:
+                _write_receipts(conn, claim, claim.receipts, ())
 
     def close(self) -> None:
         self._database.close()
@@ -176,8 +186,31 @@ def _write_undelivered(
         arrived = {"sink": claim.sink, "ids": _ids(settlement.arrived), "message_ids": message_ids}
         conn.execute(statement("settle/note_arrived"), arrived)
     for (delay, reason), rows in settlement.uncounted.items():
-        facts = {"delay": delay, "unknown": False, "died": False, "reason": reason, "token": claim.token}
-        conn.execute(statement("settle/settle_release"), facts | {"ctids": lock_rows(conn, claim.sink, rows)})
+        _release(conn, claim, rows, reason=reason, delay=delay)
+
+
+def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], **facts: Any) -> None:
+    """`facts`: parameters of `settle_release.sql`."""
+    usual = {"delay": 0.0, "unknown": False, "died": False, "reason": None, "token": claim.token}
+    conn.execute(statement("settle/settle_release"), usual | facts | {"ctids": lock_rows(conn, claim.sink, rows)})
+
+
+def _write_receipts(conn: psycopg.Connection[Any], claim: Claim, receipts: Receipts, delivered: Sequence[Row]) -> None:
+    """Delivered messages enter the ledger. Those that the broker may have keep a token, so no rollback takes them."""
+    if delivered:
+        found = [receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
+        entries = {
+            "sink": claim.sink,
+            "ids": _ids(delivered),
+            "shards": [row.shard or 0 for row in delivered],
+            "digests": [one.digest for one in found],
+            "destinations": [one.destination for one in found],
+            "positions": [one.position and sanitize(one.position) for one in found],
+        }
+        conn.execute(statement("ledger/write"), entries)
+    in_doubt = receipts.in_doubt.difference(_ids(delivered))
+    if rows := [row for row in claim.rows if row.id in in_doubt and not row.prior_tokens]:
+        _release(conn, claim, rows, unknown=True)
 
 
 def _ids(rows: Sequence[Row]) -> list[int]:

@@ -95,7 +95,9 @@ class ShardQueue(Queue):
             "counts": [len(of_shard) for of_shard in ids.values()],
             "ids": Ids(chain.from_iterable(ids.values())),
         }
-        conn.execute(statement("claims/claim_shards"), noted)
+        if conn.execute(statement("claims/claim_shards"), noted).fetchone() == (True,):
+            asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
+            claim.handed_over = dict(conn.execute(statement("handover/waiting"), asked).fetchall())
 
 
 def _leave_out(claim: Claim) -> None:

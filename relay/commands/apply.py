@@ -75,6 +75,11 @@ def _show(
         row: Any = new or old
         title = f"route {row.kind} → {row.sink}" if "kind" in row._fields else f"sink {row.name}"
         click.echo(f"{_sign(old, new)} {title}: {was}{_words(row)}")
+    for one in changes.handovers:
+        click.echo(
+            f"hand-over of {counted(len(one.buckets), 'bucket')} of {one.new_kinds}: new messages in {one.new_sink} "
+            f"wait for the earlier ones in {one.old_sink}"
+        )
     for problem in repaired:
         click.echo(f"{'to repair' if dry_run else 'repaired'}: {problem}")
     if not changes and not repaired:
@@ -104,7 +109,8 @@ def _facts(row: Any) -> dict[str, Any]:
         return {"kind": row.kind, "sink": row.sink, "share": [row.lo, row.hi], "shadow": row.shadow}
     order = {"order": "key", "shards": row.shards, "strict": row.strict} if row.shards else {"order": "none"}
     schedule = "relay" if row.hand_over is None else "broker"
-    return {"sink": row.name, **order, "max_attempts": row.max_attempts, "schedule": schedule}
+    consumers = {"awaits_consumers": True} if row.awaits_consumers else {}
+    return {"sink": row.name, **order, **consumers, "max_attempts": row.max_attempts, "schedule": schedule}
 
 
 def _words(row: Any) -> str:

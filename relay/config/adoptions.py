@@ -50,8 +50,14 @@ class Gates(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
 
+    verified: Seconds = 86_400.0
+    """`relay verify` has found nothing in so long a time at 100 %."""
     quiet: Seconds = 86_400.0
-    """So long nobody but relays has written to the native table."""
+    """So long nobody but relays has used the native table."""
+    horizon: Seconds = 0.0
+    """No native job becomes due within this time."""
+    lag: Seconds = 0.0
+    """A native job may be due for so long: for producers that go on writing there."""
     deployed: bool = True
     """Whoever used that table has connected again since the last change of share."""
 
@@ -61,6 +67,8 @@ class CutoverSettings(BaseModel):
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
+    shadow: Literal["apart", "marked"] = "apart"
+    """Whether shadow copies go to destinations of their own, or only have their header."""
     gates: Gates = Gates()
 
 

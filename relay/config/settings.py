@@ -20,6 +20,7 @@ from relay.config.types import Bucket, Count, Lower, Seconds, Shards, Size, Url
 from relay.errors import DatabaseUnavailable
 from sinks.base import Sink, SinkConfig, SinkOptions
 from sinks.quantities import format_duration
+from sinks.receipts import Consumed
 
 BUCKETS: Final = 100
 """Shares of a route are counted in these."""
@@ -121,6 +122,11 @@ class SinkSettings(SinkKeys):
     def ordered(self) -> bool:
         """Whether a key's messages are sent in id order."""
         return self.order == "key"
+
+    @property
+    def awaits_consumers(self) -> bool:
+        """Whether a hand-over from this sink also waits for its consumers."""
+        return issubclass(self.sink_class, Consumed) and bool(self.sink_class.consumer_groups(self.options))
 
     @property
     def config(self) -> SinkConfig:

@@ -5,8 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from psycopg.sql import SQL
+
 from relay.adopt.inventory import KindCount
+from relay.adopt.mover import watch
+from relay.adopt.moving import filters
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
+from relay.cutover.shadow import has_trigger
 from relay.cutover.steps import State
 from relay.database.connection import Database
 from relay.statements import statement
@@ -34,14 +39,37 @@ def look_at_gates(
     asked = {"adoption": adoption.name}
     gates = (adoption.cutover or CutoverSettings()).gates
     yield Gate("share", state.share == 100, f"relays take {state.share} % of the jobs")
-    due = sum(count.due + count.running for count in native)
-    yield Gate("native", due == 0, f"{counted(due, 'job')} in the native table could run now, or run")
-    if gates.quiet:
-        seconds = max(database.query(statement("cutover/quiet"), asked)[0][0], 0.0)
-        found = f"nobody but relays has written to it for {format_duration(round(seconds))}"
-        yield Gate("quiet", seconds >= gates.quiet, f"{found}; asked for: {format_duration(gates.quiet)}")
+    yield _native(native, gates.lag)
+    if has_trigger(database, adoption):
+        yield Gate("shadow", False, f"its trigger is still there: relay cutover shadow {adoption.name} --off")
+    if gates.horizon:
+        soon = _due_within(database, adoption, gates.horizon)
+        yield Gate("horizon", not soon, f"native jobs due within {format_duration(gates.horizon)}: {soon:,}")
+    watch(database, adoption)
+    for name, wanted, words in (
+        ("verified", gates.verified, "relay verify has found nothing for"),
+        ("quiet", gates.quiet, "nobody but relays has used the native table for"),
+    ):
+        if wanted:
+            seconds = max(database.query(statement(f"cutover/gates/{name}"), asked)[0][0], 0.0)
+            yield Gate(name, seconds >= wanted, f"{words} {int(seconds):,} s of {format_duration(wanted)}")
     if gates.deployed:
-        old = database.query(statement("cutover/old_sessions"), asked)
+        old = database.query(statement("cutover/gates/old_sessions"), asked)
         names = ", ".join(name or role for role, name in old[:3])
         found = f"connections older than the last change of share: {names or 'none'}"
         yield Gate("deployed", not old, found)
+
+
+def _native(counts: list[KindCount], lag: float) -> Gate:
+    late = sum(one.due for one in counts if not lag or one.oldest_seconds is None or one.oldest_seconds >= lag)
+    jobs = late + sum(one.running for one in counts)
+    return Gate("native", not jobs, f"{counted(jobs, 'job')} in the native table could run now, or run")
+
+
+def _due_within(database: Database, adoption: AdoptionSettings, seconds: float) -> int:
+    asked = {**adoption.at.values(), **filters(adoption), "limit": None, "copying": False, "horizon": seconds}
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
+        query = SQL(statement("cutover/gates/horizon")).format(sample=adoption.at.statement("sample"))
+        ((jobs,),) = conn.execute(query, asked)
+    return int(jobs)

@@ -1,14 +1,15 @@
 """What waits in the relay goes back into the native table.
 
 Nothing of the sink may be claimed meanwhile, or a job could run on both sides. `relay.admin.reshard` has the means: it
-stops claims, waits for those that are under way, and lets the sink go on. Interrupted, the sink stays unclaimed until
-the same is run again.
+stops claims, waits for those that are under way, and lets the sink go on. If the process is killed, the sink stays
+halted until the same is run again.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -16,15 +17,19 @@ import psycopg
 
 from relay.admin import reshard
 from relay.adopt.way_back import restore
+from relay.adopt.writing import GUILTY
 from relay.config.adoptions import AdoptionSettings
 from relay.cutover import steps
 from relay.database.connection import Database
 from relay.database.locks import Say
-from relay.errors import ActionRequired
+from relay.errors import ActionRequired, RelayError
 from relay.statements import statement
 
 JOBS: Final = 1000
 """So many at once."""
+
+Version = list[tuple[Any, ...]]
+"""What `halted.sql` answers."""
 
 
 @dataclass
@@ -37,55 +42,90 @@ class RolledBack:
 
 
 def roll_back(
-    database: Database, adoption: AdoptionSettings, sink: str, *, say: Say, advance: Callable[[int], None]
+    database: Database,
+    adoption: AdoptionSettings,
+    sink: str,
+    *,
+    say: Say,
+    advance: Callable[[int], None],
+    force: bool = False,
 ) -> RolledBack:
-    """Relays take no more jobs, and put back those that wait. One that may have been sent already stays a message.
+    """Relays take no more jobs, and put back those that wait.
 
     Args:
         say: told what it waits for.
         advance: told how many more are back.
+        force: also those that may have been sent already; else they stay messages.
 
     Raises:
         ActionRequired: there is no such cut-over, or a trigger of the native table is in the way.
     """
+    line = steps.set_share(database, adoption.name, 0, step="rollback")
+    asked = {"sink": sink, "adoption": adoption.name, "force": force}
+    done = RolledBack()
+    with _halted(database, sink, say) as version:
+        before = -1
+        # Who rewrites the table, or a message, moves it to a page that was looked at already.
+        while done.back > before:
+            before = done.back
+            done.refused.clear()
+            for first in range(0, reshard.pages(database), reshard.PAGES):
+                pages = {**asked, "first": f"({first},0)", "past": f"({first + reshard.PAGES},0)"}
+                back = _put_pages_back(database, adoption, pages, version, done.refused)
+                done.back += back
+                advance(back)
+    steps.add_figures(database, line, {"back": done.back, "refused": done.refused.total(), "force": force})
+    return done
+
+
+@contextmanager
+def _halted(database: Database, sink: str, say: Say) -> Iterator[Version]:
+    """Nothing of the sink is claimed inside the block, as long as its row has this version."""
     there = reshard.look(database, sink)
     if there is None:
         raise ActionRequired(f'sink "{sink}" is not in the database; run: relay apply')
     shards, _ = there
-    steps.set_share(database, adoption.name, 0, step="rollback", figures={})
     reshard.begin(database, sink, shards, say=say)
-    reshard.wait(database, sink, say=say)
-    done = RolledBack()
-    # Who rewrites the table, or a message, moves it to a page that was looked at already.
-    while _pass(database, adoption, sink, done, advance):
-        pass
+    version: Version = []
+    resumed = False
+    try:
+        version = database.query(statement("cutover/rollback/halted"), {"sink": sink})
+        reshard.wait(database, sink, say=say)
+        yield version
+        resumed = _resume(database, sink, shards, version)
+        if not resumed:
+            raise _changed(sink)
+    finally:
+        with suppress(RelayError):
+            resumed = resumed or _resume(database, sink, shards, version)
+        if not resumed:
+            say(f'deliveries to sink "{sink}" may be halted until a rollback has finished: run it again')
+
+
+def _resume(database: Database, sink: str, shards: int, version: Version) -> bool:
+    """False if another command has halted the sink since: that one lets it go on."""
+    if not version or database.query(statement("cutover/rollback/halted"), {"sink": sink}) != version:
+        return False
+    database.run(statement("cutover/rollback/release_keys"), {"sink": sink})
     while not reshard.finish(database, sink, shards):
         for _ in reshard.move(database, sink):
             pass
-    return done
+    return True
 
 
-def _pass(
-    database: Database, adoption: AdoptionSettings, sink: str, done: RolledBack, advance: Callable[[int], None]
+def _changed(sink: str) -> ActionRequired:
+    return ActionRequired(f'another command changed sink "{sink}" during the rollback; no job was lost: run it again')
+
+
+def _put_pages_back(
+    database: Database, adoption: AdoptionSettings, pages: dict[str, Any], version: Version, refused: Counter[str]
 ) -> int:
-    """Go through the table once; returns how many jobs are back."""
-    before = done.back
-    done.refused.clear()
-    for first in range(0, reshard.pages(database), reshard.PAGES):
-        asked = {
-            "first": f"({first},0)",
-            "past": f"({first + reshard.PAGES},0)",
-            "sink": sink,
-            "adoption": adoption.name,
-        }
-        with database.transaction() as conn:
-            # In one transaction, so that the places stay where they are: nobody can rewrite the table.
-            places = [place for (place,) in conn.execute(statement("cutover/returning"), asked)]
-            for start in range(0, len(places), JOBS):
-                back = _put_back(conn, adoption, places[start : start + JOBS], done.refused)
-                done.back += back
-                advance(back)
-    return done.back - before
+    # In one transaction, so that the places stay where they are: nobody can rewrite the table.
+    with database.transaction() as conn:
+        if not version or conn.execute(statement("cutover/rollback/halted"), pages).fetchall() != version:
+            raise _changed(pages["sink"])
+        places = [place for (place,) in conn.execute(statement("cutover/rollback/returning"), pages)]
+        return sum(_put_back(conn, adoption, places[at : at + JOBS], refused) for at in range(0, len(places), JOBS))
 
 
 def _put_back(
@@ -95,9 +135,10 @@ def _put_back(
     try:
         with conn.transaction():
             return restore(conn, adoption.at, places)
-    except psycopg.IntegrityError as error:
+    except (*GUILTY, psycopg.errors.RaiseException) as error:
         if len(places) == 1:
-            refused[error.diag.constraint_name or type(error).__name__] += 1
+            constraint = error.diag.constraint_name if isinstance(error, psycopg.Error) else None
+            refused[constraint or type(error).__name__] += 1
             return 0
     half = len(places) // 2
     return sum(_put_back(conn, adoption, part, refused) for part in (places[:half], places[half:]))

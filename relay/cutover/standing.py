@@ -9,14 +9,16 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.inventory import KindCount, count_jobs
 from relay.adopt.library import Library
+from relay.adopt.mover import watch
 from relay.config.adoptions import AdoptionSettings
 from relay.cutover.gates import Gate, look_at_gates
-from relay.cutover.steps import State, not_started, read_state
+from relay.cutover.steps import State, not_started, read_state, running_state
 from relay.database.connection import Database
 from relay.database.unreadable import time_of
 from relay.statements import statement
 
 STEPS: Final = 10
+PLAN: Final = (10, 50, 100)
 
 
 class Native(NamedTuple):
@@ -41,6 +43,10 @@ class Ours(NamedTuple):
     can_return: int
     """Of those that wait: how many a rollback would put back."""
     dead: int
+    per_second: float
+    """Delivered a second, over the last minute."""
+    to_copy: int
+    """New native jobs that have no shadow copy yet."""
 
 
 class Step(NamedTuple):
@@ -86,6 +92,18 @@ class Standing:
     gates: list[Gate]
     log: list[Step]
 
+    def next_step(self, name: str) -> str | None:
+        """The command that usually comes next; None at the end."""
+        if self.state.finished_at is not None:
+            return None
+        if self.state.shadow:
+            return f"relay verify {name}, then relay cutover shadow {name} --off"
+        if self.state.share < 100:
+            return f"relay cutover set {name} {min(share for share in PLAN if share > self.state.share)}"
+        return f"relay cutover finish {name}" + (
+            "" if all(gate.holds for gate in self.gates) else ", when all gates hold"
+        )
+
     def document(self) -> dict[str, Any]:
         return {
             **self.state._asdict(),
@@ -106,13 +124,18 @@ def look(database: Database, adoption: AdoptionSettings) -> Standing:
     if state is None:
         raise not_started(adoption.name)
     counts = count_jobs(database, adoption)
-    asked = {"adoption": adoption.name, "sink": adoption.sink, "steps": STEPS}
+    asked = {"adoption": adoption.name, "steps": STEPS}
     log = [
         Step(time_of(at), step, share, role, person, json.loads(details[1:]))
         for at, step, share, role, person, details in database.query(statement("cutover/read_log"), asked)
     ]
-    ours = Ours(*database.query(statement("cutover/messages"), asked)[0])
-    return Standing(state, _sum(counts), ours, list(look_at_gates(database, adoption, state, counts)), log)
+    gates = list(look_at_gates(database, adoption, state, counts)) if state.finished_at is None else []
+    return Standing(state, _sum(counts), count_messages(database, adoption), gates, log)
+
+
+def count_messages(database: Database, adoption: AdoptionSettings) -> Ours:
+    """The relay's side alone."""
+    return Ours(*database.query(statement("cutover/messages"), {"adoption": adoption.name, "sink": adoption.sink})[0])
 
 
 def figures(standing: Standing) -> dict[str, Any]:
@@ -121,7 +144,9 @@ def figures(standing: Standing) -> dict[str, Any]:
 
 
 def find_leaks(database: Database, adoption: AdoptionSettings) -> Leaks:
-    """Who still uses the native table, beside relays."""
+    """Who still uses the native table, beside relays. Raises `ActionRequired` if no cut-over runs."""
+    running_state(database, adoption.name)
+    watch(database, adoption)
     library: Library = adoption.at
     asked = {"adoption": adoption.name}
     sessions = [

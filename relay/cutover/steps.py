@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg.types.json import Jsonb
 
+from relay.adopt import catalog
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.unreadable import time_of
@@ -25,6 +26,8 @@ class State(NamedTuple):
 
     share: int
     """Percentage of the jobs that relays take."""
+    shadow: bool
+    """Whether they send a copy of each new job."""
     started_at: datetime
     changed_at: datetime
     """When it got this share."""
@@ -36,61 +39,94 @@ def read_state(database: Database, adoption: str) -> State | None:
     found = database.query(statement("cutover/state"), {"adoption": adoption})
     if not found:
         return None
-    ((share, started, changed, finished),) = found
-    return State(share, time_of(started), time_of(changed), None if finished is None else time_of(finished))
+    ((share, shadow, started, changed, finished),) = found
+    return State(share, shadow, time_of(started), time_of(changed), None if finished is None else time_of(finished))
 
 
-def start(database: Database, adoption: AdoptionSettings) -> None:
-    """Begin with a share of 0: relays take no more jobs, and native workers run them all.
+def start(database: Database, adoption: AdoptionSettings) -> int:
+    """Begin with a share of 0: relays take no more jobs, and native workers run them all. Returns its line of the log.
 
     Raises:
         ActionRequired: it runs already, or this role could not put jobs back.
     """
     schema, table = adoption.at.table
     with _locked(database, adoption.name) as conn:
-        lacking = [right for (right,) in conn.execute(statement("cutover/rights"), {"schema": schema, "table": table})]
+        if wrong := catalog.problems(conn, adoption.at):
+            raise ActionRequired("; ".join(wrong))
+        lacking = [
+            right for (right,) in conn.execute(statement("cutover/rollback/rights"), {"schema": schema, "table": table})
+        ]
         if lacking:
             raise ActionRequired(
                 f"expected the rights to put jobs back into {schema}.{table}, which a rollback does, got none to "
                 f"{', '.join(lacking)}; as its owner: grant {', '.join(lacking)} on {schema}.{table} to this role"
             )
+        conn.execute(statement("cutover/lock_starts"))
         if not conn.execute(statement("cutover/start"), {"adoption": adoption.name}).rowcount:
-            raise ActionRequired(f'the cut-over "{adoption.name}" has been started already; see: relay cutover status')
-        _log(conn, adoption.name, "start", {})
+            raise ActionRequired(
+                f'the cut-over "{adoption.name}" has been started already; see: relay cutover status {adoption.name}'
+            )
+        conn.execute(statement("ledger/keep"))
+        return log(conn, adoption.name, "start", {})
 
 
-def set_share(database: Database, adoption: str, share: int, *, step: str, figures: Mapping[str, Any]) -> None:
+def set_share(database: Database, adoption: str, share: int, *, step: str) -> int:
     """From its return on every relay takes this share of the jobs, and no batch is under way by another.
 
     Args:
         share: percentage. The same jobs are in 10 as in the first tenth of 50.
         step: what the log calls it.
-        figures: written beside it.
+
+    Returns:
+        Its line of the log.
 
     Raises:
-        ActionRequired: it has not been started, or is finished.
+        ActionRequired: it has not been started, is finished, or sends shadow copies.
     """
-    with _locked(database, adoption) as conn:
-        if not conn.execute(statement("cutover/set_share"), {"adoption": adoption, "share": share}).rowcount:
-            raise not_started(adoption)
-        _log(conn, adoption, step, figures)
+    with running(database, adoption) as (conn, state):
+        if share and state.shadow:
+            raise ActionRequired(
+                f"jobs cannot move while shadow copies are sent; first run: relay cutover shadow {adoption} --off"
+            )
+        conn.execute(statement("cutover/set_share"), {"adoption": adoption, "share": share})
+        return log(conn, adoption, step, {})
 
 
-def finish(database: Database, adoption: str, figures: Mapping[str, Any]) -> None:
+def finish(database: Database, adoption: str, checked: State, figures: Mapping[str, Any]) -> None:
     """End it: relays go on to take every job, and no longer keep what a rollback needs.
 
+    Args:
+        checked: where it stood when its gates held.
+
     Raises:
-        ActionRequired: it has not been started, or is finished.
+        ActionRequired: it has not been started, is finished, or was changed since.
     """
-    with _locked(database, adoption) as conn:
-        if not conn.execute(statement("cutover/finish"), {"adoption": adoption}).rowcount:
-            raise not_started(adoption)
-        _log(conn, adoption, "finish", figures)
+    with running(database, adoption) as (conn, state):
+        if state != checked:
+            raise ActionRequired(f"somebody changed the cut-over meanwhile; see: relay cutover status {adoption}")
+        conn.execute(statement("cutover/finish"), {"adoption": adoption})
+        log(conn, adoption, "finish", figures)
 
 
-def not_started(adoption: str) -> ActionRequired:
+def running_state(database: Database, adoption: str) -> State:
+    """Raises `ActionRequired` if it has not been started, or is finished."""
+    state = read_state(database, adoption)
+    if state is None or state.finished_at is not None:
+        raise not_started(adoption, finished=state is not None)
+    return state
+
+
+def not_started(adoption: str, *, finished: bool = False) -> ActionRequired:
     """The error for a cut-over that does not run."""
-    return ActionRequired(f'expected a cut-over that runs, got "{adoption}"; run: relay cutover start {adoption}')
+    stands = "is finished; to begin another one at 0 %," if finished else "has not been started;"
+    return ActionRequired(f'the cut-over "{adoption}" {stands} run: relay cutover start {adoption}')
+
+
+@contextmanager
+def running(database: Database, adoption: str) -> Iterator[tuple[psycopg.Connection[Any], State]]:
+    """The transaction of a step: no job moves meanwhile. Raises as `running_state` does."""
+    with _locked(database, adoption) as conn:
+        yield conn, running_state(database, adoption)
 
 
 @contextmanager
@@ -100,9 +136,16 @@ def _locked(database: Database, adoption: str) -> Iterator[psycopg.Connection[An
         yield conn
 
 
-def _log(conn: psycopg.Connection[Any], adoption: str, step: str, figures: Mapping[str, Any]) -> None:
+def log(conn: psycopg.Connection[Any], adoption: str, step: str, figures: Mapping[str, Any]) -> int:
+    """Write a line of `relay.cutover_log`; returns its id."""
     asked = {"adoption": adoption, "step": step, "person": _person(), "details": Jsonb(dict(figures))}
-    conn.execute(statement("cutover/write_log"), asked)
+    ((line,),) = conn.execute(statement("cutover/write_log"), asked)
+    return int(line)
+
+
+def add_figures(database: Database, line: int, figures: Mapping[str, Any]) -> None:
+    """Figures come after their step: counting a large table must not delay a pause."""
+    database.run(statement("cutover/add_figures"), {"id": line, "details": Jsonb(dict(figures))})
 
 
 def _person() -> str:

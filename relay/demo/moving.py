@@ -15,8 +15,11 @@ import psycopg
 import redis
 
 from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import Settings
 from relay.cutover import steps
 from relay.cutover.rollback import roll_back
+from relay.cutover.standing import count_messages
+from relay.cutover.verify import verify
 from relay.database.connection import Database
 from relay.demo.processes import wait_for
 from relay.errors import RelayError
@@ -51,7 +54,7 @@ class NativeWorkers:
                     self.ran += [number for (number,) in conn.execute(statement("demo/run_jobs"))]
 
 
-def play(database: Database, url: str, adoption: AdoptionSettings, client: redis.Redis) -> None:
+def play(database: Database, url: str, settings: Settings, client: redis.Redis) -> None:
     """Play it, and print what became of the jobs.
 
     Args:
@@ -62,16 +65,17 @@ def play(database: Database, url: str, adoption: AdoptionSettings, client: redis
         RelayError: a job was lost, or ran on both sides.
     """
     stream: Any = client
+    adoption = settings.adopt[SINK]
     with _working(url) as workers:
         steps.start(database, adoption)
         database.run(statement("demo/add_jobs"), {"first": 1, "last": JOBS})
         click.echo(f"{JOBS:,} jobs in a table, {WORKERS} native workers; relays may take half of them")
-        steps.set_share(database, adoption.name, 50, step="set", figures={})
+        steps.set_share(database, adoption.name, 50, step="set")
         wait_for(lambda: len(workers.ran) + stream.xlen(SINK) == JOBS, "running the first jobs")
         click.echo(f"native workers ran {len(workers.ran):,}, the stream has {stream.xlen(SINK):,}")
         workers.on_duty.clear()
         stream.client_pause(HANGS_MS, all=False)
-        steps.set_share(database, adoption.name, 100, step="set", figures={})
+        steps.set_share(database, adoption.name, 100, step="set")
         database.run(statement("demo/add_jobs"), {"first": JOBS + 1, "last": 2 * JOBS})
         wait_for(lambda: _waiting(database, adoption) >= JOBS // 2, "moving the other jobs")
         click.echo(
@@ -82,6 +86,11 @@ def play(database: Database, url: str, adoption: AdoptionSettings, client: redis
         click.echo(f"rolled back: {counted(back, 'job')} went back into the table, for the native workers")
         workers.on_duty.set()
         wait_for(lambda: len(workers.ran) + stream.xlen(SINK) >= 2 * JOBS, "running the other jobs")
+    wait_for(lambda: not _waiting(database, adoption), "settling the last jobs")
+    report = verify(database, adoption.name, settings.sinks[SINK])
+    click.echo(f"verified against the stream: {report.summary()}")
+    if not report.clean:
+        raise RelayError("it does not add up: the ledger and the stream differ")
     _add_up(workers.ran, [json.loads(fields[b"payload"])[0] for _, fields in stream.xrange(SINK)])
 
 
@@ -100,8 +109,7 @@ def _working(url: str) -> Iterator[NativeWorkers]:
 
 
 def _waiting(database: Database, adoption: AdoptionSettings) -> int:
-    found: int = database.query(statement("cutover/messages"), {"sink": SINK, "adoption": adoption.name})[0][0]
-    return found
+    return count_messages(database, adoption).waiting
 
 
 def _add_up(native: list[int], sent: list[int]) -> None:

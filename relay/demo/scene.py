@@ -24,9 +24,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
-from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
-from relay.config.settings import Route
+from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.schema import migrate
 from relay.demo import moving, servers
@@ -55,9 +54,7 @@ class Scene:
     url: str
     """Of the database."""
     database: Database
-    routes: Sequence[Route]
-    adoption: AdoptionSettings
-    """Of the second act."""
+    settings: Settings
     redis: redis.Redis
     brokers: Mapping[str, Broker]
     victim: Relay
@@ -67,7 +64,7 @@ class Scene:
     def messages(self, sink: str, *, rolled_back: bool = False) -> list[str]:
         """Short ids of what was written for a sink so far."""
         done = [one for one in self.transactions if one.done and one.rolled_back is rolled_back]
-        return messages_for(sink, done, self.routes)
+        return messages_for(sink, done, self.settings.routes)
 
 
 def run(messages: int) -> None:
@@ -86,7 +83,7 @@ def run(messages: int) -> None:
         _play(scene)
         _add_up(scene)
         click.echo("\nSecond act: jobs of a table move to a stream, by share and back.")
-        moving.play(scene.database, scene.url, scene.adoption, scene.redis)
+        moving.play(scene.database, scene.url, scene.settings, scene.redis)
         code = end(scene.heir.process)
         if code:
             raise RelayError(f"{scene.heir.name} ended with {code} when it was asked to stop")
@@ -117,8 +114,7 @@ def _set_up(stack: ExitStack, folder: Path, messages: int) -> Scene:
     scene = Scene(
         url=running.database,
         database=database,
-        routes=settings.routes,
-        adoption=settings.adopt[moving.SINK],
+        settings=settings,
         redis=stack.enter_context(closing(redis.Redis.from_url(running.redis))),
         brokers=stack.enter_context(connected(running)),
         victim=stack.enter_context(relay("relay 1", folder, variables, *only)),
@@ -139,7 +135,9 @@ def _play(scene: Scene) -> None:
     """Write, kill, and wait for the queue to be empty, or for `LONGEST_S`."""
     kept = [one for one in scene.transactions if not one.rolled_back]
     totals = {WRITTEN: sum(len(one.messages) for one in kept)}
-    totals |= {broker.title: len(messages_for(sink, kept, scene.routes)) for sink, broker in scene.brokers.items()}
+    totals |= {
+        broker.title: len(messages_for(sink, kept, scene.settings.routes)) for sink, broker in scene.brokers.items()
+    }
     store, killed = Store(scene.database), False
     deadline = time.monotonic() + LONGEST_S
     with display(totals) as shown, writing(scene.url, scene.transactions) as writers:

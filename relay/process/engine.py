@@ -113,10 +113,15 @@ class Engine:
             self._unheard = None
         token = self._sender.sink.new_token()
         try:
-            return self._queue.claim(limit, token)
+            claim = self._queue.claim(limit, token)
         except DatabaseUnavailable:
             self._unheard = token
             raise
+        if claim is not None:
+            self._unheard = token  # If the next step fails, the next round gives the claim back.
+            self._queue.ask_for_receipts(claim)
+            self._unheard = None
+        return claim
 
     def _deliver(self, claim: Claim, lease: Lease) -> None:
         if claim.unread is not None and not self._read(claim):

@@ -19,7 +19,9 @@ from relay.claims.parking import DestinationWatch
 from relay.claims.stuck import unpark_due_keys
 from relay.database.schema import Identities
 from relay.errors import RelayError
+from relay.process.handovers import Handovers
 from relay.process.late_routes import LateRoutes
+from relay.process.ledger import LedgerUpkeep
 from relay.process.parts import Parts
 from relay.process.roster import Roster
 from relay.process.store import Presence, Store
@@ -59,6 +61,8 @@ class Maintenance:
         self._roster = roster
         self._identities = Identities(store.database)
         self._late_routes = LateRoutes(store.database)
+        self._handovers = Handovers(store.database)
+        self._ledger = LedgerUpkeep(store.database)
         self._adoptions = adoptions
         self._watch = DestinationWatch(store.database, parts.metrics.unavailable)
         self._wake = wake
@@ -90,9 +94,11 @@ class Maintenance:
         """One round; returns seconds until the next."""
         self._identities.keep()
         self._say_alive()
+        self._ledger.keep()
         if time.monotonic() >= self._look_at:
             self._roster.look(self._say_alive)
             self._look_at = time.monotonic() + LOOK_S
+        self._handovers.look()
         unparked = unpark_due_keys(self._store.database, UNPARK_KEYS) + self._watch.unpark()
         if self._reap() + self._promote() + unparked + self._late_routes.route():
             self._wake()

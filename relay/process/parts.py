@@ -6,7 +6,7 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 from relay.claims.queue import Queue, Shared
@@ -16,6 +16,7 @@ from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
 from relay.process.engine import Engine
+from relay.process.handovers import follow_consumers
 from relay.process.leases import Leases
 from relay.process.poll import Poll
 from relay.process.stopping import Stopping
@@ -36,6 +37,10 @@ class Loops:
         self.polls = polls
         self._stopping = stopping
         self._threads = [stopping.thread(f"sink {poll.engine.name}", poll.run) for poll in polls]
+
+    def add(self, name: str, run: Callable[[], None]) -> None:
+        """One more thread that begins and ends with the loops."""
+        self._threads.append(self._stopping.thread(name, run))
 
     def start(self) -> None:
         for thread in self._threads:
@@ -129,7 +134,11 @@ class Parts:
         shared = self.sinks[sink.name] = Shared(sink)
         stopping = self.stopping.part()
         polls = [self._poll(settings, shared, number, stopping) for number in range(sink.workers)]
-        return Loops(destination, polls, stopping, sink.lease)
+        loops = Loops(destination, polls, stopping, sink.lease)
+        if sink.awaits_consumers:
+            name = f"consumers {sink.name}"
+            loops.add(name, partial(follow_consumers, self.database(name), sink, stopping.wait))
+        return loops
 
     def _poll(self, settings: Settings, shared: Shared, number: int, stopping: Stopping) -> Poll:
         sink = shared.settings

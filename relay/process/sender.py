@@ -68,6 +68,8 @@ class Sender:
                 outcomes = validate(self.sink.send(batch))
             except SinkUnavailable as error:
                 if not self.sink.fenced:
+                    if error.unknown and batch.receipts is not None and not batch.receipts.in_doubt:
+                        batch.receipts.in_doubt.update(message.id for message in batch.messages)
                     # Nobody can ask later what became of it, so it counts as not sent.
                     raise SinkUnavailable(error.reason, unknown=False) from error
                 certain = certain and not error.unknown

@@ -12,6 +12,7 @@ from psycopg.types.json import Jsonb
 from relay.claims.ctid import lock_ids
 from relay.claims.parking import KnownDestination
 from relay.database.connection import Database
+from relay.process import handovers
 from relay.statements import statement
 
 DIED = "the relay that held it was gone for longer than the lease"
@@ -122,6 +123,13 @@ class Store:
 
     def is_drained(self, sinks: Sequence[str]) -> bool:
         """True where nothing of these sinks is due or claimed."""
+        if not self._is_idle(sinks):
+            return False
+        # The last delivery may have ended a hand-over.
+        handovers.advance(self.database)
+        return self._is_idle(sinks)
+
+    def _is_idle(self, sinks: Sequence[str]) -> bool:
         return bool(self.database.query(statement("process/is_drained"), {"sinks": list(sinks)})[0][0])
 
     def known_sinks(self) -> dict[str, KnownSink]:

@@ -19,8 +19,10 @@ with given as materialized (
 select case when cardinality(given.sinks) > 0
             then greatest(sum(looked.adopted), max(case when looked.messages >= %(most)s * 10 then %(most)s end))::bigint
        end as waiting,
-       (select s.paused_reason from relay.sinks s where s.name = %(sink)s) as paused,
+       (select case when s.resharding then 'halted' else s.paused_reason end
+          from relay.sinks s where s.name = %(sink)s) as paused,
        (select c.share from relay.cutovers c where c.adoption = %(adoption)s) as share,
-       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.finished_at is null) as may_return
+       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.finished_at is null) as may_return,
+       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.shadow) as shadow
   from looked cross join given
  group by given.sinks

@@ -26,22 +26,24 @@ begin
     grant insert (sink, kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key)
        on relay.outbox to relay_writer;
     grant insert on relay.debezium_outbox to relay_writer;
-    grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.accept_debezium, relay.read_properties
+    grant insert (adoption, job) on relay.shadow_jobs to relay_writer;
+    grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.accept_debezium, relay.read_properties,
+                              relay.shadow_job
        to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
     grant usage on schema relay to relay_worker;
     for v_table, v_rights in
-      select c.oid::regclass, case when c.relkind = 'r' and c.relname <> 'migrations' then 'select, insert, update, delete'
+      select c.oid::regclass, case when c.relkind <> 'v' and c.relname <> 'migrations' then 'select, insert, update, delete'
                                    else 'select' end
         from pg_catalog.pg_class c
-       where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'v')
+       where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'p', 'v')
     loop
       execute pg_catalog.format('grant %s on %s to relay_worker', v_rights, v_table);
     end loop;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
-                              relay.remember, relay.add_token, relay.newly_claimed
+                              relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job
        to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
   end if;

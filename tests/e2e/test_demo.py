@@ -69,6 +69,7 @@ def test_adds_up(folder: Path) -> None:
         assert written > 0
         assert rolled_back > 0
     assert "It adds up" in output
+    assert "missing: 0, duplicated: 0, altered: 0" in output
     (moved,) = re.findall(r"^2,000 +([\d,]+) +([\d,]+) +0 +0$", output, re.MULTILINE)
     assert all(int(number.replace(",", "")) > 100 for number in moved)
 

@@ -27,7 +27,7 @@ PUBLIC_MAY_CALL = {
     "relay.publish(text,json,text,jsonb,uuid,text)",
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text)",
 }
-WRITERS_MAY_ATTACH = {"relay.accept_debezium()"}
+WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
 WRITERS_COLUMNS = {
     "sink", "kind", "key", "payload", "body", "headers", "message_id", "run_at", "max_attempts", "dedupe_key",
 }  # fmt: skip
@@ -101,7 +101,8 @@ def test_who_may_do_what_to_tables(world: World) -> None:
          cross join aclexplode(a.attacl) g join pg_roles r on r.oid = g.grantee
          where c.relnamespace = 'relay'::regnamespace
     """
-    assert set(world.rows(columns)) == {("outbox", name, "relay_writer", "INSERT") for name in WRITERS_COLUMNS}
+    allowed = [*(("outbox", name) for name in WRITERS_COLUMNS), ("shadow_jobs", "adoption"), ("shadow_jobs", "job")]
+    assert set(world.rows(columns)) == {(*column, "relay_writer", "INSERT") for column in allowed}
 
 
 def test_nothing_depends_on_what_others_own(world: World) -> None:

@@ -21,13 +21,11 @@ import psycopg
 
 from relay.adopt.catalog import problems
 from relay.adopt.moving import move
-from relay.adopt.testing.native import LATER_S, Conn, NativeSide
-from relay.adopt.way_back import restore
-from relay.adopt.writing import Course
-from relay.statements import statement
+from relay.adopt.testing.cutover import CutoverContract
+from relay.adopt.testing.native import LATER_S, Conn
 
 
-class LibraryContract(NativeSide):
+class LibraryContract(CutoverContract):
     """What every library promises."""
 
     def test_every_job_becomes_one_message_in_the_order_of_the_library(self, url: str, conn: Conn) -> None:
@@ -166,39 +164,6 @@ class LibraryContract(NativeSide):
         with self.mover(url, ahead=5, batch_messages=3) as mover:
             self.move_all(mover)
         assert self.ids(conn) == ids[:5]
-
-    def test_only_a_share_of_the_jobs_is_taken(self, url: str, conn: Conn) -> None:
-        ids = self.add(conn, 60)
-        with self.mover(url, share=40) as mover:
-            self.move_all(mover)
-            some = self.ids(conn)
-            assert 5 <= len(some) <= 45
-            assert some == [native_id for native_id in ids if native_id in some]
-        with self.mover(url, share=100) as mover:
-            self.move_all(mover)
-        assert sorted(self.ids(conn)) == sorted(ids)
-
-    def test_jobs_go_back_as_they_were(self, url: str, conn: Conn) -> None:
-        ids = [*self.add(conn, 5), *self.add(conn, 2, attempts=2), *self.add(conn, due_in=LATER_S)]
-        before = [self.rows(conn, native_id) for native_id in ids]
-        adoption = self.adoption(scheduled="now")
-        with closing(psycopg.connect(url)) as relay:
-            assert problems(relay, adoption.at) == []
-            assert move(relay, adoption, 100, (), Course(may_return=True)).moved == len(ids)
-            relay.commit()
-            places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
-            assert len(places) == len(ids)
-            assert restore(relay, adoption.at, places) == len(ids)
-            relay.commit()
-        assert self.moved(conn) == []
-        for native_id, rows in zip(ids, before, strict=True):
-            after = self.rows(conn, native_id)
-            assert [row for row in rows if row not in after] == [], "a log may know more than before"
-        claimed = []
-        while (held := self.claim(conn)) is not None:
-            claimed.append(held)
-            self.complete(conn, held)
-        assert sorted(claimed) == sorted(ids[:-1])
 
     def test_table_is_checked_before_the_first_job_moves(self, url: str, conn: Conn) -> None:
         with self.mover(url, schema="nowhere") as mover:

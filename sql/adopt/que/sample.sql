@@ -18,7 +18,7 @@ select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j
  ) k
  where j.finished_at is null and j.expired_at is null
    and (%(plain)s or j.job_class = 'ActiveJob::QueueAdapters::QueAdapter::JobWrapper')
-   and j.id not in (select h.id from held h)
+   and (%(copying)s or j.id not in (select h.id from held h))
    and (%(queues)s::text[] is null or j.queue = any (%(queues)s::text[]))
    and (%(kinds)s::text[] is null or k.kind like any (%(kinds)s::text[]))
  order by j.id

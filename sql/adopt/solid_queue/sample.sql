@@ -6,7 +6,7 @@ select j.id::text as id, j.queue_name::text as queue, j.class_name::text as kind
   from {jobs} j
   left join {ready} r on r.job_id = j.id
   left join {scheduled} s on s.job_id = j.id
- where j.finished_at is null and j.concurrency_key is null and (r.job_id is not null or s.job_id is not null)
+ where j.finished_at is null and j.concurrency_key is null and (%(copying)s or r.job_id is not null or s.job_id is not null)
    and (%(queues)s::text[] is null or j.queue_name = any (%(queues)s::text[]))
    and (%(kinds)s::text[] is null or j.class_name like any (%(kinds)s::text[]))
  order by j.id

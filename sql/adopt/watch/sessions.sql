@@ -24,6 +24,7 @@ with looked as materialized (
      and a.usename is not null and a.pid <> pg_backend_pid()
      and a.application_name not like 'outbox-relay %%' and a.application_name not like 'relay %%'
      and (l.relation is not null or calls.one or strpos(a.query, looked.name) > 0)
+     and (a.state is distinct from 'idle' or a.state_change > now() - interval '1 minute')
    group by 1, 2, 3
 )
 insert into relay.native_sessions as s (adoption, role, application, address, writes)

@@ -1,4 +1,4 @@
--- Columns of a table that can be written; whether their order matters to none: json of SQL's null and of JSON's looks alike.
+-- Columns of a table that can be written; whether an update may set each, whether it is JSON, whether it refuses null.
 select a.attname::text, a.attidentity <> 'a' as changes, a.atttypid in ('json'::regtype, 'jsonb'::regtype) as is_json,
        a.attnotnull
   from pg_attribute a

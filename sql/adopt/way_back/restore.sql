@@ -4,9 +4,12 @@
 with gone as materialized (
   delete from relay.outbox o
    where o.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and o.native is not null
-  returning o.native, o.headers operator(pg_catalog.->>) 'native_id' as native_id
+  returning o.id, o.native, o.headers operator(pg_catalog.->>) 'adopted_from' as adoption,
+            o.headers operator(pg_catalog.->>) 'native_id' as native_id
+), noted as (
+  insert into relay.moves (adoption, ids) select g.adoption, pg_catalog.array_agg(g.id) from gone g group by g.adoption
 ), back as materialized (
-  select r.* from gone g cross join lateral pg_catalog.json_populate_record(null::{jobs}, g.native) r
+  select r.* from gone g cross join lateral pg_catalog.json_populate_record(null::{jobs}, g.native) r order by g.id
 ), changed as (
   update {jobs} j set {changes} from back r where {same}
   returning 1 as one

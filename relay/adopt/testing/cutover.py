@@ -1,0 +1,67 @@
+"""The part of the suite that is about cut-overs: shares, the way back, shadow copies."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import psycopg
+
+from relay.adopt.catalog import problems
+from relay.adopt.moving import move
+from relay.adopt.shadow import copy, trigger_statement
+from relay.adopt.testing.native import LATER_S, Conn, NativeSide
+from relay.adopt.way_back import restore
+from relay.adopt.writing import Course
+from relay.statements import statement
+
+
+class CutoverContract(NativeSide):
+    """`LibraryContract` inherits these tests."""
+
+    def test_only_a_share_of_the_jobs_is_taken(self, url: str, conn: Conn) -> None:
+        ids = self.add(conn, 60)
+        with self.mover(url, share=40) as mover:
+            self.move_all(mover)
+            some = self.ids(conn)
+            assert 5 <= len(some) <= 45
+            assert some == [native_id for native_id in ids if native_id in some]
+        with self.mover(url, share=100) as mover:
+            self.move_all(mover)
+        assert sorted(self.ids(conn)) == sorted(ids)
+
+    def test_jobs_go_back_as_they_were(self, url: str, conn: Conn) -> None:
+        ids = [*self.add(conn, 5), *self.add(conn, 2, attempts=2), *self.add(conn, due_in=LATER_S)]
+        before = [self.rows(conn, native_id) for native_id in ids]
+        adoption = self.adoption(scheduled="now")
+        with closing(psycopg.connect(url)) as relay:
+            assert problems(relay, adoption.at) == []
+            assert move(relay, adoption, 100, (), Course(may_return=True)).moved == len(ids)
+            relay.commit()
+            places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
+            assert len(places) == len(ids)
+            assert restore(relay, adoption.at, places) == len(ids)
+            relay.commit()
+        assert self.moved(conn) == []
+        for native_id, rows in zip(ids, before, strict=True):
+            after = self.rows(conn, native_id)
+            assert [row for row in rows if row not in after] == [], "a log may know more than before"
+        claimed = []
+        while (held := self.claim(conn)) is not None:
+            claimed.append(held)
+            self.complete(conn, held)
+        assert sorted(claimed) == sorted(ids[:-1])
+
+    def test_jobs_get_shadow_copies_even_if_they_have_run_already(self, url: str, conn: Conn) -> None:
+        adoption = self.adoption()
+        conn.execute(trigger_statement(adoption, "create"))
+        ids = [*self.add(conn, 3), *self.add(conn, due_in=LATER_S)]
+        self.complete(conn, self.claim(conn) or "")
+        assert self.claim(conn) is not None
+        before = [self.rows(conn, native_id) for native_id in ids]
+        with psycopg.connect(url) as relay:
+            assert problems(relay, adoption.at) == []
+            copy(relay, adoption, 100, Course(0, shadow=True))
+            assert copy(relay, adoption, 100, Course(0, shadow=True)).copied == 0
+        assert sorted(self.ids(conn)) == sorted(ids)
+        assert all('"relay.shadow": "apart"' in one.headers and one.kind == self.kinds[0] for one in self.moved(conn))
+        assert [self.rows(conn, native_id) for native_id in ids] == before

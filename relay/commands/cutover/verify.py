@@ -1,0 +1,67 @@
+"""`relay verify`."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+import click
+
+from relay.commands import Globals
+from relay.commands.common import print_json
+from relay.commands.cutover.adoption import adoption_of, sink_of, utc
+from relay.commands.parameters import duration, moment
+from relay.errors import CheckFailed
+from relay.tables import print_table
+
+if TYPE_CHECKING:
+    pass
+
+
+@click.command()
+@click.argument("name")
+@click.option(
+    "--from", "since", type=moment, metavar="TIME", help="2h (ago), or 2026-01-31T12:00:00Z. Default: the start."
+)
+@click.option("--to", "until", type=moment, metavar="TIME", help="Written in the same ways. Default: now.")
+@click.option("--max-age", type=duration, default="1m", metavar="TIME", help="A due message may wait so long (1m).")
+@click.option(
+    "--limit", type=click.IntRange(0, 10**9), default=20, metavar="N", help="Messages listed of each problem (20)."
+)
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def verify(
+    options: Globals,
+    name: str,
+    since: timedelta | datetime | None,
+    until: timedelta | datetime | None,
+    max_age: float,
+    limit: int,
+    as_json: bool,
+) -> None:
+    """Compare the jobs that the cut-over NAME moved with what the broker holds.
+
+    Exit code 3 if a message is missing, duplicated, altered, out of order, or was never sent. It consumes nothing.
+    """
+    from relay.admin.dead import ago_or_at
+    from relay.cutover import verify as work
+
+    with adoption_of(options, name) as (database, _, sink):
+        first, last = ago_or_at(database, since), ago_or_at(database, until)
+        report = work.verify(
+            database, name, sink_of(options, sink), since=first, until=last, max_age=max_age, limit=limit
+        )
+    if as_json:
+        findings = [finding._asdict() for finding in report.findings]
+        print_json({"adoption": name, "sink": sink, **report.figures(), "findings": findings})
+    else:
+        click.echo(f"{name} → {sink}, from {utc(report.since)} to {utc(report.until)}, by {report.method}")
+        click.echo(report.summary())
+        rows = [[str(cell or "-") for cell in finding] for finding in report.findings]
+        if rows:
+            print_table(("PROBLEM", "ID", "MESSAGE_ID", "NATIVE ID", "DETAIL"), rows)
+    if not report.clean:
+        hint = "; if the broker deletes old messages, verify a shorter time with --from" * bool(
+            report.counts["missing"]
+        )
+        raise CheckFailed(f'the jobs of "{name}" and sink "{sink}" differ{hint}')

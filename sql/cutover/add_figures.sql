@@ -1,0 +1,1 @@
+update relay.cutover_log set details = details || %(details)s where id = %(id)s

@@ -1,0 +1,1 @@
+update relay.cutovers set shadow = %(shadow)s where adoption = %(adoption)s

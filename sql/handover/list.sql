@@ -1,0 +1,1 @@
+select h.id from relay.handovers h order by h.id

@@ -1,0 +1,1 @@
+select relay.keep_ledger()::text where exists (select from relay.cutovers)

@@ -1,0 +1,1 @@
+select id, message_id, destination, position from delivered order by id

@@ -1,0 +1,1 @@
+select destination, min(created_at) from delivered where destination <> '' group by destination

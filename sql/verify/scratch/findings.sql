@@ -1,0 +1,6 @@
+select f.problem, f.id, cast(f.message_id as text), m.native_id, f.detail
+  from findings f
+  left join moved m on m.id = f.id
+ where f.problem = :problem
+ order by f.id
+ limit :limit
