@@ -53,7 +53,9 @@ endif
 demo: venv
 	$(BIN)/relay demo
 
+# Tests start thousands of processes. Where PYTHONDONTWRITEBYTECODE is set, each would compile the sources again.
 test: check
+	$(BIN)/python -m compileall -q relay sinks
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest $(AT_ONCE)
 	$(BIN)/coverage combine --quiet
