@@ -139,8 +139,8 @@ def _write(conn: Connection[Any], changes: Difference) -> None:
     if gone_sinks:
         conn.execute(statement("admin/apply/delete_sinks"), _columns(gone_sinks))
     for one in changes.handovers:
-        patterns = {"old_kinds": like(one.old_kinds), "new_kinds": like(one.new_kinds)}
-        conn.execute(statement("handover/begin"), one._asdict() | patterns)
+        patterns = {"old_kinds": [*map(like, one.old_kinds)], "new_kinds": [*map(like, one.new_kinds)]}
+        conn.execute(statement("handover/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)})
 
 
 def _columns(rows: list[Any]) -> dict[str, list[Any]]:

@@ -6,6 +6,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import product
 from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
 
 from relay.config.settings import Settings
@@ -53,13 +54,13 @@ class Change(NamedTuple, Generic[T]):
 
 
 class Handover(NamedTuple):
-    """Buckets that a route of one ordered sink loses to a route of another."""
+    """Buckets that routes of one ordered sink lose to routes of another. A key keeps its order across their kinds."""
 
     old_sink: str
-    old_kinds: str
+    old_kinds: set[str]
     new_sink: str
-    new_kinds: str
-    buckets: list[int]
+    new_kinds: set[str]
+    buckets: set[int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,12 +125,15 @@ def difference(query: Query, settings: Settings) -> Difference:
 
 def _handovers(old: list[RouteRow], new: list[RouteRow], ordered: set[str]) -> list[Handover]:
     lost, gained = _only_in(old, new), _only_in(new, old)
-    return [
-        Handover(old_sink, old_kinds, new_sink, new_kinds, sorted(gone & come))
-        for (old_sink, old_kinds), gone in lost.items()
-        for (new_sink, new_kinds), come in gained.items()
-        if gone & come and old_sink != new_sink and {old_sink, new_sink} <= ordered and _overlap(old_kinds, new_kinds)
-    ]
+    found: dict[tuple[str, str], Handover] = {}
+    for (old_sink, old_kinds), (new_sink, new_kinds) in product(lost, gained):
+        buckets = lost[old_sink, old_kinds] & gained[new_sink, new_kinds]
+        if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered and _overlap(old_kinds, new_kinds):
+            one = found.setdefault((old_sink, new_sink), Handover(old_sink, set(), new_sink, set(), set()))
+            one.old_kinds.add(old_kinds)
+            one.new_kinds.add(new_kinds)
+            one.buckets.update(buckets)
+    return list(found.values())
 
 
 def _only_in(these: list[RouteRow], others: list[RouteRow]) -> dict[tuple[str, str], set[int]]:

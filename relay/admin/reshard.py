@@ -59,14 +59,14 @@ def begin(database: Database, sink: str, shards: int, *, say: Say) -> int | None
     return with_patience(work, database, say)
 
 
-def wait(database: Database, sink: str, *, say: Say) -> None:
-    """Wait for everybody who may not know the new number yet, and for the sink's claims."""
-    waiting = _busy(database, sink)
+def wait(database: Database, sink: str, *, say: Say, writers: bool = True) -> None:
+    """Wait for the sink's claims and, with `writers`, for everybody who may not know the new number yet."""
+    waiting = _busy(database, sink, writers)
     pause = _Pause(say)
     while waiting:
         processes = ", ".join("a prepared transaction" if pid is None else f"process {pid}" for pid in waiting.values())
         pause(f"waiting for transactions that have written or claimed messages: {processes}")
-        there = _busy(database, sink)
+        there = _busy(database, sink, writers)
         waiting = {transaction: pid for transaction, pid in waiting.items() if transaction in there}
     store = Store(database)
     while True:
@@ -79,9 +79,9 @@ def wait(database: Database, sink: str, *, say: Say) -> None:
         pause(f"waiting for {counted(claims, 'claim')} that a relay is sending; {left}")
 
 
-def _busy(database: Database, sink: str) -> dict[str, int | None]:
+def _busy(database: Database, sink: str, writers: bool) -> dict[str, int | None]:
     """Transactions that may not know the new number: who writes, who has keys to let go, who has shards to claim."""
-    tables = {"tables": ["relay.outbox", "relay.claims", "relay.stuck_keys"]}
+    tables = {"tables": ["relay.claims", "relay.stuck_keys", *(["relay.outbox"] if writers else [])]}
     claiming = database.query(statement("admin/reshard/shard_claimers"), {"sink": sink})
     return dict([*database.query(statement("claims/writers"), tables), *claiming])
 

@@ -45,6 +45,7 @@ class Adoptions:
                 wait=wait,
                 moved=moved,
                 share=100 if adoption.cutover is None else 0,
+                sink=settings.sinks.get(adoption.sink or ""),
             )
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only

@@ -5,8 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import psycopg
+from psycopg import errors as pg
 
 from relay.adopt.library import Library
+from relay.errors import RelayError
 from relay.statements import statement
 
 
@@ -27,3 +29,14 @@ def problems(conn: psycopg.Connection[Any], library: Library) -> list[str]:
             for table in sorted(hidden)
         ),
     ]
+
+
+def explain(error: RelayError, library: Library) -> str:
+    """What failed. The tables are not the relay's, so what to do is another thing than where its own are missing."""
+    cause = error.__cause__
+    text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
+    if isinstance(cause, pg.InsufficientPrivilege):
+        return f"{text}: the relay's role needs rights on the tables of {library.title}; see docs/migrating"
+    if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):
+        return f"{text}: the tables are not those of {library.title}"
+    return str(error)

@@ -5,13 +5,11 @@ Counts are of the whole table. Sizes, ages and what cannot be moved are of a sam
 
 from __future__ import annotations
 
-import json
-import re
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
-from uuid import uuid4
 
 import psycopg
 from psycopg.rows import dict_row
@@ -20,22 +18,17 @@ from psycopg.sql import SQL
 from relay.adopt import catalog
 from relay.adopt.jobs import Content, Job
 from relay.adopt.library import Library
+from relay.adopt.limits import SinkLimits
 from relay.adopt.moving import Left, LenientText, content_of, filters, job_of
-from relay.adopt.writing import message_headers
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired
 from relay.statements import statement
-from sinks.base import Message, Unsendable, read_headers
 
 SAMPLE: Final = 10_000
 SAMPLE_BYTES: Final = 64 * 2**20
 HOUR_S: Final = 3600
-
-LARGEST: Final = {"sqs": 2**20, "kafka": 1_000_000, "redis-stream": 512 * 2**20, "sidekiq": 512 * 2**20}
-"""What a broker takes where its sink does not say."""
-NAMES: Final = {"kafka": re.compile(r"[a-zA-Z0-9._-]{1,249}"), "sqs": re.compile(r"(https?://.*|[\w-]{1,75}(\.fifo)?)")}
 
 
 @dataclass
@@ -104,7 +97,7 @@ def take_stock(
         ActionRequired: the tables are not there, or not those of the library.
     """
     library: Library = adoption.at
-    with database.transaction() as conn:
+    with _explained(adoption.at), database.transaction() as conn:
         counts = _counts(conn, adoption)
         limits = {**library.values(), **filters(adoption), "limit": sample, "bytes": SAMPLE_BYTES, "copying": False}
         jobs = _rows(conn, "sample", library, "sample", limits)
@@ -129,8 +122,16 @@ def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount
     Raises:
         ActionRequired: as `take_stock`.
     """
-    with database.transaction() as conn:
+    with _explained(adoption.at), database.transaction() as conn:
         return _counts(conn, adoption)
+
+
+@contextmanager
+def _explained(library: Library) -> Iterator[None]:
+    try:
+        yield
+    except ActionRequired as error:
+        raise ActionRequired(catalog.explain(error, library)) from error
 
 
 def _counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[KindCount]:
@@ -180,7 +181,7 @@ def _at(values: list[Any], part: float) -> Any:
 def _problems(adoption: AdoptionSettings, sink: SinkSettings | None, jobs: Sequence[dict[str, Any]]) -> list[Problem]:
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], str] = {}
-    accepts = _Sink(sink)
+    accepts = SinkLimits(sink)
     for row in jobs:
         size, body = row["size"], row["body"]
         if body is None and size is not None and size <= adoption.message_bytes:
@@ -199,33 +200,3 @@ def _problems(adoption: AdoptionSettings, sink: SinkSettings | None, jobs: Seque
             counts[found] += 1
             examples.setdefault(found, row["id"])
     return [Problem(kind, reason, jobs, examples[kind, reason]) for (kind, reason), jobs in counts.most_common()]
-
-
-class _Sink:
-    """What a sink would not take, as far as that can be told without its broker."""
-
-    def __init__(self, sink: SinkSettings | None) -> None:
-        self._sink = sink
-        self._object = None if sink is None else sink.sink_class(sink.config)
-
-    def refusal(self, adoption: AdoptionSettings, job: Job, content: Content) -> str | None:
-        if self._sink is None or self._object is None:
-            return None
-        data = content.body if content.payload is None else content.payload.encode("utf-8", "replace")
-        largest = self._object.largest or LARGEST.get(self._sink.type)
-        largest = min(largest or self._sink.message_bytes, self._sink.message_bytes)
-        if len(data or b"") > largest:
-            return f"sink {self._sink.name} takes at most {largest:,} bytes"
-        try:
-            name = self._object.destination(self._message(adoption, job, content))
-        except Unsendable as error:
-            return str(error)
-        pattern = NAMES.get(self._sink.type)
-        if name is not None and pattern is not None and not pattern.fullmatch(name):
-            return f"the name of its destination is none that {self._sink.type} takes"
-        return None
-
-    def _message(self, adoption: AdoptionSettings, job: Job, content: Content) -> Message:
-        payload = None if content.payload is None else content.payload.encode("utf-8", "replace")
-        headers = read_headers(json.dumps(message_headers(adoption, job, content)))
-        return Message(0, content.kind, content.key, payload, content.body, headers, uuid4(), 1, 0)

@@ -12,18 +12,19 @@ from typing import Any, Final
 
 import psycopg
 import structlog
-from psycopg import errors as pg
 
 from relay.adopt import catalog
 from relay.adopt.library import Library
+from relay.adopt.limits import SinkLimits
 from relay.adopt.moving import Batch, move
 from relay.adopt.shadow import copy
 from relay.adopt.staying import MOST, Staying
 from relay.adopt.writing import Course
 from relay.backoff import Backoff
 from relay.config.adoptions import AdoptionSettings
+from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, RelayError
+from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
 from relay.statements import statement
 
 log = structlog.get_logger("relay")
@@ -46,6 +47,7 @@ class Mover:
     Args:
         database: a connection of its own.
         share: percentage of the jobs that move before a cut-over says otherwise.
+        sink: where its jobs go, if that is known.
         wait: waits so many seconds; True where the process is to stop.
         moved: called after each batch: there is work for the sinks.
     """
@@ -58,6 +60,7 @@ class Mover:
         wait: Callable[[float], bool],
         moved: Callable[[], None] = lambda: None,
         share: int = 100,
+        sink: SinkSettings | None = None,
     ) -> None:
         self.adoption = adoption
         self.trouble: str | None = None
@@ -71,6 +74,8 @@ class Mover:
         self._moved = moved
         self._course = Course(share)
         self._share = share
+        self._limits = SinkLimits(sink)
+        self._batch_jobs = adoption.batch_messages
         self._staying = Staying(adoption.name)
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
@@ -90,7 +95,10 @@ class Mover:
             waiting, batch = self._batch()
             self._watch()
         except RelayError as error:
-            self._note(_told(error, self.adoption.at))
+            if isinstance(error, DatabaseTooSlow):
+                # A row that is small on disk can be huge as text.
+                self._batch_jobs = 1
+            self._note(catalog.explain(error, self.adoption.at))
             return self._backoff.next()
         self._backoff.reset()
         if batch is None:
@@ -98,6 +106,7 @@ class Mover:
             self._pause = min(self._pause * 2, FULL_S)
             return self._pause
         self.moved += batch.moved
+        self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)
         new = self._staying.note(batch.left)
         self._note(self._too_many() if batch.left and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
@@ -140,14 +149,14 @@ class Mover:
                 return None, Batch()
             if paused is not None or waiting >= self.adoption.ahead:
                 return None, None
-            limit = min(self.adoption.batch_messages, self.adoption.ahead - waiting)
+            limit = min(self._batch_jobs, self.adoption.ahead - waiting)
             if shadow:
                 return None, copy(conn, self.adoption, limit, self._course)
             if library.drain_first is not None:
                 workers = [name for name, _ in conn.execute(library.statement("workers"), library.values())]
                 if workers:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
-            return None, move(conn, self.adoption, limit, self._staying.ids(), self._course)
+            return None, move(conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
 
     def _watch(self) -> None:
         if not self._course.may_return or time.monotonic() < self._watch_at:
@@ -182,14 +191,3 @@ def watch(database: Database, adoption: AdoptionSettings) -> None:
     schema, table = adoption.at.table
     for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
         database.run(statement(name), {"adoption": adoption.name, "schema": schema, "table": table})
-
-
-def _told(error: RelayError, library: Library) -> str:
-    """What failed. The tables are not the relay's, so what to do is another thing than where its own are missing."""
-    cause = error.__cause__
-    text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
-    if isinstance(cause, pg.InsufficientPrivilege):
-        return f"{text}: the relay's role needs rights on the tables of {library.title}; see docs/migrating"
-    if isinstance(cause, pg.UndefinedTable | pg.UndefinedColumn | pg.UndefinedFunction):
-        return f"{text}: the tables are not those of {library.title}"
-    return str(error)

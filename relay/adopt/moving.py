@@ -17,6 +17,7 @@ from psycopg.sql import SQL, Composed
 
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.library import Library
+from relay.adopt.limits import SinkLimits
 from relay.adopt.writing import ALL, Course, Move, write
 from relay.config.adoptions import AdoptionSettings
 from relay.errors import ActionRequired
@@ -58,6 +59,7 @@ def move(
     limit: int,
     staying: Sequence[str],
     course: Course = ALL,
+    limits: SinkLimits | None = None,
 ) -> Batch:
     """Move up to so many jobs, in the transaction that is open on `conn`.
 
@@ -78,6 +80,8 @@ def move(
         content = content_of(adoption, job)
         if isinstance(content, Left):
             batch.left.append(content)
+        elif limits is not None and (reason := limits.refusal(adoption, job, content)):
+            batch.left.append(Left(job.id, job.kind, reason))
         else:
             moves.append(Move(job, content, uuid5(NAMESPACE, _native_name(conn, library, job.id))))
     left = dict(write(conn, adoption, moves, course))

@@ -53,13 +53,13 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
 
 
 def _jobs(conn: psycopg.Connection[Any], adoption: AdoptionSettings, rows: list[int]) -> list[Job]:
-    """Any writer can insert such a row: one that is no job is found by halves, and left out."""
+    """A row that is forged, or older than the table's last new column, is found by halves and left out."""
     library: Library = adoption.at
     sample = library.statement("sample", jobs=SQL(statement("adopt/shadow/rows")).format(**library.names()))
     asked = {"adoption": adoption.name, "copies": rows, "copying": True, "limit": len(rows), "bytes": sys.maxsize}
     try:
         with conn.transaction():
             return [job for job in read_jobs(conn, adoption, sample, asked) if isinstance(job, Job) and job.id]
-    except GUILTY:
+    except (*GUILTY, psycopg.errors.SyntaxError):
         half = len(rows) // 2
         return _jobs(conn, adoption, rows[:half]) + _jobs(conn, adoption, rows[half:]) if half else []

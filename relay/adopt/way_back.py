@@ -3,21 +3,52 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import psycopg
-from psycopg.sql import SQL, Composed
+from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
 
 from relay.adopt.library import Library, identifier
 from relay.errors import ActionRequired
 from relay.statements import statement
 
+COMMA = SQL(", ")
 
-def saving(library: Library) -> Composed:
-    """The statement that reads jobs as their table has them."""
+
+class Column(NamedTuple):
+    """One of the native table."""
+
+    name: str
+    can_change: bool
+    json_type: str | None
+
+    @property
+    def label(self) -> Literal:
+        return Literal(self.name.replace("%", "%%"))
+
+    def text(self) -> Composed:
+        """What is saved of it."""
+        return SQL("case when num_nulls(j.{0}) = 0 then concat(j.{0}) end").format(identifier(self.name))
+
+    def value(self) -> Composed:
+        """What is put back. `json_populate_record` would take the text of JSON for a JSON string."""
+        if self.json_type is None:
+            return SQL("(r.job).{}").format(identifier(self.name))
+        return SQL("(r.native operator(pg_catalog.->>) {})::{}").format(
+            self.label, Identifier("pg_catalog", self.json_type)
+        )
+
+
+def saving(conn: psycopg.Connection[Any], library: Library, *, needed: bool) -> Composed:
+    """The statement that reads jobs as their table has them; the table is locked by now."""
+    saved: Composable = SQL("null::json")
+    if needed:
+        columns = _columns(conn, library)
+        names, texts = COMMA.join(one.label for one in columns), COMMA.join(one.text() for one in columns)
+        saved = SQL(statement("adopt/way_back/row")).format(names=names, texts=texts)
     if library.has("save"):
-        return library.statement("save")
-    return SQL(statement("adopt/way_back/save")).format(**library.names())
+        return library.statement("save", saved=saved)
+    return SQL(statement("adopt/way_back/save")).format(**library.names(), saved=saved)
 
 
 def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[str]) -> int:
@@ -33,8 +64,20 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
         psycopg.IntegrityError: the table does not take one of them, such as a unique job of which there is a new one.
         ActionRequired: a trigger or a rule of the table is in the way.
     """
+    columns = _columns(conn, library)
+    shapes = conn.execute(statement("adopt/way_back/shapes"), {"places": list(places)}).fetchall()
+    return sum(_restore(conn, library, [one for one in columns if one.name in had], part) for had, part in shapes)
+
+
+def _columns(conn: psycopg.Connection[Any], library: Library) -> list[Column]:
     schema, table = library.table
-    columns = conn.execute(statement("adopt/way_back/columns"), {"schema": schema, "table": table}).fetchall()
+    return [
+        Column(*row) for row in conn.execute(statement("adopt/way_back/columns"), {"schema": schema, "table": table})
+    ]
+
+
+def _restore(conn: psycopg.Connection[Any], library: Library, columns: list[Column], places: list[str]) -> int:
+    schema, table = library.table
     conn.execute(statement("adopt/enter_schema"), {"schema": schema})
     row = conn.execute(_restoring(library, columns), {"places": list(places)}).fetchone()
     ids, back = row or (None, 0)
@@ -49,26 +92,13 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
     return back
 
 
-def _restoring(library: Library, columns: Sequence[tuple[str, bool, bool, bool]]) -> Composed:
-    names, values, changes = [], [], []
-    for name, can_change, is_json, not_null in columns:
-        column = identifier(name)
-        names.append(column)
-        # What SQL calls null and what JSON does look alike in a saved row.
-        template = "coalesce(r.{column}, 'null')" if is_json and not_null else "r.{column}"
-        values.append(SQL(template).format(column=column))
-        if can_change and name not in library.identity():
-            template = "{column} = coalesce(r.{column}, j.{column})" if is_json else "{column} = r.{column}"
-            changes.append(SQL(template).format(column=column))
-    same = [
-        SQL("j.{column} operator(pg_catalog.=) r.{column}").format(column=identifier(name))
-        for name in library.identity()
-    ]
-    comma = SQL(", ")
+def _restoring(library: Library, columns: Sequence[Column]) -> Composed:
+    changing = [one for one in columns if one.can_change and one.name not in library.identity()]
+    same = [SQL("j.{0} operator(pg_catalog.=) (r.job).{0}").format(identifier(name)) for name in library.identity()]
     return SQL(statement("adopt/way_back/restore")).format(
         jobs=library.names()["jobs"],
-        columns=comma.join(names),
-        values=comma.join(values),
-        changes=comma.join(changes),
+        columns=COMMA.join(identifier(one.name) for one in columns),
+        values=COMMA.join(one.value() for one in columns),
+        changes=COMMA.join(SQL("{} = {}").format(identifier(one.name), one.value()) for one in changing),
         same=SQL(" and ").join(same),
     )

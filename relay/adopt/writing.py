@@ -99,7 +99,7 @@ def _insert(
         "ledger": course.may_return,
         "save": course.may_return and not course.shadow,
     }
-    insert = SQL(statement("adopt/insert")).format(save=saving(adoption.at))
+    insert = SQL(statement("adopt/insert")).format(save=saving(conn, adoption.at, needed=columns["save"]))
     return {message_id for (message_id,) in conn.execute(insert, columns)}
 
 
@@ -107,7 +107,9 @@ def message_headers(adoption: AdoptionSettings, job: Job, content: Content) -> d
     """The job's own, its queue, what its translator adds, and where it is from."""
     queue = {} if job.queue is None else {"queue": job.queue}
     ours = {"adopted_from": adoption.name, "native_id": job.id}
-    return {**job.headers, **queue, **content.headers, **ours}
+    # Headers that begin so are instructions to sinks.
+    own = {name: value for name, value in job.headers.items() if not name.startswith("relay.")}
+    return {**own, **queue, **content.headers, **ours}
 
 
 def _headers(adoption: AdoptionSettings, one: Move) -> str:

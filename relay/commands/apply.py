@@ -77,7 +77,7 @@ def _show(
         click.echo(f"{_sign(old, new)} {title}: {was}{_words(row)}")
     for one in changes.handovers:
         click.echo(
-            f"hand-over of {counted(len(one.buckets), 'bucket')} of {one.new_kinds}: new messages in {one.new_sink} "
+            f"hand-over of {counted(len(one.buckets), 'bucket')}: new messages in {one.new_sink} "
             f"wait for the earlier ones in {one.old_sink}"
         )
     for problem in repaired:

@@ -40,6 +40,10 @@ def look_at_gates(
     gates = (adoption.cutover or CutoverSettings()).gates
     yield Gate("share", state.share == 100, f"relays take {state.share} % of the jobs")
     yield _native(native, gates.lag)
+    ((halted, dead),) = database.query(statement("cutover/gates/sink"), {**asked, "sink": adoption.sink})
+    yield Gate("dead", not dead, f"dead messages to requeue or discard: {dead:,}")
+    if halted:
+        yield Gate("sink", False, "a rollback or a reshard has not ended; if it was killed, run it again")
     if has_trigger(database, adoption):
         yield Gate("shadow", False, f"its trigger is still there: relay cutover shadow {adoption.name} --off")
     if gates.horizon:
@@ -47,8 +51,8 @@ def look_at_gates(
         yield Gate("horizon", not soon, f"native jobs due within {format_duration(gates.horizon)}: {soon:,}")
     watch(database, adoption)
     for name, wanted, words in (
-        ("verified", gates.verified, "relay verify has found nothing for"),
-        ("quiet", gates.quiet, "nobody but relays has used the native table for"),
+        ("verified", gates.verified, "clean runs of relay verify at this share cover"),
+        ("quiet", gates.quiet, "nobody but relays was seen at the native table for"),
     ):
         if wanted:
             seconds = max(database.query(statement(f"cutover/gates/{name}"), asked)[0][0], 0.0)

@@ -85,12 +85,14 @@ def _halted(database: Database, sink: str, say: Say) -> Iterator[Version]:
     if there is None:
         raise ActionRequired(f'sink "{sink}" is not in the database; run: relay apply')
     shards, _ = there
+    # Open transactions of writers matter only to a reshard, which may be what has halted the sink before.
+    was_halted = bool(database.query(statement("cutover/rollback/halted"), {"sink": sink}))
     reshard.begin(database, sink, shards, say=say)
     version: Version = []
     resumed = False
     try:
         version = database.query(statement("cutover/rollback/halted"), {"sink": sink})
-        reshard.wait(database, sink, say=say)
+        reshard.wait(database, sink, say=say, writers=was_halted)
         yield version
         resumed = _resume(database, sink, shards, version)
         if not resumed:
@@ -122,6 +124,7 @@ def _put_pages_back(
 ) -> int:
     # In one transaction, so that the places stay where they are: nobody can rewrite the table.
     with database.transaction() as conn:
+        conn.execute(statement("cutover/rollback/begin"), prepare=False)
         if not version or conn.execute(statement("cutover/rollback/halted"), pages).fetchall() != version:
             raise _changed(pages["sink"])
         places = [place for (place,) in conn.execute(statement("cutover/rollback/returning"), pages)]

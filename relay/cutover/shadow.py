@@ -13,8 +13,8 @@ from relay.errors import ActionRequired
 from relay.statements import statement
 
 
-def turn_on(database: Database, adoption: AdoptionSettings, say: Say) -> list[str]:
-    """Each job that is inserted from now on gets a copy. Returns the roles whose jobs get none, for want of rights.
+def turn_on(database: Database, adoption: AdoptionSettings, say: Say) -> None:
+    """Each job that is inserted from now on gets a copy.
 
     Raises:
         ActionRequired: jobs move already, or this role may not create the trigger.
@@ -34,7 +34,14 @@ def turn_on(database: Database, adoption: AdoptionSettings, say: Say) -> list[st
             steps.log(conn, adoption.name, "shadow", {})
 
     with_patience(work, database, say)
-    return [role for (role,) in database.query(statement("cutover/shadow/uncopied_roles"), asked)]
+
+
+def missing_rights(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """A line for each role whose jobs get no copy."""
+    return [
+        f'jobs that role "{role}" inserts get no copy until you run: grant relay_writer to "{role}"'
+        for (role,) in database.query(statement("cutover/shadow/uncopied_roles"), _names(adoption))
+    ]
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, say: Say) -> int:

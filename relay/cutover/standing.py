@@ -12,6 +12,7 @@ from relay.adopt.library import Library
 from relay.adopt.mover import watch
 from relay.config.adoptions import AdoptionSettings
 from relay.cutover.gates import Gate, look_at_gates
+from relay.cutover.shadow import missing_rights
 from relay.cutover.steps import State, not_started, read_state, running_state
 from relay.database.connection import Database
 from relay.database.unreadable import time_of
@@ -91,6 +92,7 @@ class Standing:
     relay: Ours
     gates: list[Gate]
     log: list[Step]
+    warnings: list[str]
 
     def next_step(self, name: str) -> str | None:
         """The command that usually comes next; None at the end."""
@@ -110,6 +112,7 @@ class Standing:
             "native": self.native._asdict(),
             "relay": self.relay._asdict(),
             "gates": [gate._asdict() for gate in self.gates],
+            "warnings": self.warnings,
             "log": [step._asdict() for step in self.log],
         }
 
@@ -124,13 +127,15 @@ def look(database: Database, adoption: AdoptionSettings) -> Standing:
     if state is None:
         raise not_started(adoption.name)
     counts = count_jobs(database, adoption)
-    asked = {"adoption": adoption.name, "steps": STEPS}
+    asked = {"adoption": adoption.name, "sink": adoption.sink, "steps": STEPS}
     log = [
         Step(time_of(at), step, share, role, person, json.loads(details[1:]))
         for at, step, share, role, person, details in database.query(statement("cutover/read_log"), asked)
     ]
     gates = list(look_at_gates(database, adoption, state, counts)) if state.finished_at is None else []
-    return Standing(state, _sum(counts), count_messages(database, adoption), gates, log)
+    warnings = [line for (line,) in database.query(statement("cutover/warnings"), asked)]
+    warnings += missing_rights(database, adoption) if state.shadow else []
+    return Standing(state, _sum(counts), count_messages(database, adoption), gates, log, warnings)
 
 
 def count_messages(database: Database, adoption: AdoptionSettings) -> Ours:

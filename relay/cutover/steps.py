@@ -132,7 +132,15 @@ def running(database: Database, adoption: str) -> Iterator[tuple[psycopg.Connect
 @contextmanager
 def _locked(database: Database, adoption: str) -> Iterator[psycopg.Connection[Any]]:
     with database.transaction() as conn:
-        conn.execute(statement("cutover/lock"), {"adoption": adoption})
+        try:
+            with conn.transaction():
+                conn.execute(statement("cutover/lock"), {"adoption": adoption})
+        except psycopg.errors.LockNotAvailable:
+            ((holders,),) = conn.execute(statement("cutover/lock_holders"), {"adoption": adoption})
+            raise ActionRequired(
+                f"nothing was changed: the cut-over is locked by {holders or 'a session that has ended'}. "
+                "End that session (pg_terminate_backend), and run this again"
+            ) from None
         yield conn
 
 

@@ -91,7 +91,7 @@ def verify(
         RelayError: no cut-over runs, the broker cannot be read, or the temporary file cannot be written.
     """
     steps.running_state(database, adoption)
-    asked = {"adoption": adoption, "since": since, "until": until, "max_age": max_age}
+    asked = {"adoption": adoption, "sink": sink.name, "since": since, "until": until, "max_age": max_age}
     ((first, last, _, ledger),) = database.query(statement("verify/window"), asked)
     if first >= last:
         times = f"from {time_of(first):%FT%TZ} to {time_of(last):%FT%TZ}"
@@ -128,13 +128,17 @@ def _read_database(
             scratch, "moved", (pair for _, _, ids, native_ids in page for pair in zip(ids, native_ids, strict=True))
         )
     with database.transaction() as conn:
-        _insert(scratch, "undelivered", conn.cursor().stream(statement("verify/undelivered"), asked))
+        _insert(
+            scratch,
+            "undelivered",
+            conn.cursor().stream(statement("verify/undelivered"), {**asked, "until": time_of(last)}),
+        )
     ((_, _, now, _),) = database.query(statement("verify/window"), asked)
     for page in _pages(database, "moves", {**asked, "back": True}, first, now):
         _insert(scratch, "taken_back", ((number,) for _, _, ids, _ in page for number in ids))
     for page in _pages(database, "ledger", asked, first, now):
-        _insert(scratch, "delivered", (row[1:] for row in page if row[0] <= last))
-        _insert(scratch, "delivered_later", (row[1:2] for row in page if row[0] > last))
+        _insert(scratch, "delivered", (row[1:-1] for row in page if row[0] <= last and row[-1]))
+        _insert(scratch, "delivered_otherwise", (row[1:2] for row in page if row[0] > last or not row[-1]))
 
 
 def _pages(

@@ -7,7 +7,7 @@ with h as materialized (
   select o.bucket
     from h
    cross join lateral (
-         select case when f.kind like h.old_kinds then relay.bucket_of(f.key, null, null) end as bucket
+         select case when f.kind like any (h.old_kinds) then relay.bucket_of(f.key, null, null) end as bucket
            from relay.outbox f
           where f.sink = h.old_sink and f.run_at is null and f.id < h.id
           limit %(messages)s) o
@@ -22,7 +22,7 @@ with h as materialized (
    where k.retry_at is null and k.upto < h.id
       or (select true from relay.outbox o
            where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.run_at = 'infinity'
-             and o.id < h.id and o.kind like h.old_kinds
+             and o.id < h.id and o.kind like any (h.old_kinds)
            limit 1)
    union
   select unnest(earlier.buckets) from h join relay.handovers earlier on earlier.new_sink = h.old_sink and earlier.id < h.id

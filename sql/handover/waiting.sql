@@ -7,6 +7,6 @@ select claimed.id, waits.reason
         limit 1) o
  cross join lateral (
        select h.reason from relay.handovers h
-        where h.new_sink = %(sink)s and claimed.id > h.id and o.kind like h.new_kinds
+        where h.new_sink = %(sink)s and claimed.id > h.id and o.kind like any (h.new_kinds)
           and relay.bucket_of(o.key, null, null) = any (h.buckets)
         limit 1) waits

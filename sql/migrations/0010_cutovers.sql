@@ -127,20 +127,25 @@ revoke execute on function relay.keep_ledger() from public;
 create table relay.shadow_jobs (
   adoption text,
   id       bigint generated always as identity,
-  job      json not null,
+  source   regclass not null check (pg_catalog.has_any_column_privilege(source::oid, 'insert')),
+  job      text not null,
   primary key (adoption, id)
 ) with (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 2000, vacuum_truncate = off);
 comment on table relay.shadow_jobs is 'New rows of native tables, until a relay has made their shadow copies.';
+comment on column relay.shadow_jobs.source is 'The native table. Only a role that may insert jobs there can name it.';
+comment on column relay.shadow_jobs.job is 'The row as text.';
 
--- It runs as the producer, as converting a row runs the casts of the table's types. A producer that may not write messages
--- loses the copy, and not its transaction.
+-- It runs as the producer, and calls no cast: the owner of any column's type can define one. A producer that may not write
+-- messages loses the copy, and not its transaction.
 create function relay.shadow_job() returns trigger
-language plpgsql set search_path = pg_catalog, pg_temp
+language plpgsql set search_path = pg_catalog, pg_temp set datestyle = 'ISO' set intervalstyle = 'postgres'
 as $$
+declare
+  v_source constant oid := coalesce(pg_partition_root(tg_relid)::oid, tg_relid);
 begin
-  if has_schema_privilege('relay', 'usage') then
+  if has_schema_privilege('relay', 'usage') and has_any_column_privilege(v_source, 'insert') then
     if has_column_privilege('relay.shadow_jobs', 'job', 'insert') then
-      insert into relay.shadow_jobs (adoption, job) values (tg_argv[0], row_to_json(new));
+      insert into relay.shadow_jobs (adoption, source, job) values (tg_argv[0], v_source, concat(new));
     end if;
   end if;
   return null;

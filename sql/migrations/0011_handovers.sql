@@ -2,9 +2,9 @@
 create table relay.handovers (
   id         bigint primary key,
   old_sink   text not null,
-  old_kinds  text not null,
+  old_kinds  text[] not null,
   new_sink   text not null,
-  new_kinds  text not null,
+  new_kinds  text[] not null,
   reason     text not null,
   buckets    smallint[] not null,
   unsent     smallint[] not null,
@@ -12,8 +12,8 @@ create table relay.handovers (
   changed_at timestamptz not null default clock_timestamp()
 );
 comment on table relay.handovers is 'Buckets whose messages wait in a new sink for earlier ones in the old sink.';
-comment on column relay.handovers.old_kinds is 'Pattern of LIKE: the route that lost the buckets.';
-comment on column relay.handovers.new_kinds is 'Pattern of LIKE: the route that got them.';
+comment on column relay.handovers.old_kinds is 'Patterns of LIKE: the routes that lost the buckets.';
+comment on column relay.handovers.new_kinds is 'Patterns of LIKE: the routes that got them.';
 comment on column relay.handovers.reason is 'What relay.stuck_keys says of the keys that wait for it.';
 comment on column relay.handovers.id is 'Messages with a lower id went by the old routes, all later ones by the new.';
 comment on column relay.handovers.buckets is 'Those that still wait.';

@@ -124,7 +124,7 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         assert "native worker 1 is alive" in found.stdout
         run(queue, "set", "jobs", "100")
         told = run(queue, "finish", "jobs", code=3)
-        assert "quiet: nobody but relays has used" in told
+        assert "quiet: nobody but relays was seen" in told
         assert "deployed: connections older than the last change of share: " in told
         run(queue, "pause", "jobs")
         assert "relays take 0 % since" in run(queue, "status", "jobs")

@@ -101,7 +101,10 @@ def test_who_may_do_what_to_tables(world: World) -> None:
          cross join aclexplode(a.attacl) g join pg_roles r on r.oid = g.grantee
          where c.relnamespace = 'relay'::regnamespace
     """
-    allowed = [*(("outbox", name) for name in WRITERS_COLUMNS), ("shadow_jobs", "adoption"), ("shadow_jobs", "job")]
+    allowed = [
+        *(("outbox", name) for name in WRITERS_COLUMNS),
+        *(("shadow_jobs", name) for name in ("adoption", "source", "job")),
+    ]
     assert set(world.rows(columns)) == {(*column, "relay_writer", "INSERT") for column in allowed}
 
 

@@ -58,9 +58,10 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
 
 def _print_leaks(found: Leaks) -> None:
     if not any(found):
-        click.echo("nobody but relays has used the native table since the last change of share")
+        click.echo("no new jobs, and nobody but relays was seen at the native table since the last change of share")
+        click.echo("clients that read for a moment can be missed; without pg_read_all_stats most readers are")
     if found.sessions:
-        titles = ("ROLE", "APPLICATION", "ADDRESS", "", "FIRST SEEN", "LAST SEEN")
+        titles = ("ROLE", "APPLICATION", "ADDRESS", "ACCESS", "FIRST SEEN", "LAST SEEN")
         rows = [
             (*one[:3], "writes" if one.writes else "reads", utc(one.first_seen), utc(one.last_seen))
             for one in found.sessions
@@ -90,10 +91,20 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, standing: Standing)
     )
     if state.shadow:
         click.echo(f"shadow copies are on; jobs that have none yet: {ours.to_copy:,}")
+    for warning in standing.warnings:
+        click.echo(one_line(f"warning: {warning}"))
     gates = [("holds" if gate.holds else "fails", gate.name, gate.found) for gate in standing.gates]
     if gates:
         print_table(("", "GATE", "FOUND"), gates)
-    steps = [(utc(step.at), step.step, f"{step.share} %", step.person or step.role) for step in standing.log]
+    steps = [
+        (
+            utc(step.at),
+            step.step + ("" if step.details.get("clean", True) else " (failed)"),
+            f"{step.share} %",
+            step.person or step.role,
+        )
+        for step in standing.log
+    ]
     print_table(("AT", "STEP", "SHARE", "BY"), steps)
     if command := standing.next_step(name):
         click.echo(f"next: {command}")

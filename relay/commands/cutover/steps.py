@@ -45,7 +45,7 @@ def shadow(options: Globals, name: str, off: bool) -> None:
 
     Copies go to topics, queues or streams whose names end with -shadow. This creates a trigger on the native table.
     """
-    from relay.cutover.shadow import turn_off, turn_on
+    from relay.cutover.shadow import missing_rights, turn_off, turn_on
 
     say = partial(click.echo, err=True)
     with adoption_of(options, name) as (database, adoption, sink):
@@ -58,8 +58,9 @@ def shadow(options: Globals, name: str, off: bool) -> None:
                 f'sink "{sink}" cannot keep shadow copies apart from real jobs. If its consumers skip messages with '
                 f'the header relay.shadow, set shadow = "marked" in [cutover.{name}]'
             )
-        for role in turn_on(database, adoption, say):
-            say(one_line(f'jobs that role "{role}" inserts get no copy until you run: grant relay_writer to "{role}"'))
+        turn_on(database, adoption, say)
+        for line in missing_rights(database, adoption):
+            say(one_line(line))
     click.echo(f'each new job of "{name}" is copied to sink "{sink}". Next: relay verify {name}')
 
 
@@ -135,7 +136,9 @@ def finish(options: Globals, name: str) -> None:
         if shut:
             raise CheckFailed(f'the cut-over "{name}" is not finished: {"; ".join(shut)}')
         steps.finish(database, name, standing.state, figures(standing))
-    click.echo(f'the cut-over "{name}" is finished')
+    click.echo(
+        f'the cut-over "{name}" is finished. Keep [adopt.{name}] as long as its table has jobs, or gets new ones'
+    )
 
 
 def _change(options: Globals, name: str, share: int, step: str, done: str) -> None:
@@ -152,6 +155,9 @@ def _add_figures(database: Database, adoption: AdoptionSettings, line: int) -> N
     from relay.cutover.standing import figures, look
 
     try:
-        steps.add_figures(database, line, figures(look(database, adoption)))
+        standing = look(database, adoption)
+        steps.add_figures(database, line, figures(standing))
+        for warning in standing.warnings:
+            click.echo(one_line(f"warning: {warning}"), err=True)
     except RelayError as error:
         click.echo(one_line(f"the step is done, but the log has no figures of it: {error}"), err=True)

@@ -1,7 +1,7 @@
 -- The oldest rows that wait for their copies: as many as fit a batch, but always one. One relay at a time, for their order.
 select s.id
   from (select f.id, sum(f.size) over (order by f.id) - f.size as before
-          from (select j.id, octet_length(j.job::text) as size
+          from (select j.id, octet_length(j.job) as size
                   from relay.shadow_jobs j
                  where j.adoption = %(adoption)s
                    and (select pg_try_advisory_xact_lock(hashtext('relay cutover of ' || %(adoption)s), 1))

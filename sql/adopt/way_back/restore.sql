@@ -1,6 +1,8 @@
 -- Messages become jobs again, each exactly as it was: one that its library keeps after a success is changed back, one that
 -- was deleted is inserted. Nothing of the sink may be claimed meanwhile. Runs with the library's schema in the search_path,
 -- for its triggers, so every operator says where it is from. Answers the ids of all, and how many are back.
+-- Only the row that the move itself wrote is changed: any other with that id may be another job, and the table's key
+-- then refuses the insert.
 with gone as materialized (
   delete from relay.outbox o
    where o.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and o.native is not null
@@ -9,13 +11,18 @@ with gone as materialized (
 ), noted as (
   insert into relay.moves (adoption, ids) select g.adoption, pg_catalog.array_agg(g.id) from gone g group by g.adoption
 ), back as materialized (
-  select r.* from gone g cross join lateral pg_catalog.json_populate_record(null::{jobs}, g.native) r order by g.id
+  select g.native, pg_catalog.json_populate_record(null::{jobs}, g.native) as job from gone g order by g.id
 ), changed as (
-  update {jobs} j set {changes} from back r where {same}
+  update {jobs} j set {changes}
+    from back r
+   where {same} and j.xmin::pg_catalog.text operator(pg_catalog.=) (r.native operator(pg_catalog.->>) '')
   returning 1 as one
 ), added as (
   insert into {jobs} ({columns}) overriding system value
-  select {values} from back r where not exists (select from {jobs} j where {same})
+  select {values}
+    from back r
+   where not exists (select from {jobs} j
+                      where {same} and j.xmin::pg_catalog.text operator(pg_catalog.=) (r.native operator(pg_catalog.->>) ''))
   returning 1 as one
 )
 select (select pg_catalog.array_agg(g.native_id) from gone g),

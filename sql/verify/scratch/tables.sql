@@ -5,8 +5,9 @@ pragma temp_store = file;
 pragma cache_size = -32000;
 create table moved (id integer primary key on conflict ignore, native_id);
 create table taken_back (id integer primary key on conflict ignore);
-create table undelivered (id integer primary key on conflict ignore, message_id, problem);
-create table delivered_later (id integer primary key on conflict ignore);
+create table undelivered (id integer primary key on conflict ignore, message_id, native_id, problem);
+-- After the time that is verified, or by another sink.
+create table delivered_otherwise (id integer primary key on conflict ignore);
 -- In these two the rowid is the order: of delivery, and in the broker.
 create table delivered (id integer, message_id, key_hash, digest, destination, position, created_at);
 create table stored (destination, message_id, digest, part, position);

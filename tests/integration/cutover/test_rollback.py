@@ -10,6 +10,7 @@ import pytest
 from tests.harness.cutover import Cutover
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
+from tests.servers.postgres import every_postgres
 from tests.servers.sqs_answers import Cut, Fault
 from tests.servers.sqs_stub import SqsStub
 
@@ -74,3 +75,60 @@ def test_pause_works_while_the_native_table_is_locked(outbox: Outbox) -> None:
         migration.execute("lock table jobs")
         assert "the log has no figures" in cutover("pause")
     assert outbox.count("share = 0", table="cutovers") == 1
+
+
+def move_all(cutover: Cutover) -> None:
+    """They wait in the relay."""
+    cutover.outbox.broker.script(open="unavailable")
+    with cutover.outbox.relay():
+        wait_until(lambda: not cutover.native())
+
+
+@every_postgres
+def test_any_value_comes_back_and_no_cast_of_a_stranger_runs(outbox: Outbox) -> None:
+    """Also with a column that was added meanwhile, and while a writer's transaction is open."""
+    cutover = Cutover(outbox, {})
+    outbox.sql(r"""
+        create type mood as enum ('fine');
+        create function theirs(mood) returns json language plpgsql as 'begin raise exception ''ran''; end';
+        create cast (mood as json) with function theirs;
+        create type pair as (a integer, b text);
+        alter table jobs add mood mood, add "100%" jsonb, add list text[], add pair pair,
+          add raw bytea, add flag boolean;
+        create trigger copies after insert on jobs for each row execute function relay.shadow_job('jobs');
+        insert into jobs (kind, payload, mood, "100%", list, pair, raw, flag)
+        values ('Send', '[ "\u0000" ]', 'fine', 'null', '[0:1]={"a,b",NULL}', '(,)', '\x00ff', true),
+               ('Send', '"text"', null, null, '{}', null, '', null)
+    """)
+    before = outbox.sql("select left(j::text, -1) || ',7)' from jobs j order by id")
+    move_all(cutover)
+    outbox.sql("alter table jobs add priority integer not null default 7")
+    with psycopg.connect(outbox.url) as writer:
+        writer.execute("insert into relay.outbox (kind, payload) values ('made', '1')")
+        cutover("rollback", "--yes")
+    assert outbox.sql("select j::text from jobs j order by id") == before
+
+
+def test_new_job_with_the_same_id_or_unique_value_stays_as_it_is(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {})
+    outbox.sql("alter table jobs add unique (account) deferrable initially deferred")
+    cutover.add(3)
+    move_all(cutover)
+    outbox.sql("insert into jobs overriding system value values (1, 'New', null, '1'), (9, 'New', 'account 2', '1')")
+    assert "1 job went back" in cutover("rollback", "--yes")
+    assert outbox.sql("select id, kind from jobs order by id") == [(1, "New"), (3, "Send"), (9, "New")]
+    assert outbox.count() == 2
+
+
+def test_sink_that_a_killed_rollback_left_halted_is_told(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {})
+    outbox.sql("update relay.sinks set resharding = true")
+    assert "warning: the sink is halted" in cutover("set", "100")
+    assert "has not ended" in cutover("finish", code=3)
+
+
+def test_job_that_the_sink_would_refuse_needs_no_rollback(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {"message_bytes": "1KiB"})
+    outbox.sql("insert into jobs (kind, payload) values ('Send', to_json(repeat('x', 5000))), ('Send', '1')")
+    cutover.drain()
+    assert (cutover.native(), len(outbox.broker.deliveries())) == ([1], 1)

@@ -6,6 +6,7 @@ import json
 import random
 from typing import Any
 
+import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
@@ -89,8 +90,12 @@ def test_rights_and_rows_that_are_no_jobs(outbox: Outbox, redis_url: str, redis_
     insert = f"set role {producer}; insert into jobs (kind, payload) values ('Send', '[]')"
     outbox.sql(insert)
     outbox.sql(f"grant relay_writer to {producer}")
-    for junk in ("[]", "{}", '{"id": "x"}', '{"kind": "\\u0000"}', '{"kind": "Send", "payload": 1}'):
-        outbox.sql(f"set role {producer}; insert into relay.shadow_jobs (adoption, job) values ('jobs', '{junk}')")
+    forge = "set role {}; insert into relay.shadow_jobs (adoption, source, job) values ('jobs', '{}', '{}')"
+    for junk in ("", "(,,,,)", "(x,,,,)", "(,Send,,1,)"):
+        outbox.sql(forge.format(producer, "jobs", junk))
+    with pytest.raises(psycopg.errors.CheckViolation):
+        outbox.sql(forge.format("relay_writer", "jobs", "(7,Send,,1,)"))
+    outbox.sql(forge.format("relay_writer", "relay.outbox", "(7,Send,,1,)"))
     outbox.sql(insert)
     cutover.drain()
     assert [fields[b"header:native_id"] for _, fields in redis_client.xrange("main-shadow")] == [b"2"]
@@ -99,3 +104,16 @@ def test_rights_and_rows_that_are_no_jobs(outbox: Outbox, redis_url: str, redis_
     assert "its trigger is still there" in cutover("finish", code=3)
     outbox.sql(drop)
     assert "trigger" not in cutover("status")
+
+
+def test_dead_copies_block_no_real_job(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {"order": "key", "after_dead": "block"}, share=0, shadow="marked")
+    outbox.broker.script(kinds={"Send": "reject"})
+    cutover("shadow")
+    cutover.add(6)
+    with outbox.relay():
+        wait_until(lambda: outbox.count(table="dead") == 3)
+        cutover("shadow", "--off")
+        outbox.broker.script()
+        cutover("set", "100")
+        wait_until(lambda: len(outbox.broker.deliveries()) == 6)

@@ -20,6 +20,11 @@ from tests.servers.sqs_stub import SqsStub
 pytestmark = pytest.mark.full
 
 T = TypeVar("T")
+OF_ANOTHER_SINK = """
+insert into relay.ledger (at, id, created_at, digest, message_id, adoption, sink, kind, destination)
+values (now(), 99, now(), 0, gen_random_uuid(), 'jobs', 'other', 'Send', 'elsewhere')
+"""
+"""What a writer gets there with a forged header."""
 TAMPERED = [("missing", 2), ("duplicated", 3), ("altered", 5), ("out_of_order", 10)]
 
 
@@ -38,6 +43,7 @@ def test_stream(outbox: Outbox, redis_url: str, redis_client: Any) -> None:
     entries = redis_client.xrange("main")
     assert outbox.sql("select position from relay.ledger order by id") == [(at.decode(),) for at, _ in entries]
     redis_client.xadd("main", {"of": b"\xff somebody else"})
+    outbox.sql(OF_ANOTHER_SINK)
     report = cutover.verify()
     assert (report["clean"], report["moved"], report["delivered"], report["out_of_order"]) == (True, 12, 12, 0)
     redis_client.delete("main")
@@ -142,7 +148,9 @@ def test_jobs_that_never_left(outbox: Outbox) -> None:
     report = cutover.verify()
     assert (report["never_sent"], report["taken_back"], report["waiting"]) == (2, 3, 0)
     ((second,),) = outbox.sql("select max(at) from relay.moves where native_ids is not null")
-    assert cutover.findings("--from", second.isoformat()) == [("never_sent", 2)]
+    assert cutover.verify("--from", second.isoformat())["moved"] == 4
+    assert cutover.findings("--from", "1ms") == [("never_sent", 1)]
+    assert "dead messages to requeue or discard: 1" in cutover("finish", code=3)
     assert outbox.run_relay("verify", "jobs", "--to", "1d").returncode == 2
 
 
@@ -172,7 +180,7 @@ def test_gates_and_the_end_of_the_ledger(outbox: Outbox, redis_url: str, redis_c
     cutover.verify("--from", "2h")
     outbox.sql("insert into jobs (kind, payload, run_at) values ('Send', '[]', now() + interval '30 min')")
     told = cutover("finish", code=3)
-    assert "verified: relay verify has found nothing for 7,2" in told
+    assert "verified: clean runs of relay verify at this share cover 7,2" in told
     assert "horizon: native jobs due within 1h: 1" in told
     cutover.verify("--to", "90m")
     outbox.sql("update jobs set run_at = now()")

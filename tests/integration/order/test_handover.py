@@ -93,6 +93,15 @@ def test_bucket_that_moves_on_waits_for_the_first_sink_too(outbox: Outbox) -> No
     assert_in_order(outbox, 3 * KEYS)
 
 
+def test_kinds_with_routes_of_their_own_wait_for_each_other(outbox: Outbox) -> None:
+    for sink, kind in (("a", "made"), ("b", "paid")):
+        routes = [{"kind": pattern, "sink": sink} for pattern in ("made", "paid")]
+        outbox.configure({"a": {}, "b": {}}, routes=routes, order="key")
+        outbox.insert(kind=kind, key="1")
+    with outbox.relay("--sink", "b"):
+        parked(outbox, 1)
+
+
 def test_blocked_key_holds_its_bucket_and_a_scheduled_message_does_not(outbox: Outbox) -> None:
     share(outbox, a=100)
     outbox.broker.script(kinds={"order.bad": "reject"})

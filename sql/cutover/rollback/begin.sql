@@ -1,0 +1,3 @@
+-- A job that the table refuses must fail in its own savepoint, not at the commit. A frozen command loses its locks.
+set constraints all immediate;
+select set_config('idle_in_transaction_session_timeout', '15s', true)
