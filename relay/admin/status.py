@@ -29,7 +29,7 @@ class SinkStatus(NamedTuple):
     """Since when the oldest due message is due; None where none is."""
     paused: str | None
     """Why it is paused; None where it is not."""
-    unwell: str | None
+    circuit_reason: str | None
     """What a relay said when it opened the circuit; None where it is closed."""
     known: bool
     """False where only messages name it: nobody delivers them."""
@@ -49,7 +49,7 @@ class SinkStatus(NamedTuple):
 
     @property
     def circuit(self) -> str:
-        if self.unwell is not None:
+        if self.circuit_reason is not None:
             return "open"
         return "closed" if self.served else "unknown"
 
@@ -93,8 +93,8 @@ class Status:
         for sink in self.sinks:
             if not sink.known:
                 found.append(_unknown(sink))
-            if sink.unwell is not None:
-                found.append(f'sink "{sink.name}" is unavailable: {sink.unwell}')
+            if sink.circuit_reason is not None:
+                found.append(f'sink "{sink.name}" is unavailable: {sink.circuit_reason}')
             if sink.dead > max_dead:
                 found.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
             if sink.waiting and sink.oldest_due_seconds is not None and sink.oldest_due_seconds > max_age:

@@ -23,7 +23,7 @@ def cells(sink: SinkStatus) -> tuple[str, ...]:
     counts = (sink.due, sink.later, sink.retrying, sink.held, sink.keys, sink.claimed, sink.dead)
     numbers = (f"{number:,}" for number in counts)
     name = sink.name if sink.known else f"{sink.name} (not configured)"
-    circuit = sink.circuit if sink.unwell is None else f"open: {one_line(sink.unwell)}"
+    circuit = sink.circuit if sink.circuit_reason is None else f"open: {one_line(sink.circuit_reason)}"
     return (name, *numbers, age(sink.oldest_due_seconds), _paused(sink), circuit)
 
 
@@ -50,8 +50,8 @@ def reasons(sinks: Sequence[SinkStatus]) -> Iterator[str]:
             yield f"{sink.name} is not configured"
         if sink.paused is not None:
             yield f"{sink.name} is paused: {one_line(sink.paused)}"
-        if sink.unwell is not None:
-            yield f"{sink.name} is unavailable: {one_line(sink.unwell)}"
+        if sink.circuit_reason is not None:
+            yield f"{sink.name} is unavailable: {one_line(sink.circuit_reason)}"
 
 
 def _paused(sink: SinkStatus) -> str:

@@ -146,7 +146,7 @@ def _facts(sink: SinkStatus) -> dict[str, Any]:
         "paused": sink.paused,
         "paused_seconds": _rounded(sink.paused_seconds),
         "circuit": sink.circuit,
-        "circuit_reason": sink.unwell,
+        "circuit_reason": sink.circuit_reason,
     }
     return facts if sink.known else {**facts, "unknown": True}
 

@@ -61,7 +61,7 @@ class Engine:
         self._leases = leases
         self._stopping = stopping
         self._metrics = metrics
-        self._steps = Steps(self.name, stopping.wait_at_once, self._unsettled)
+        self._steps = Steps(self.name, stopping.wait_forced, self._unsettled)
         self._settled: list[UUID] = []
         """Tokens of settled claims, for the next batch: what the broker keeps of them may go."""
         self._unheard: UUID | None = None

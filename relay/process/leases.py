@@ -91,7 +91,7 @@ class Heartbeat:
 
     def run(self) -> None:
         # Graceful stop or not: what is still being sent still needs its lease.
-        while not self._stopping.wait_at_once(self._shortest() / (6 if self._failing else 3)):
+        while not self._stopping.wait_forced(self._shortest() / (6 if self._failing else 3)):
             self.beat()
         self._store.database.close()
 

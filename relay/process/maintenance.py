@@ -85,7 +85,7 @@ class Maintenance:
                 wait = backoff.next()
             self._stopping.wait(wait)
         try:
-            self._store.say_goodbye(self._parts.worker)
+            self._store.deregister(self._parts.worker)
         except RelayError as error:
             log.info("relay did not deregister", code="deregister_failed", reason=str(error))
         self._store.database.close()
@@ -93,10 +93,10 @@ class Maintenance:
     def tick(self) -> float:
         """One round; returns seconds until the next."""
         self._identities.keep()
-        self._say_alive()
+        self._register()
         self._ledger.keep()
         if time.monotonic() >= self._look_at:
-            self._roster.look(self._say_alive)
+            self._roster.look(self._register)
             self._look_at = time.monotonic() + LOOK_S
         self._handovers.look()
         unparked = unpark_due_keys(self._store.database, UNPARK_KEYS) + self._watch.unpark()
@@ -126,8 +126,8 @@ class Maintenance:
             log.warning("claim reaped", code="claim_reaped", sink=sink, owner=worker, count=messages)
         return freed
 
-    def _say_alive(self) -> Mapping[str, float]:
-        """Say that we are there, where that is due or anything has changed; answers as `Store.say_alive`."""
+    def _register(self) -> Mapping[str, float]:
+        """Say that we are there, where that is due or anything has changed; answers as `Store.register`."""
         unavailable = {name: shared.unavailable for name, shared in list(self._parts.sinks.items())}
         circuits = {name: reason for name, reason in unavailable.items() if reason is not None}
         idle, sinks = self._is_idle(), self._roster.said()
@@ -136,7 +136,7 @@ class Maintenance:
             host, release, idle_for = socket.gethostname(), version("outbox-relay"), IDLE_FOR_S if idle else None
             shown = self._adoptions.shown()
             presence = Presence(self._parts.worker, host, release, idle_for, circuits, sinks, shown)
-            self._since = self._store.say_alive(presence)
+            self._since = self._store.register(presence)
             self._said, self._said_at = says, time.monotonic()
             if idle:
                 # Whatever committed before writers could see that we wait was not announced.

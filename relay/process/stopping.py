@@ -54,7 +54,7 @@ class Stopping:
         """Wait for the graceful stop; True where it came."""
         return self._graceful.wait(seconds)
 
-    def wait_at_once(self, seconds: float | None = None) -> bool:
+    def wait_forced(self, seconds: float | None = None) -> bool:
         """Wait for the stop at once; True where it came."""
         return self._at_once.wait(seconds)
 
@@ -72,7 +72,7 @@ class Stopping:
                     return run()
                 except Exception:
                     log.exception("thread failed and restarts", code="thread_failed", thread=name)
-                if self.wait_at_once(backoff.next()):
+                if self.wait_forced(backoff.next()):
                     return None
 
         return threading.Thread(target=guarded, name=name, daemon=True)

@@ -100,7 +100,7 @@ class Store:
         seconds, destinations = self.database.query(statement("process/next_due"))[0]
         return seconds, [KnownDestination(*row) for row in json.loads(destinations or "[]")]
 
-    def say_alive(self, presence: Presence) -> dict[str, float]:
+    def register(self, presence: Presence) -> dict[str, float]:
         """Show this relay to `status`, to other relays and, while it is idle, to writers; return since when each of its
         sinks is said to be delivered where it is, in seconds since 1970."""
         conn = self.database.connection()
@@ -112,14 +112,14 @@ class Store:
             # Behind a pooler the session is not ours alone, and does not end with us.
             "backend_pid": None if self.database.pooled else conn.info.backend_pid,
         }
-        return dict(self.database.query(statement("process/say_alive"), said))
+        return dict(self.database.query(statement("process/register"), said))
 
     def rivals(self, worker: str) -> list[Rival]:
         """What the other relays say of sinks of which they know where they deliver."""
         return [Rival(*row) for row in self.database.query(statement("process/rivals"), {"worker": worker})]
 
-    def say_goodbye(self, worker: str) -> None:
-        self.database.run(statement("process/say_goodbye"), {"worker": worker})
+    def deregister(self, worker: str) -> None:
+        self.database.run(statement("process/deregister"), {"worker": worker})
 
     def is_drained(self, sinks: Sequence[str]) -> bool:
         """True where nothing of these sinks is due or claimed."""

@@ -89,11 +89,11 @@ HOT = {
         "promote",
         "next_due",
         "is_drained",
-        "say_alive",
+        "register",
         "rivals",
         "status",
         "known_sinks",
-        "say_goodbye",
+        "deregister",
     ),
     *("read_head", "read_size", "read_message", "note_arrived"),
     "unrouted_part",
@@ -200,10 +200,10 @@ def walk(database: Database, settings: Settings) -> None:
     store.next_due()
     store.is_drained(["rows", "keys"])
     store.known_sinks()
-    store.say_alive(Presence("a worker", "host", "1", 30.0, {}, {"rows": Said("there", None)}))
+    store.register(Presence("a worker", "host", "1", 30.0, {}, {"rows": Said("there", None)}))
     assert store.rivals("another")
     assert {sink.name for sink in read_status(database).sinks} >= {"rows", "keys"}
-    store.say_goodbye("a worker")
+    store.deregister("a worker")
 
 
 def taken(claims: RowQueue | ShardQueue) -> Claim:

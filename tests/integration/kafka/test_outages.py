@@ -159,7 +159,7 @@ def test_long_linger_delays_no_send(single: KafkaCluster) -> None:
         assert time.monotonic() - began < 30
 
 
-def test_lost_claim_ends_the_wait_at_once(single: KafkaCluster) -> None:
+def test_lost_claim_ends_the_wait_forced(single: KafkaCluster) -> None:
     topic = single.new_topic()
     server = single.brokers[0].server
     assert server

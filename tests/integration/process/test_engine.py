@@ -99,9 +99,9 @@ class Waiting(Stopping):
         self.waits = [*self.waits, seconds]
         return self.is_set()
 
-    def wait_at_once(self, seconds: float | None = None) -> bool:
+    def wait_forced(self, seconds: float | None = None) -> bool:
         if self.instead is None:
-            return super().wait_at_once(seconds)
+            return super().wait_forced(seconds)
         self.instead(seconds)
         return False
 

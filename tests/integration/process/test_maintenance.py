@@ -237,11 +237,11 @@ def test_writers_are_told_to_notify_while_it_is_idle(upkeep: Upkeep) -> None:
 
 
 def test_it_says_since_when_a_sink_is_delivered_there(upkeep: Upkeep) -> None:
-    since = upkeep.maintenance._say_alive()
+    since = upkeep.maintenance._register()
     assert set(since) == {"main"}
     assert since["main"] > 0
     upkeep.shared.circuit.failed("changed")
-    assert upkeep.maintenance._say_alive() == since
+    assert upkeep.maintenance._register() == since
     assert upkeep.maintenance._since == since
 
 
@@ -299,7 +299,7 @@ def test_a_goodbye_that_cannot_be_said_ends_nothing(upkeep: Upkeep, monkeypatch:
     def fail(_: str) -> None:
         raise DatabaseUnavailable("it is away")
 
-    monkeypatch.setattr(upkeep.store, "say_goodbye", fail)
+    monkeypatch.setattr(upkeep.store, "deregister", fail)
     upkeep.stopping.stop()
     with capture_logs() as said:
         upkeep.maintenance.run()
@@ -312,7 +312,7 @@ def test_a_goodbye_takes_along_who_is_long_gone(upkeep: Upkeep) -> None:
         "insert into relay.relays (worker, seen_at) values ('gone', now() - interval '6 minutes'),"
         " ('there', now() - interval '4 minutes')"
     )
-    upkeep.store.say_goodbye("me")
+    upkeep.store.deregister("me")
     assert upkeep.sql("select worker from relay.relays") == [("there",)]
 
 

@@ -54,7 +54,7 @@ class Relay:
     def register(self) -> Mapping[str, float]:
         said = self.roster.said()
         self.registered.append(said)
-        return self.store.say_alive(Presence(self.parts.worker, "here", "1", None, {}, said))
+        return self.store.register(Presence(self.parts.worker, "here", "1", None, {}, said))
 
     def look(self) -> list[str]:
         """Look once; what was logged."""

@@ -105,7 +105,7 @@ def test_a_dead_message_blocks_its_key_or_leaves_the_rest_ready() -> None:
     assert (failed(found.dead), found.failed()) == ([(1, "bad"), (3, "bad")], [])
 
 
-def test_where_the_whole_sink_is_unwell_nothing_is_stuck() -> None:
+def test_where_the_whole_sink_is_unavailable_nothing_is_stuck() -> None:
     """The first reason is said; of a key nothing goes on before what was held."""
     given = claim("a", "a", None, None)
     found = decided(given, [HERE, DELIVERED, HERE, Hold("too")])

@@ -55,7 +55,7 @@ def test_outcome_of_a_message_that_travelled_alone() -> None:
     assert "no key" not in str(outcome_alone(KafkaError(KafkaError.INVALID_RECORD), "t", 1, "", has_key=True))
 
 
-def test_what_is_unwell_is_the_topic_or_the_whole_cluster() -> None:
+def test_what_is_unavailable_is_the_topic_or_the_whole_cluster() -> None:
     assert hold(KafkaError(KafkaError.UNKNOWN_TOPIC_OR_PART), "t") == Hold(
         "topic t: the topic does not exist (UNKNOWN_TOPIC_OR_PART)", "t"
     )

@@ -30,7 +30,7 @@ class Rounds(Stopping):
         self.waits: list[float | None] = []
         self._rounds = rounds
 
-    def wait_at_once(self, seconds: float | None = None) -> bool:
+    def wait_forced(self, seconds: float | None = None) -> bool:
         self.waits.append(seconds)
         return len(self.waits) > self._rounds
 

@@ -17,7 +17,7 @@ def test_a_graceful_stop_reaches_every_part() -> None:
     for each in (whole, part, of_a_part, whole.part()):
         assert each.is_set()
         assert each.wait(0)
-        assert not each.wait_at_once(0)
+        assert not each.wait_forced(0)
 
 
 def test_a_stop_at_once_is_also_a_graceful_one() -> None:
@@ -26,7 +26,7 @@ def test_a_stop_at_once_is_also_a_graceful_one() -> None:
     whole.stop_at_once()
     for each in (whole, part):
         assert each.is_set()
-        assert each.wait_at_once(0)
+        assert each.wait_forced(0)
 
 
 def test_the_end_of_a_part_is_not_that_of_the_whole() -> None:
