@@ -25,21 +25,21 @@ def main(connection: Connection) -> None:
         signal.signal(number, _leave_it_to_the_relay)
     inbox: SimpleQueue[Any] = SimpleQueue()
     threading.Thread(target=_listen, args=(connection, inbox), daemon=True).start()
-    names, tracebacks = inbox.get()
+    names, on_error, tracebacks = inbox.get()
     try:
-        handlers = load(names)
+        handlers = load(names, on_error)
     except NotImportable as error:
         _say(connection, str(error).encode("utf-8", "replace"))
         return
     _say(connection, b"")
     raised: list[str] = []
-    on_error = (lambda kind, text: raised.append(text)) if tracebacks else None
+    on_traceback = (lambda kind, text: raised.append(text)) if tracebacks else None
     with asyncio.Runner() as runner:
         loop = runner.get_loop()
         while (work := inbox.get()) is not None:
             name, message = work
             raised.clear()
-            outcome = call(handlers[name], message, lambda work: run_again(loop, work), on_error)
+            outcome = call(handlers[name], message, lambda work: run_again(loop, work), on_traceback)
             _say(connection, dump_outcome(outcome, raised[0] if raised else None))
 
 

@@ -7,10 +7,11 @@ import os
 import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from functools import partial
 from inspect import isawaitable
 from pathlib import Path
 from traceback import FrameSummary, extract_tb, format_exception
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import Field, field_validator
 
@@ -19,10 +20,17 @@ from sinks.events import Events
 from sinks.local.message import Hold, Message, Reject, Retry
 from sinks.quantities import Seconds
 
-Handler = Callable[[Message], Any]
+
+class Handler(NamedTuple):
+    """Functions of the application; each may be async."""
+
+    run: Callable[[Message], Any]
+    on_error: Callable[[BaseException, Message], Any] | None
+
+
 Wait = Callable[[Coroutine[Any, Any, BaseException | None]], BaseException | None]
 """Runs `settled` on an event loop."""
-OnError = Callable[[str, str], None] | None
+OnTraceback = Callable[[str, str], None] | None
 """Gets the kind and the traceback of what fails. A traceback may quote a payload: None unless it is asked for."""
 
 log = Events("sinks.local")
@@ -43,6 +51,15 @@ class LocalOptions(base.SinkOptions):
     """How many messages of one claim run at the same time."""
     timeout: Seconds = 600.0
     """Seconds that one message may take."""
+    on_error: str | None = None
+    """`module:function` that gets the exception of a failed job, and its message."""
+
+    @field_validator("on_error")
+    @classmethod
+    def _reference(cls, name: str | None) -> str | None:
+        if name is not None and not REFERENCE.fullmatch(name):
+            raise ValueError('"module:function", such as "shop.jobs:report_error"')
+        return name
 
     @field_validator("handlers")
     @classmethod
@@ -83,17 +100,18 @@ def _pattern(kind: str) -> re.Pattern[str]:
     return re.compile("".join(wild.get(character) or re.escape(character) for character in kind), re.DOTALL)
 
 
-def load(names: Iterable[str]) -> dict[str, Handler]:
+def load(names: Iterable[str], on_error: str | None = None) -> dict[str, Handler]:
     """Import functions, from the current directory as well. Raises `NotImportable` if one of them cannot be had."""
     here = os.getcwd()
     if here not in sys.path:
         sys.path.insert(0, here)
     # A module may have appeared since a first try failed.
     importlib.invalidate_caches()
-    return {name: _load(name) for name in sorted(set(names))}
+    hook = None if on_error is None else _load(on_error)
+    return {name: Handler(_load(name), hook) for name in sorted(set(names))}
 
 
-def _load(name: str) -> Handler:
+def _load(name: str) -> Callable[..., Any]:
     module, _, attributes = name.partition(":")
     try:
         found: Any = importlib.import_module(module)
@@ -105,27 +123,32 @@ def _load(name: str) -> Handler:
         raise NotImportable(f"handler {name}: {described(error)}") from error
     if not callable(found):
         raise NotImportable(f"handler {name}: expected a function, got {type(found).__name__}")
-    handler: Handler = found
-    return handler
+    function: Callable[..., Any] = found
+    return function
 
 
-def call(handler: Handler, message: base.Message, wait: Wait, on_error: OnError) -> base.Outcome:
+def call(handler: Handler, message: base.Message, wait: Wait, on_traceback: OnTraceback) -> base.Outcome:
     """Call a handler; whatever it raises is an outcome."""
-    error: BaseException | None = None
-    try:
-        result = handler(Message(message))
-        if isawaitable(result):
-            error = wait(settled(result))
-    except BaseException as raised:  # noqa: BLE001 - sys.exit() in a job must not end the relay
-        error = raised
+    error = _raised_by(partial(handler.run, Message(message)), wait)
     if error is None:
         return base.DELIVERED
     outcome = _asked_for(error, message.kind)
     if outcome is None:
-        if on_error is not None:
-            on_error(message.kind, "".join(format_exception(error)))
-        outcome = base.Retry(described(error))
+        if on_traceback is not None:
+            on_traceback(message.kind, "".join(format_exception(error)))
+        reason = described(error)
+        if handler.on_error and (second := _raised_by(partial(handler.on_error, error, Message(message)), wait)):
+            reason += f"; on_error failed too: {described(second)}"
+        outcome = base.Retry(reason)
     return outcome
+
+
+def _raised_by(function: Callable[[], Any], wait: Wait) -> BaseException | None:
+    try:
+        result = function()
+        return wait(settled(result)) if isawaitable(result) else None
+    except BaseException as error:  # noqa: BLE001 - sys.exit() in a job must not end the relay
+        return error
 
 
 def _asked_for(error: BaseException, kind: str) -> base.Outcome | None:

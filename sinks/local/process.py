@@ -8,7 +8,6 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
 from multiprocessing.connection import Connection
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from sinks.base import Delivered, Hold, Message, Outcome, Reject, Retry, SinkUnavailable
-from sinks.local.handlers import OnError
+from sinks.local.handlers import LocalOptions, OnTraceback
 
 START_S: Final = 60.0
 """An application's imports may take their time."""
@@ -73,9 +72,9 @@ class InProcess:
     It gets pickles over a socket: handler names first, then `(name, message)` each, then None. It answers with text.
     """
 
-    def __init__(self, handlers: Sequence[str], on_error: OnError) -> None:
-        self._handlers = handlers
-        self._on_error = on_error
+    def __init__(self, options: LocalOptions, on_traceback: OnTraceback) -> None:
+        self._functions = list(options.handlers.values()), options.on_error
+        self._on_traceback = on_traceback
         self._child: _Child | None = None
 
     def prepare(self) -> None:
@@ -94,8 +93,8 @@ class InProcess:
         except ValueError:
             self._discard(child)
             return Retry("its process gave an invalid answer")
-        if traceback is not None and self._on_error is not None:
-            self._on_error(message.kind, traceback)
+        if traceback is not None and self._on_traceback is not None:
+            self._on_traceback(message.kind, traceback)
         return outcome
 
     def interrupt(self) -> None:
@@ -132,7 +131,7 @@ class InProcess:
         child = _Child(process, Connection(ours.detach()))
         trouble = ""
         with suppress(EOFError, OSError):
-            child.connection.send((list(self._handlers), self._on_error is not None))
+            child.connection.send((*self._functions, self._on_traceback is not None))
             if child.answers(START_S):
                 trouble = child.connection.recv_bytes().decode()
                 if not trouble:

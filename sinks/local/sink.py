@@ -88,7 +88,7 @@ class LocalSink(base.Sink[LocalOptions]):
             return
         if self._options.executor == "thread":
             try:
-                self._handlers = load(self._options.handlers.values())
+                self._handlers = load(self._options.handlers.values(), self._options.on_error)
             except NotImportable as error:
                 raise base.SinkUnavailable(str(error), unknown=False) from error
         worker = self._new_worker()
@@ -193,10 +193,10 @@ class LocalSink(base.Sink[LocalOptions]):
         return base.Retry(f"timed out after {self._options.timeout:g} s")
 
     def _new_worker(self) -> Worker:
-        on_error = _say_error if log.isEnabledFor(logging.DEBUG) else None
+        on_traceback = _say_error if log.isEnabledFor(logging.DEBUG) else None
         if self._options.executor == "process":
-            return Worker(InProcess(list(self._options.handlers.values()), on_error))
-        return Worker(InThread(self._handlers, on_error))
+            return Worker(InProcess(self._options, on_traceback))
+        return Worker(InThread(self._handlers, on_traceback))
 
 
 def _say_error(kind: str, traceback: str) -> None:

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from sinks.base import Message, Outcome
 from sinks.events import Events
-from sinks.local.handlers import Handler, OnError, call
+from sinks.local.handlers import Handler, OnTraceback, call
 from sinks.local.process import InProcess
 
 CLOSE_S: Final = 3.0
@@ -96,9 +96,9 @@ class Worker:
 class InThread:
     """Runs one handler at a time, in the thread that calls `run`."""
 
-    def __init__(self, handlers: Mapping[str, Handler], on_error: OnError) -> None:
+    def __init__(self, handlers: Mapping[str, Handler], on_traceback: OnTraceback) -> None:
         self._handlers = handlers
-        self._on_error = on_error
+        self._on_traceback = on_traceback
         self._thread: int | None = None
         self._async: Future[BaseException | None] | None = None
 
@@ -108,7 +108,7 @@ class InThread:
     def run(self, name: str, message: Message) -> Outcome:
         """Run this handler to its end. Raises nothing, unless it is interrupted."""
         self._thread = threading.get_ident()
-        return call(self._handlers[name], message, self._wait, self._on_error)
+        return call(self._handlers[name], message, self._wait, self._on_traceback)
 
     def interrupt(self) -> None:
         """End what runs, from another thread: an async handler is cancelled, another one gets `TimeIsUp` as soon as

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Literal
 
 import pytest
 
-from sinks.base import Message, Sink, SinkConfig
+from sinks.base import Message, Reject, Retry, Sink, SinkConfig
 from sinks.local.handlers import LocalOptions
 from sinks.local.sink import LocalSink
-from sinks.testing import Received, SinkContract
+from sinks.testing import Received, SinkContract, batch, message
 from tests import local_handlers
 
 
@@ -50,3 +50,33 @@ class TestLocalThreads(SinkContract):
 
 class TestLocalProcesses(TestLocalThreads):
     executor = "process"
+
+
+HOOKED = """
+from pathlib import Path
+from sinks.local import Reject
+
+def job(message):
+    raise Reject() if message.id == 2 else KeyError(message.id)
+
+async def report(error, message):
+    Path(f"reported {message.id}").write_text(repr(error))
+    if message.id == 3:
+        raise SystemExit
+"""
+
+
+@pytest.mark.parametrize("executor", ["thread", "process"])
+def test_error_hook_gets_the_exception_and_changes_no_outcome(
+    executor: Literal["thread", "process"], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "hooked.py").write_text(HOOKED)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    options = LocalOptions(handlers={"*": "hooked:job"}, executor=executor, on_error="hooked:report")
+    with closing(LocalSink(SinkConfig("jobs", options))) as sink:
+        sink.open()
+        outcomes = sink.send(batch([message(number) for number in (1, 2, 3)]))
+    assert [type(outcome) for outcome in outcomes] == [Retry, Reject, Retry]
+    assert "on_error failed too: SystemExit" in repr(outcomes[2])
+    assert sorted(file.read_text() for file in tmp_path.glob("reported *")) == ["KeyError(1)", "KeyError(3)"]

@@ -24,7 +24,7 @@ from sinks import base
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.key_order import AFTER_FAILURE
 from sinks.local import Message, Reject, Retry
-from sinks.local.handlers import Kinds, LocalOptions, NotImportable, call, load
+from sinks.local.handlers import Handler, Kinds, LocalOptions, NotImportable, call, load
 from sinks.local.sink import LocalSink
 from sinks.testing import batch, message
 from tests.servers.base import wait_until
@@ -131,14 +131,14 @@ def test_what_a_handler_raises_is_an_outcome(error: Exception, outcome: base.Out
     def handler(message: Message) -> None:
         raise error
 
-    assert call(handler, message(1), no_loop, None) == outcome
+    assert call(Handler(handler, None), message(1), no_loop, None) == outcome
 
 
 def test_reason_says_where_but_not_what() -> None:
     def handler(message: Message) -> None:
         int("secret")
 
-    outcome = call(handler, message(1), no_loop, None)
+    outcome = call(Handler(handler, None), message(1), no_loop, None)
     assert isinstance(outcome, base.Retry)
     assert outcome.reason.startswith("ValueError at ")
     assert "test_local.py:" in outcome.reason
@@ -231,7 +231,7 @@ def test_a_child_whose_relay_is_gone_ends_without_a_word(tmp_path: Path) -> None
         theirs.close()
         ours.shutdown(socket.SHUT_RD)  # from now on nobody hears it, and it still hears us
         connection = Connection(os.dup(ours.fileno()))
-        connection.send((["json:dumps"], False))
+        connection.send((["json:dumps"], None, False))
         _, said = child.communicate(timeout=60)
         connection.close()
     assert (child.returncode, said) == (-signal.SIGKILL, b"")
