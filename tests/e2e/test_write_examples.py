@@ -146,3 +146,9 @@ def test_rails(conn: psycopg.Connection, relay_database_url: str, tmp_path: Path
     program = ["ruby", "-e", RUBY_START + text]
     run(*chrooted(root, *program), cwd=tmp_path, DATABASE_URL=relay_database_url)
     check(conn)
+
+
+def test_page_on_testing(database_url: str, tmp_path: Path) -> None:
+    ((_, text),) = BLOCK.findall(DOCUMENT.with_name("testing.md").read_text())
+    (tmp_path / "test_shop.py").write_text(text)
+    run(sys.executable, "-m", "pytest", cwd=tmp_path, DATABASE_URL=database_url)

@@ -1,0 +1,99 @@
+"""A pytest plug-in for applications: `pytest_plugins = ["relay.testing"]`, and a fixture `outbox_connection`.
+
+It works through the application's own connection, so it sees messages of a transaction that the test rolls back.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from fnmatch import fnmatchcase
+from inspect import iscoroutine
+from typing import Any, cast
+from uuid import UUID
+
+import pytest
+
+from relay.statements import statement
+from relay.write.connections import Call, Rows, run
+from sinks import base
+from sinks.local import Message
+
+
+class Outbox:
+    """The outbox as one connection sees it. In kinds, * stands for any run of characters, ? for one.
+
+    Args:
+        conn: a connection that `publish` takes and that is not asynchronous. Its role needs `relay_worker`.
+
+    Raises:
+        UsageError: from every method that asks the database: it is another kind of connection.
+    """
+
+    def __init__(self, conn: Any) -> None:
+        self._conn = conn
+        self._failures: list[str] = []
+
+    def published(self, kind: str = "*", *, key: str | None = None, sink: str | None = None) -> list[Message]:
+        """Undelivered messages, oldest first, scheduled ones too. One that goes to two sinks is there twice."""
+        return [
+            message
+            for message, its_sink, _ in self._messages()
+            if _matches(message.kind, kind) and key in (None, message.key) and sink in (None, its_sink)
+        ]
+
+    def fail(self, kind: str = "*", *, times: int = 1) -> None:
+        """Let the next deliveries of this kind fail. Such a message stays, with the later ones of its key."""
+        self._failures += [kind] * times
+
+    def drain(self, handler: Callable[[Message], Any] | None = None, *, scheduled: bool = False) -> list[Message]:
+        """Deliver due messages to a handler in place of their sinks, also those that it writes; returns them.
+
+        Args:
+            handler: as of a local sink. If it raises, this raises, and its message stays.
+            scheduled: also deliver messages before their time.
+        """
+        delivered: list[Message] = []
+        seen: set[int] = set()
+        stuck: set[tuple[str, str | None]] = set()
+        while new := [(one, sink) for one, sink, due in self._messages() if one.id not in seen and (due or scheduled)]:
+            for message, sink in new:
+                seen.add(message.id)
+                if message.key is not None and (sink, message.key) in stuck:
+                    continue
+                if self._deliver(message, handler):
+                    delivered.append(message)
+                else:
+                    stuck.add((sink, message.key))
+        return delivered
+
+    def _deliver(self, message: Message, handler: Callable[[Message], Any] | None) -> bool:
+        failure = next((kind for kind in self._failures if _matches(message.kind, kind)), None)
+        if failure is not None:
+            self._failures.remove(failure)
+        elif handler is not None and iscoroutine(result := handler(message)):
+            asyncio.run(result)
+        outcome = "delivered" if failure is None else "failed"
+        self._run(Call(statement(f"testing/{outcome}"), {"id": message.id}, answers=False))
+        return failure is None
+
+    def _messages(self) -> Iterator[tuple[Message, str, bool]]:
+        """Each with its sink, and whether it is due."""
+        rows = self._run(Call(statement("testing/messages"), {}, answers=True))
+        for number, sink, kind, key, payload, body, headers, message_id, attempts, created_us, due in rows:
+            payload, body = (None, bytes(body)) if payload is None else (payload.encode(), None)
+            facts = base.read_headers(headers), UUID(message_id), attempts + 1, created_us
+            yield Message(base.Message(number, kind, key, payload, body, *facts)), sink, due
+
+    def _run(self, call: Call) -> Rows:
+        return cast(list[Rows], run(self._conn, [call], require_transaction=False, asynchronous=False))[0]
+
+
+def _matches(kind: str, pattern: str) -> bool:
+    return fnmatchcase(kind, pattern.replace("[", "[[]"))
+
+
+@pytest.fixture
+def outbox(outbox_connection: Any) -> Outbox:
+    """The outbox, as the connection of your fixture `outbox_connection` sees it."""
+    return Outbox(outbox_connection)
