@@ -36,7 +36,7 @@ values ('default', 'app.large', to_jsonb(repeat('x', 1100000))),
 
 def test_libraries_are_listed(relay: Command) -> None:
     assert relay.json("adopt", "list")["libraries"]["procrastinate"] == "Procrastinate 3 (Python)"
-    assert "procrastinate  Procrastinate 3 (Python)" in relay("adopt", "list")
+    assert "procrastinate Procrastinate 3 (Python)" in " ".join(relay("adopt", "list").split())
 
 
 def test_inventory_counts_jobs(relay: Command) -> None:

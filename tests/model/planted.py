@@ -45,7 +45,7 @@ END_ANY = """\
 PLANTS: Mapping[str, Plant] = {
     "settle without token": Plant(
         [
-            ("relay/claims/queue.py", f"{END}            if settlement", f"{END_ANY}            if settlement"),
+            ("relay/claims/queue.py", f"{END}            if claim", f"{END_ANY}            if claim"),
             ("relay/claims/queue.py", f"{END}            if unknown", f"{END_ANY}            if unknown"),
         ],
         frozenset({"lost", "second copies"}),
