@@ -1,1 +1,1 @@
-t.{column} desc nulls last
+t.{column} desc

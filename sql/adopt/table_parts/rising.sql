@@ -1,1 +1,1 @@
-t.{column} nulls first
+t.{column}
