@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import datetime
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final, Literal, NamedTuple
 
 from relay.config.settings import SinkSettings
@@ -29,6 +29,8 @@ SKEW_MS: Final = 3_600_000
 """A broker is read from so long before the first message was written: its clock is not the database's."""
 COUNTERS: Final = 1000
 """At once."""
+ROWS: Final = 128
+"""In one insert: older versions of SQLite take 999 parameters."""
 
 Method = Literal["read back", "counters", "acknowledgements"]
 
@@ -185,6 +187,7 @@ def _miscounted(scratch: sqlite3.Connection, sink: Counting, ledger: str) -> Ite
 
 def _insert(scratch: sqlite3.Connection, table: str, rows: Iterable[tuple[Any, ...]]) -> None:
     rows = iter(rows)
-    if (first := next(rows, None)) is not None:
-        insert = statement("verify/scratch/insert").format(table=table, values=", ".join("?" * len(first)))
-        scratch.executemany(insert, chain([first], rows))
+    while part := list(islice(rows, ROWS)):
+        row = f"({', '.join('?' * len(part[0]))})"
+        insert = statement("verify/scratch/insert").format(table=table, rows=", ".join([row] * len(part)))
+        scratch.execute(insert, list(chain.from_iterable(part)))

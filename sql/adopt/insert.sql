@@ -13,7 +13,7 @@ with saved as materialized (
               when m.attempts > 0
               then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end,
          ((select jobs from saved) ->> m.native_id)::json
-    from unnest(%(kind)s::text[], %(key)s::text[], %(payload)s::text[], %(body)s::bytea[], %(headers)s::text[],
+    from unnest(%(kind)s::text[], %(key)s::text[], %(payload)b::text[], %(body)s::bytea[], %(headers)b::text[],
                 %(message_id)s::uuid[], %(run_at)s::text[], %(attempts)s::integer[], %(max_attempts)s::integer[],
                 %(ids)s::text[])
            with ordinality as m(kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, native_id, nth)

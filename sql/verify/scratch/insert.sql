@@ -1,1 +1,1 @@
-insert into {table} values ({values})
+insert into {table} values {rows}
