@@ -110,9 +110,10 @@ class Queue(ABC):
             if settlement.delivered:
                 _delete(conn, claim.sink, settlement.delivered)
             _write_undelivered(conn, claim, settlement, self._settings)
-            write_destinations(conn, claim.sink, settlement.destinations)
             if settlement.stuck or settlement.waiting:
                 write_stuck_keys(conn, claim.sink, settlement, self._settings)
+            # After the keys: a destination that works again is forgotten unless it sees what waits for it.
+            write_destinations(conn, claim.sink, settlement.destinations)
             if settlement.progressed:
                 unpark_keys(conn, claim.sink, settlement.progressed)
 

@@ -9,8 +9,10 @@ from __future__ import annotations
 import pytest
 
 from relay.claims.claim import LostClaim
+from relay.claims.destinations import HeldBack
+from relay.claims.parking import DestinationWatch, unpark_due_destinations
 from relay.errors import RelayError
-from sinks.base import ARRIVED, DELIVERED, Reject, Retry
+from sinks.base import ARRIVED, DELIVERED, Hold, Reject, Retry
 from tests.integration.claims.conftest import Worker
 
 REFUSE = """
@@ -97,3 +99,23 @@ def test_each_outcome_keeps_the_token_where_it_may_have_arrived(worker: Worker) 
     assert kept[1][:3] == (4, 0, "held")
     assert worker.sink.sql("select id, error, attempts, prior_tokens from relay.dead") == [(3, "bad", 1, [claim.token])]
     assert worker.sink.sql("select id, message_id from relay.arrived") == [(1, claim.messages[0].message_id)]
+
+
+def test_message_that_is_held_back_beside_a_delivered_probe_follows_it(worker: Worker) -> None:
+    """The settle that parks it also ends the destination's outage: nothing would probe for it afterwards."""
+    worker.insert(1)
+    worker.settle(worker.claim(), Hold("missing", "topic"))
+    worker.sink.sql("update relay.destinations set retry_at = now()")
+    assert unpark_due_destinations(worker.database, 1) == 1
+    worker.insert(2)
+    worker.queue.shared.start_hint.go_back(1)
+    worker.settle(worker.claim(), DELIVERED, HeldBack("missing", "topic"))
+    worker.queue.shared.start_hint.go_back(1)
+    assert worker.claim().ids == [2]
+
+
+def test_parked_message_whose_destination_is_forgotten_is_probed(worker: Worker) -> None:
+    worker.insert(1)
+    worker.settle(worker.claim(), Hold("missing", "topic"))
+    worker.sink.sql("delete from relay.destinations")
+    assert DestinationWatch(worker.database, lambda _: None).unpark() == 1
