@@ -112,11 +112,11 @@ def _overtaken(held: list[Copy], passed_over: set[int], place: Mapping[int, int]
 def _stranded(world: World) -> Iterator[Violation]:
     rows = [
         *world.sql(
-            "select 'message', sink, shard, id, key, run_at, due_at, attempts, prior_tokens, last_error"
+            "select 'message', sink, shard, id, key, run_at::text, due_at::text, attempts, prior_tokens, last_error"
             " from relay.outbox order by id"
         ),
-        *world.sql("select 'claim', token, sink, shards, worker, claimed_at, locked_until, ids from relay.claims"),
-        *world.sql("select 'stuck key', sink, key, upto, retry_at, reason from relay.stuck_keys"),
+        *world.sql("select 'claim', token, sink, shards, worker, locked_until::text, ids from relay.claims"),
+        *world.sql("select 'stuck key', sink, key, upto, retry_at::text, destination, reason from relay.stuck_keys"),
         *world.sql("select 'sink', name, paused_reason, resharding from relay.sinks"),
     ]
     yield Violation("stranded", "database", tuple(" ".join(map(str, row)) for row in rows))

@@ -121,6 +121,8 @@ class World:
         """Run one statement in its own transaction; nothing where the server is down."""
         try:
             with psycopg.connect(self.url, autocommit=True, connect_timeout=5) as conn:
+                # After a crash with a prepared transaction, serializable reads can fail for minutes.
+                conn.execute("set default_transaction_isolation = 'read committed'")
                 cursor = conn.execute(text.encode(), parameters or None)
                 return cursor.fetchall() if cursor.description else []
         except psycopg.OperationalError as error:
@@ -156,6 +158,7 @@ class World:
                 self.untrue.append(f"relay {' '.join(arguments)} did not end within {COMMAND_S:g} s")
             return done
         self.note(f"relay {' '.join(arguments)}: {done.returncode} {done.stdout[-300:]!r} {done.stderr[-600:]!r}")
+        assert "--yes skips" not in done.stderr, f"a step that only asks a question tests nothing: {arguments}"
         self.answers.append(done)
         return done
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import os
 import shutil
+import socket
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
@@ -68,7 +68,8 @@ def run_pgbouncer(
         url = f"postgresql://{behind['user']}@{LOCALHOST}:{port}/relay"
 
         def ready() -> bool:
-            psycopg.connect(url, connect_timeout=2).close()
+            # Not a login: the database behind it may be down.
+            socket.create_connection((LOCALHOST, port), timeout=2).close()
             return True
 
         with run_server([*command, *drop, file], ready=ready, name="pgbouncer") as server:

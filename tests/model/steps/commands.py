@@ -69,7 +69,7 @@ def reshard(world: World, chance: random.Random) -> None:
 
     def moved() -> None:
         with world.pausing[sink.name]:
-            done = world.command("reshard", sink.name, str(shards), timeout=killed_after)
+            done = world.command("reshard", sink.name, str(shards), "--yes", timeout=killed_after)
             if done.returncode == 0:
                 take_up(world, sink)
 
@@ -148,7 +148,7 @@ def finish(world: World) -> None:
         rows = world.sql("select shards, resharding, paused_reason from relay.sinks where name = %s", sink.name)
         for shards, resharding, paused in rows:
             if resharding:
-                world.command("reshard", sink.name, str(shards))
+                world.command("reshard", sink.name, str(shards), "--yes")
             if sink.ordered:
                 take_up(world, sink)
             if paused:
