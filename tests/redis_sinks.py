@@ -78,6 +78,12 @@ def jobs(client: redis.Redis, queue: str = "default", prefix: str = "") -> list[
     return [json.loads(text) for text in job_texts(client, queue, prefix)]
 
 
+def tasks(client: redis.Redis, key: str = "celery") -> list[dict[str, Any]]:
+    """The tasks of a Celery queue, in the order in which a worker takes them."""
+    found: Any = client.lrange(key, 0, -1)
+    return [json.loads(text) for text in reversed(found)]
+
+
 def marks(client: redis.Redis) -> dict[str, str]:
     """The marks of claims: token in hex → what it says."""
     keys: Any = client.keys("outbox-relay:mark:*")

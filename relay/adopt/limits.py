@@ -13,7 +13,7 @@ from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from sinks.base import Message, Unsendable, read_headers
 
-LARGEST: Final = {"sqs": 2**20, "kafka": 1_000_000, "redis-stream": 512 * 2**20, "sidekiq": 512 * 2**20}
+LARGEST: Final = {"sqs": 2**20, "kafka": 1_000_000, **dict.fromkeys(("redis-stream", "sidekiq", "celery"), 2**29)}
 """What a broker takes where its sink does not say."""
 NAMES: Final = {"kafka": re.compile(r"[a-zA-Z0-9._-]{1,249}")}
 

@@ -17,6 +17,7 @@ LIBRARIES: Final = "outbox_relay.libraries"
 EXTRAS: Final = {
     "redis-stream": "redis",
     "sidekiq": "redis",
+    "celery": "redis",
     "kafka": "kafka",
     "sqs": "sqs",
     "delayed_job": "delayed-job",

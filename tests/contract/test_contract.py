@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from base64 import b64decode
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
@@ -12,11 +13,12 @@ import redis
 from sinks import memory
 from sinks.base import Message, Reject, Sink, SinkConfig, SinkUnavailable
 from sinks.memory import MemoryOptions, MemorySink
+from sinks.redis.celery import CeleryOptions, CelerySink
 from sinks.redis.sidekiq import SidekiqOptions, SidekiqSink
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import PAYLOADS, FencedSinkContract, Received, SinkContract
-from tests.redis_sinks import entries, job_texts
+from tests.redis_sinks import entries, job_texts, tasks
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import every_redis
 
@@ -105,3 +107,19 @@ class TestSidekiq(RedisContract):
 
     def unsendable(self, message: Message) -> Message:
         return message._replace(headers={"sidekiq": "not an object"})
+
+
+class TestCelery(RedisContract):
+    takes_body = False
+
+    def make(self, *, ordered: bool = False) -> Sink:
+        return CelerySink(SinkConfig("tasks", CeleryOptions(url=self.url), send_timeout=5, ordered=ordered))
+
+    def received(self) -> Sequence[Received]:
+        return [
+            Received(task["headers"]["id"], task["headers"]["task"], b64decode(task["body"])[1:].rpartition(b",{},")[0])
+            for task in tasks(self.client)
+        ]
+
+    def unsendable(self, message: Message) -> Message:
+        return message._replace(headers={"celery": "not an object"})

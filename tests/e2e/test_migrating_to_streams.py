@@ -14,6 +14,7 @@ import psycopg
 import pytest
 import redis
 
+from tests.contract.adopt.test_bullmq import TestBullMq as BullMqTables
 from tests.contract.adopt.test_graphile_worker import TestGraphileWorker as GraphileTables
 from tests.contract.adopt.test_oban import TestOban as ObanTables
 from tests.contract.adopt.test_pgboss import TestPgBoss as PgBossTables
@@ -38,12 +39,14 @@ TABLES: dict[str, Any] = {
     "pgqueuer": PgQueuerTables,
     "graphile_worker": GraphileTables,
     "pgboss": PgBossTables,
+    "bullmq": BullMqTables,
     "river": RiverTables,
     "oban": ObanTables,
     "pgmq": PgmqTables,
 }
 LIBRARIES = [
-    pytest.param(name, marks=[pytest.mark.full] if name in ("graphile_worker", "pgboss") else []) for name in TABLES
+    pytest.param(name, marks=[pytest.mark.full] if name in ("graphile_worker", "pgboss", "bullmq") else [])
+    for name in TABLES
 ]
 
 

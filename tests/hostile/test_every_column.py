@@ -21,6 +21,7 @@ from sinks import memory
 from tests import local_handlers
 from tests.harness.served import Served
 from tests.hostile.rows import HOSTILE, REFUSED, Hostile
+from tests.redis_sinks import tasks
 from tests.servers.kafka import KafkaCluster
 from tests.servers.sqs_stub import SqsStub
 
@@ -85,6 +86,11 @@ def sidekiq(redis_url: str, redis_client: redis.Redis) -> tuple[dict[str, Any], 
 
 
 @pytest.fixture
+def celery(redis_url: str, redis_client: redis.Redis) -> tuple[dict[str, Any], Arrived]:
+    return {"type": "celery", "url": redis_url}, lambda: {task["headers"]["id"] for task in tasks(redis_client)}
+
+
+@pytest.fixture
 def sqs(sqs_stub: SqsStub) -> tuple[dict[str, Any], Arrived]:
     def arrived() -> set[str]:
         return {entry["MessageAttributes"]["message_id"]["StringValue"] for _, entry in sqs_stub.sent}
@@ -127,6 +133,7 @@ SINKS = [
     pytest.param("stream", "none", id="redis-stream"),
     pytest.param("stream", "key", id="redis-stream, ordered"),
     pytest.param("sidekiq", "none", id="sidekiq"),
+    pytest.param("celery", "none", id="celery"),
     pytest.param("sqs", "none", id="sqs"),
     pytest.param("sqs", "key", id="sqs, ordered"),
     pytest.param("threads", "none", id="local threads"),

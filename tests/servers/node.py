@@ -20,7 +20,7 @@ def npm_package(name: str, version: str) -> Path:
     folder = cache_dir() / "node"
     with locked("node"):
         if not (folder / "node_modules" / name).is_dir():
-            quiet = ["--silent", "--no-audit", "--no-fund"]
+            quiet = ["--silent", "--no-audit", "--no-fund", "--save-exact"]
             try:
                 run_quietly("npm", "install", *quiet, "--prefix", folder, f"{name}@{version}")
             except RuntimeError as error:

@@ -28,7 +28,7 @@ ROOT = Path(__file__).parents[2]
 DOCUMENTS = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md")] + sorted(
     ROOT.glob("docs/**/*.md")
 )
-TYPES = ("redis-stream", "sidekiq", "kafka", "sqs", "local", "memory")
+TYPES = ("redis-stream", "sidekiq", "celery", "kafka", "sqs", "local", "memory")
 LONGEST_LINE = 140
 MOST_FILES = 16
 MOST_LINES = 250

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar
 
+from relay.adopt.jobs import Content, Job, Untranslatable, raw
 from relay.adopt.library import Library, LibraryOptions
 
 
@@ -44,3 +45,10 @@ class Procrastinate(Library):
 
     def finishing(self) -> Sequence[str]:
         return ("start", "delete" if self.options.delete_finished else "finish")
+
+    def translate(self, job: Job) -> Content | Untranslatable:
+        content = raw(job)
+        if self.place.sink_type != "celery" or isinstance(content, Untranslatable):
+            return content
+        # That sink makes keyword arguments of an object. Retries so far count towards the task's `max_retries`.
+        return content._replace(headers={"celery": {"headers": {"retries": job.attempts}}})

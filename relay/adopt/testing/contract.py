@@ -178,7 +178,7 @@ class LibraryContract(CutoverContract):
         assert held is not None
         counts = self._statement(conn, "inventory")
         totals = [sum(row[name] for row in counts) for name in ("due", "scheduled", "retrying", "failed", "running")]
-        assert totals == [3, 2, 1, 0, 1]
+        assert totals == [3, 2, 1, 0, int(self.shows_running)]
         assert {row["kind"] for row in counts} == set(self.kinds)
         assert len([row for row in counts if row["furthest"] is not None]) == 1
         assert len(self._statement(conn, "sample")) == 5

@@ -45,6 +45,8 @@ class NativeSide:
     schema: ClassVar[str | None] = None
     table: ClassVar[str | None] = None
     has_queues: ClassVar[bool] = True
+    shows_running: ClassVar[bool] = True
+    """Whether its tables tell a job that runs from one that is done."""
     kinds: ClassVar[tuple[str, str]] = ("app.send", "app.other")
     """Two kinds of jobs."""
     volatile: ClassVar[frozenset[str]] = frozenset({"id"})

@@ -1,0 +1,79 @@
+"""Celery on a table, by kombu's SQLAlchemy transport: a row holds a task's headers and, in base64, its body."""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from psycopg.sql import SQL, Composable
+
+from relay.adopt.jobs import Content, Job, Untranslatable, parse
+from relay.adopt.library import Library, LibraryOptions
+from relay.config.adoptions import Identifier
+from relay.statements import statement
+
+
+class CeleryOptions(LibraryOptions):
+    queue_table: Identifier = "kombu_queue"
+    """As the transport option `queue_tablename`."""
+
+
+class Celery(Library):
+    """A moved task is no longer visible, as one that a worker has fetched. Only tasks in JSON move."""
+
+    name = "celery"
+    title = "Celery 5 with kombu's SQLAlchemy transport (Python)"
+    tables: ClassVar = {"jobs": "kombu_message", "queues": "kombu_queue"}
+    columns: ClassVar = {
+        "jobs": {
+            **dict.fromkeys(("id", "queue_id"), "integer|bigint"),
+            "visible": "boolean",
+            "timestamp": "timestamp without time zone",
+            "payload": "text",
+            "version": "smallint",
+        },
+        "queues": {"id": "integer|bigint", "name": "character varying(200)"},
+    }
+    Options = CeleryOptions
+    options: CeleryOptions
+
+    def relations(self) -> Mapping[str, tuple[str, str]]:
+        return {"jobs": self.table, "queues": (self.table[0], self.options.queue_table)}
+
+    def names(self) -> Mapping[str, Composable]:
+        return {**super().names(), "task": SQL(statement("adopt/celery/task"))}
+
+    def translate(self, job: Job) -> Content | Untranslatable:
+        parsed = parse(job.body)
+        if isinstance(parsed, Untranslatable):
+            return parsed
+        match parsed.value:
+            case {"headers": {"task": str(kind), "id": str()} as headers, "properties": dict(properties)}:
+                body = _body(parsed.value)
+                if isinstance(body, Untranslatable):
+                    return body
+                asked = {"protocol": 2, "headers": headers, "reply_to": properties.get("reply_to")}
+                return Content(kind, body, headers={"celery": asked})
+            case _:
+                return Untranslatable("it is no task of Celery's message protocol 2")
+
+
+def _body(task: Mapping[str, Any]) -> str | Untranslatable:
+    """`[args, kwargs, embed]`, as the producer wrote it."""
+    if task.get("content-type") != "application/json":
+        return Untranslatable("its serializer is not JSON; a pickle is never loaded")
+    if task["headers"].get("compression") is not None:
+        return Untranslatable("its body is compressed")
+    try:
+        body = b64decode(task["body"], validate=True)
+    except (KeyError, TypeError, ValueError):
+        return Untranslatable("its body is not base64")
+    parsed = parse(body)
+    if isinstance(parsed, Untranslatable):
+        return parsed
+    match parsed.value:
+        case [list(), dict(), dict() | None]:
+            return body.decode()
+        case _:
+            return Untranslatable("its body is not [args, kwargs, embed]")

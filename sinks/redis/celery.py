@@ -1,0 +1,191 @@
+"""Celery: one task a message, as kombu's Redis transport pushes it, in Celery's message protocol 2.
+
+Only JSON is sent: who may write to the outbox must not be able to hand a pickle to a worker.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Literal
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
+
+from sinks.base import SHADOW, Batch, Message, Unsendable
+from sinks.redis.connection import bulk
+from sinks.redis.fence import JobSink
+from sinks.redis.plan import Command, Push, check_size
+from sinks.redis.stream import is_stream_name
+from sinks.redis.url import RedisOptions, parse
+from sinks.template import Template
+from sinks.wire import destination_of, digits_kept
+
+QUEUE_NAMES: Final = (
+    "a queue's name without control characters, which is no key of Celery (unacked, _kombu.…, celery-task-meta-…), of "
+    "Sidekiq or of the relay"
+)
+_RESERVED: Final = frozenset({"", "unacked", "unacked_index", "unacked_mutex"})
+_RESERVED_PREFIXES: Final = ("_kombu.", "celery-task-meta-", "celery-taskset-meta-", "chord-unlock-")
+_BODY: Final = b'[%b,%b,{"callbacks":null,"errbacks":null,"chain":null,"chord":null}]'
+
+
+def is_queue_name(name: str) -> bool:
+    """Whether a queue may be called so: its name is its key, which must not take the place of another."""
+    return is_stream_name(name) and name not in _RESERVED and not name.startswith(_RESERVED_PREFIXES)
+
+
+class TaskHeaders(BaseModel):
+    """Those that a worker reads before it runs a task: one of another type can end the worker. Others pass."""
+
+    model_config = ConfigDict(strict=True)
+
+    id: str = Field(default="", min_length=1)
+    retries: int = 0
+    eta: str | None = None
+    expires: str | None = None
+    shadow: str | None = None
+    timelimit: list[float | None] | None = Field(default=None, min_length=2, max_length=2)
+    stamped_headers: list[str] | None = None
+    stamps: dict[str, Any] | None = None
+    compression: None = None
+
+
+class Asked(BaseModel):
+    """A message's header `celery`."""
+
+    model_config = ConfigDict(strict=True, extra="forbid")
+
+    headers: TaskHeaders = TaskHeaders()
+    reply_to: str | None = None
+    protocol: Literal[2] | None = None
+    """2: the payload is the whole body of a task, `[args, kwargs, embed]`."""
+
+
+class CeleryOptions(RedisOptions):
+    """Configuration keys of `type = "celery"`."""
+
+    queue: Template = Template("{header.queue:celery}")
+    """The queue's name."""
+    prefix: str = ""
+    """Of every queue's key, as Celery's transport option `global_keyprefix`."""
+
+    @field_validator("url")
+    @classmethod
+    def _no_cluster(cls, url: str) -> str:
+        if parse(url).kind == "cluster":
+            raise ValueError("one server or sentinels: this sink does not work on a Redis Cluster")
+        return url
+
+    @field_validator("queue")
+    @classmethod
+    def _possible(cls, queue: Template) -> Template:
+        if not is_queue_name(queue.constant or queue.text):
+            raise ValueError(QUEUE_NAMES)
+        return queue
+
+
+class CelerySink(JobSink[CeleryOptions]):
+    """Pushes messages as tasks."""
+
+    Options = CeleryOptions
+    cluster_refusal = "a node of a Redis Cluster: a sink for Celery needs one server, or Sentinel"
+
+    def fingerprint(self) -> str:
+        options = self.config.options
+        return f"{self.place} celery {options.prefix} queue {options.queue}"
+
+    def key_of(self, message: Message) -> str:
+        options = self.config.options
+        queue = options.queue.render(message, self.config.name)
+        if not is_queue_name(queue):
+            raise Unsendable(f'"{options.queue}" gives a name that is refused; expected {QUEUE_NAMES}')
+        return options.prefix + destination_of(message, queue)
+
+    def job_id(self, message: Message) -> str:
+        return _task_id(message)
+
+    def pusher(self, batch: Batch) -> Callable[[Message], Push]:
+        commands: dict[str, Command] = {}
+
+        def push(message: Message) -> Push:
+            key = self.key_of(message)
+            task = _task(message, key.removeprefix(self.config.options.prefix))
+            check_size(task, self.fence.largest_argument)
+            if key not in commands:
+                commands[key] = Command(key, "LPUSH", key, many=True)
+            return commands[key], bulk(task), 1
+
+        return push
+
+
+def _task(message: Message, queue: str) -> bytes:
+    asked = _asked(message)
+    given = asked.get("headers", {})
+    task_id = _task_id(message)
+    ours = {"id": task_id, "task": message.kind}
+    if SHADOW in message.headers:
+        ours[SHADOW] = message.headers[SHADOW]
+    task = {
+        "body": b64encode(_body(message, whole=asked.get("protocol") is not None)).decode(),
+        "content-encoding": "utf-8",
+        "content-type": "application/json",
+        "headers": {"lang": "py", "root_id": task_id, "retries": 0, **given, **ours},
+        "properties": {
+            "correlation_id": task_id,
+            "reply_to": asked.get("reply_to"),
+            "delivery_mode": 2,
+            # A worker sends a retry there, and puts back there what it has not run when it stops.
+            "delivery_info": {"exchange": "", "routing_key": queue},
+            "priority": 0,
+            "body_encoding": "base64",
+            # Workers keep what they hold under this tag, and two rows may have one message_id.
+            "delivery_tag": f"{message.message_id}-{message.id}",
+        },
+    }
+    return digits_kept(task).encode()
+
+
+def _task_id(message: Message) -> str:
+    """A shadow copy has its own, or its result would take the place of the real task's."""
+    match message.headers:
+        case {"celery": {"headers": {"id": str(given)}}} if SHADOW not in message.headers:
+            return given
+        case _:
+            return str(message.message_id)
+
+
+def _asked(message: Message) -> Mapping[str, Any]:
+    asked: Mapping[str, Any] | None = message.headers.get("celery")
+    if asked is None:
+        return {}
+    try:
+        Asked.model_validate(asked)
+    except ValidationError as error:
+        first = error.errors()[0]
+        place = ".".join(map(str, ("celery", *first["loc"])))
+        what = "expected an object" if first["type"] == "model_type" else first["msg"].lower()
+        raise Unsendable(f'header "{place}": {what}') from None
+    return asked
+
+
+def _body(message: Message, *, whole: bool) -> bytes:
+    """The payload is spliced in as text. It is parsed only because a worker drops a task that it cannot read."""
+    payload = message.payload
+    if payload is None:
+        raise Unsendable("a body of bytes: this sink sends JSON only")
+    try:
+        value = json.loads(payload)
+    except (ValueError, RecursionError):
+        raise Unsendable("Python cannot read the payload: it is nested too deeply, or a number is too long") from None
+    match value:
+        case [list(), dict(), dict() | None] if whole:
+            return payload
+        case _ if whole:
+            raise Unsendable('"protocol" in header "celery": expected a payload of [args, kwargs, embed]')
+        case dict():
+            return _BODY % (b"[]", payload)
+        case list():
+            return _BODY % (payload, b"{}")
+        case _:
+            return _BODY % (b"[%b]" % payload, b"{}")

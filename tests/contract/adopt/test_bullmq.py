@@ -1,0 +1,122 @@
+"""BullMQ: its own migrations, and its own functions as the native worker. Real workers are in `tests/drill/`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import psycopg
+import pytest
+
+from relay.adopt.libraries.bullmq import BullMq
+from relay.adopt.moving import move
+from relay.adopt.way_back import restore
+from relay.adopt.writing import Course
+from relay.statements import statement
+from tests.contract.adopt.stand_in import Conn, StandIn
+from tests.servers.node import npm_package
+from tests.servers.packages import run_quietly
+
+pytestmark = pytest.mark.full
+
+VERSION = "6.9.0"
+NOW = "(extract(epoch from now()) * 1000)::bigint"
+PROGRAM = """
+const {Queue, FlowProducer, createPostgresBackend} = require("bullmq");
+const options = {connection: {connectionString: process.env.DATABASE_URL, migrate: true}};
+const named = (name) => new Queue(name, options, createPostgresBackend);
+const queue = named("default");
+queue.waitUntilReady().then(async () => { %s; process.exit(); });
+"""
+
+
+def with_bullmq(url: str, code: str = "") -> None:
+    """Run JavaScript that has a `queue`."""
+    npm_package("pg", "8")
+    run_quietly("node", "-e", PROGRAM % code, DATABASE_URL=url, NODE_PATH=str(npm_package("bullmq", VERSION)))
+
+
+class TestBullMq(StandIn):
+    library = BullMq
+    volatile = frozenset({"id", "seq", "added_at_ms", "processed_at_ms", "finished_at_ms", "processed_by"})
+    insert = f"""
+        insert into bullmq.job (queue, id, seq, name, state, data, attempts_made, added_at_ms, process_at_ms)
+        select %(queue)s, seq, seq, %(kind)s,
+               (case when %(due_in)s::float8 is null then 'waiting' else 'delayed' end)::bullmq.job_state,
+               '{{"n": 1.50}}', %(attempts)s, {NOW}, {NOW} + %(due_in)s::float8 * 1000
+          from nextval('bullmq.job_seq') seq returning concat_ws(':', queue, seq, id)
+    """
+    take = f"""
+        select concat_ws(':', queue, seq, id)
+          from bullmq.move_to_active('default', 'token', 30000, {NOW}, null, null, null)
+    """
+    done = f"""
+        select bullmq.move_to_completed(
+          'default', split_part(%(id)s, ':', 3), 'token', 'null', {NOW}, false, null, null)
+    """
+
+    def create(self, url: str) -> None:
+        with_bullmq(url)
+
+    def poison(self, conn: Conn) -> str | None:
+        (native_id,) = self.add(conn)
+        conn.execute("update bullmq.job set data = %s where id = %s", ["[" * 600 + "]" * 600, native_id.split(":")[2]])
+        return native_id
+
+    def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
+        text = """
+            select to_jsonb(j) - 'data' from bullmq.job j where id = %(id)s
+            union all
+            (select data - 'jobId' || jsonb_build_object('event', event)
+               from bullmq.event where data ->> 'jobId' = %(id)s order by id)
+        """
+        return [row[0] for row in conn.execute(text, {"id": native_id.split(":")[2]})]
+
+    def test_jobs_that_others_depend_on_and_limited_queues_stay(self, url: str, conn: Conn) -> None:
+        code = """
+            const children = [{name: "child", queueName: "default"}];
+            const flows = new FlowProducer(options, createPostgresBackend);
+            await flows.add({name: "parent", queueName: "default", children});
+            await flows.add({name: "parent", queueName: "default", children});
+            await queue.add("unique", {}, {deduplication: {id: "x"}});
+            await queue.upsertJobScheduler("often", {every: 1000});
+            for (const name of ["paused", "few", "slow", "free"]) await named(name).add(name, {});
+            await named("paused").pause();
+            await named("few").setGlobalConcurrency(1);
+            await named("slow").setGlobalRateLimit(1, 1000)
+        """
+        with_bullmq(url, code)
+        self.complete(conn, self.claim(conn) or "")
+        assert self._row(conn, "select count(*) from bullmq.job where name = 'parent' and state = 'waiting'") == (1,)
+        with self.mover(url, scheduled="now") as mover:
+            self.move_all(mover)
+        assert [one.kind for one in self.moved(conn)] == ["free"]
+
+    @pytest.mark.parametrize("remove", [False, True])
+    def test_completed_jobs_are_removed_as_they_ask(
+        self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch, remove: bool
+    ) -> None:
+        code = """
+            const rules = {all: true, none: false, one: 1, two: {count: 2, age: 3600}, odd: "x", silent: undefined};
+            for (const [name, removeOnComplete] of Object.entries(rules))
+              await named(name).addBulk([1, 2, 3].map((data) => ({name, data, opts: {removeOnComplete}})))
+        """
+        with_bullmq(url, code)
+        monkeypatch.setattr(type(self), "options", {"remove_on_complete": remove})
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert mover.moved == 18
+        kept = dict(conn.execute("select queue, count(*) from bullmq.job group by 1").fetchall())
+        assert kept == {"none": 3, "one": 1, "two": 2, "odd": 3, **({} if remove else {"silent": 3})}
+
+    def test_id_that_is_used_again_is_another_job(self, url: str, conn: Conn) -> None:
+        add = 'await queue.add("report", {}, {jobId: "a:b:c", removeOnComplete: true})'
+        with_bullmq(url, add)
+        with conn.transaction():
+            move(conn, self.adoption(), 10, (), Course(may_return=True))
+        with_bullmq(url, add)
+        places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
+        with pytest.raises(psycopg.IntegrityError), conn.transaction():
+            restore(conn, self.adoption().at, places)
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert len({one.message_id for one in self.moved(conn)}) == 2
