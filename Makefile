@@ -5,6 +5,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 UV := $(shell uv --version >/dev/null 2>&1 && echo uv)
 KILLS ?= 200
+JOBS ?= 10000
 SEEDS ?= 20
 SECONDS ?= 60
 # Most tests wait for servers most of the time. Each process has servers of its own.
@@ -16,7 +17,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-fast check format crash model bench clean
+.PHONY: help venv demo test test-fast check format crash drill model bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -26,6 +27,7 @@ help:
 	@echo 'make check             format, lint, types, layers'
 	@echo 'make format            put files into the form that check wants'
 	@echo 'make crash KILLS=200   relays killed at random points: counts lost, duplicates, out of order'
+	@echo 'make drill JOBS=10000  a cut-over of every library, beside its workers, with faults and a rollback'
 	@echo 'make model SEEDS=20 SECONDS=60   random worlds, faults and commands: every promise is checked'
 	@echo 'make bench             every benchmark; results in benchmarks/results'
 
@@ -76,6 +78,9 @@ format: venv
 
 crash: venv
 	$(BIN)/python -m tests.crash --kills $(KILLS)
+
+drill: venv
+	DRILL_JOBS=$(JOBS) $(BIN)/pytest --verbose --capture=no tests/drill
 
 model: venv
 	$(BIN)/python -m tests.model --seeds $(SEEDS) --seconds $(SECONDS)

@@ -135,8 +135,8 @@ class TestGoodJob(LibraryContract):
     def claim(self, conn: psycopg.Connection[Any]) -> str | None:
         """As `perform_with_advisory_lock`: it asks after the lock whether the job is still to be run."""
         held = self.held.setdefault(conn.info.backend_pid, set())
-        found = conn.execute(f"select id from good_jobs where {DUE} order by {ORDER}").fetchall()
-        for (job_id,) in found:
+        first = f"select id from good_jobs where {DUE} order by {ORDER} limit %s"
+        for (job_id,) in (row for most in (1, 20, 1000) for row in conn.execute(first, [most]).fetchall()):
             if job_id in held or conn.execute(f"select pg_try_advisory_lock({LOCK})", [job_id]).fetchone() != (True,):
                 continue
             if conn.execute("select 1 from good_jobs where id = %s and finished_at is null", [job_id]).fetchone():

@@ -21,6 +21,11 @@ create index oban_jobs_fetching on oban_jobs (state, queue, priority, scheduled_
 create unlogged table oban_peers (
   name text primary key, node text not null, started_at timestamp not null, expires_at timestamp not null)
 """
+STAGE = """
+update oban_jobs set state = 'available' where id in (
+  select id from oban_jobs where state in ('scheduled', 'retryable') and scheduled_at <= timezone('UTC', now())
+     for update skip locked)
+"""
 
 
 class TestOban(StandIn):
@@ -38,14 +43,20 @@ class TestOban(StandIn):
     """
     take = """
         with subset as materialized (
-          select id from oban_jobs where (state = 'available' or state in ('scheduled', 'retryable')
-             and scheduled_at <= timezone('UTC', now()))
+          select id from oban_jobs where state = 'available' and queue = 'default'
            order by priority, scheduled_at, id limit 1 for update skip locked)
         update oban_jobs j set state = 'executing', attempted_at = timezone('UTC', now()), attempt = attempt + 1,
                attempted_by = array['node', 'uuid']
           from subset where j.id = subset.id and j.attempt < j.max_attempts returning j.id::text
     """
     done = "update oban_jobs set state = 'completed', completed_at = timezone('UTC', now()) where id = %(id)s::bigint"
+
+    def claim(self, conn: Conn) -> str | None:
+        """Oban stages once a second, not for each job: here, when nothing is available."""
+        if (native_id := super().claim(conn)) is not None:
+            return native_id
+        conn.execute(STAGE)
+        return super().claim(conn)
 
     def poison(self, conn: Conn) -> str | None:
         row = self._row(

@@ -32,7 +32,7 @@ class Base(StandIn):
     take = """
         with cte as (select msg_id from pgmq.q_work where vt <= clock_timestamp()
                       order by msg_id limit 1 for update skip locked)
-        update pgmq.q_work m set vt = clock_timestamp() + interval '30 s', read_ct = read_ct + 1
+        update pgmq.q_work m set vt = clock_timestamp() + interval '1 h', read_ct = read_ct + 1
           from cte where m.msg_id = cte.msg_id returning m.msg_id::text
     """
 

@@ -38,7 +38,7 @@ WRAPPER = "ActiveJob::QueueAdapters::QueAdapter::JobWrapper"
 POLL = """
 select id from que_jobs
  where job_schema_version = 2 and run_at <= now() and finished_at is null and expired_at is null and id <> all (%s)
- order by priority, run_at, id
+   and queue = 'default' order by priority, run_at, id limit %s
 """
 
 
@@ -79,7 +79,7 @@ class TestQue(LibraryContract):
     def claim(self, conn: psycopg.Connection[Any]) -> str | None:
         """As lib/que/poller.rb locks one job after the other, and lib/que/worker.rb asks whether it is still there."""
         held = self.held.setdefault(conn.info.backend_pid, set())
-        for (job_id,) in conn.execute(POLL, [list(held)]).fetchall():
+        for (job_id,) in (row for most in (1, 20, 1000) for row in conn.execute(POLL, [list(held), most]).fetchall()):
             if conn.execute("select pg_try_advisory_lock(%s)", [job_id]).fetchone() == (True,):
                 if conn.execute("select 1 from que_jobs where id = %s", [job_id]).fetchone():
                     held.add(job_id)

@@ -1,0 +1,8 @@
+"""An application for each library. Each is run as `PROGRAM LIBRARY COMMAND`, with `DATABASE_URL`:
+
+`add`: makes the tables if they are missing, and enqueues the jobs on standard input: `[{"name", "key", "at"}]`, where
+    `at` is seconds since 1970.
+`work`: a native worker; it claims `AT_ONCE` jobs where the library claims several. A job writes the line `WORKER NAME`
+    to the port `JOURNAL`, and ends when that answers.
+`read`: reads every job with the library's own tools, and prints the number of those that are not done.
+"""

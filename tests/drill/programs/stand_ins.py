@@ -1,0 +1,87 @@
+"""Libraries whose programs do not run here, and a table of one's own: the tables and workers of the contract tests."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from typing import Any
+
+import psycopg
+
+from tests.contract.adopt import test_good_job, test_oban, test_pgmq, test_que, test_solid_queue, test_table
+from tests.drill.journal import report
+from tests.drill.natives import NATIVES
+
+POLL_S = 0.05
+GID = "'gid://shop/Order/1'"
+
+
+class KeyedTable(test_table.TestPlainTable):
+    """Its workers keep order: they take only the first job of an account."""
+
+    made = f"""{test_table.PLAIN}; alter table jobs add account text, add state text default 'new';
+        create index on jobs (account, id); create index on jobs (account) where state = 'busy'
+    """
+    take = """
+        update jobs set state = 'busy' where id = (
+          select id from jobs j where state = 'new' and (run_at is null or run_at <= now())
+             and not exists (select from jobs o where o.account = j.account and o.id < j.id offset 0)
+           order by id limit 1 for update skip locked) returning id::text
+    """
+
+
+STAND_INS: dict[str, tuple[Any, str]] = {
+    "que": (test_que.TestQue, f"args = replace(args::text, {GID}, %(name)s)::jsonb"),
+    "good_job": (
+        test_good_job.TestGoodJob,
+        f"serialized_params = replace(serialized_params::text, {GID}, %(name)s)::jsonb",
+    ),
+    "solid_queue": (test_solid_queue.TestSolidQueue, f"arguments = replace(arguments, {GID}, %(name)s)"),
+    "oban": (test_oban.TestOban, "args = jsonb_build_object('name', %(name)s::text)"),
+    "pgmq": (test_pgmq.TestPgmqArchives, "message = jsonb_build_object('name', %(name)s::text)"),
+    "table": (KeyedTable, "payload = json_build_object('name', %(name)s::text), account = %(key)s"),
+}
+"""Each with how a job gets its name."""
+NOT_DONE = {
+    "good_job": "finished_at is null or locked_by_id is not null",
+    "solid_queue": "finished_at is null and id in (select job_id from solid_queue_scheduled_executions)"
+    " or id in (select job_id from solid_queue_ready_executions)"
+    " or id in (select job_id from solid_queue_claimed_executions)",
+    "oban": "state <> 'completed' or completed_at is null",
+}
+
+
+def main(library: str, command: str) -> None:
+    url, table = os.environ["DATABASE_URL"], NATIVES[library].table
+    suite, naming = STAND_INS[library]
+    side = suite()
+    side.held = {}
+    (column,) = side.library.id_columns
+    conn = psycopg.connect(url, autocommit=True)
+
+    def value(text: str, *values: Any) -> Any:
+        return conn.execute(text.encode(), values).fetchall()[0][0]
+
+    if command == "add":
+        if not value("select to_regclass(%s)", table):
+            side.create(url)
+        for job in json.load(sys.stdin):
+            with conn.transaction():
+                (job["id"],) = side.add(conn, due_in=job["at"] and job["at"] - time.time() + 0.1)
+                conn.execute(f"update {table} set {naming} where {column} = %(id)s".encode(), job)
+    elif command == "read":
+        print(value(f"select count(*) from {table} where {NOT_DONE.get(library, 'true')}"))
+    while command == "work":
+        if (native_id := side.claim(conn)) is None:
+            time.sleep(POLL_S)
+            continue
+        # Asking for the name is no part of what a job costs.
+        name = f"select {NATIVES[library].name} from {table} j where {column} = %s"
+        report(native_id if os.environ["WORKER"] == "benchmark" else value(name, native_id))
+        side.complete(conn, native_id)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,163 @@
+"""Every library is moved to a broker by the real commands, beside its workers, while whatever can fail does.
+
+`make drill JOBS=10000` runs it with more jobs.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import ExitStack
+from importlib.metadata import entry_points
+
+import pytest
+
+from relay.config.registry import LIBRARIES
+from tests.drill.application import Application, Job
+from tests.drill.drill import Broker, Drill, Postgres
+from tests.e2e.test_cli_cutover import OPEN
+from tests.harness.outbox import Outbox
+
+JOBS = int(os.environ.get("DRILL_JOBS", "500"))
+PERCENT = JOBS // 100
+BATCH = min(2 * PERCENT, 200)
+PATIENCE_S = 90 + JOBS / 50
+PAIRS = [
+    ("delayed_job", "workers"),
+    ("celery", "workers"),
+    ("procrastinate", "kafka"),
+    ("pgqueuer", "stream"),
+    ("graphile_worker", "sqs"),
+    ("pgboss", "sqs"),
+    ("bullmq", "stream"),
+    ("river", "sidekiq"),
+    ("que", "sidekiq"),
+    ("good_job", "sidekiq"),
+    ("solid_queue", "sidekiq"),
+    ("oban", "stream"),
+    ("pgmq", "stream"),
+    ("table", "stream"),
+]
+if "DRILL_JOBS" in os.environ:
+    PAIRS += [("procrastinate", "stream"), ("pgqueuer", "kafka")]
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(4 * PATIENCE_S)]
+
+
+def test_no_library_is_forgotten() -> None:
+    ours = {entry.name for entry in entry_points(group=LIBRARIES) if entry.value.startswith("relay.")}
+    assert {library for library, _ in PAIRS} == ours
+
+
+@pytest.mark.parametrize(("library", "to"), PAIRS)
+def test_cutover(outbox: Outbox, application: Application, broker: Broker, own_postgres: Postgres) -> None:
+    with ExitStack() as stack:
+        drill = Drill(stack, outbox, application, PATIENCE_S)
+        adoption = {"library": application.library, "sink": "main", "ahead": 30 * PERCENT, "batch_messages": BATCH}
+        outbox.configure(
+            {"main": {**broker.sink, "order": "key" if drill.native.ordered else "none", "batch_messages": BATCH}},
+            adopt={"jobs": {**adoption, **drill.native.keys}},
+            cutover={"jobs": OPEN},
+        )
+        drill.enqueue(80 * PERCENT, Job("job-999999", at=int(time.time()) + 86_400))
+        share_with_faults(drill, own_postgres)
+        take_all(drill)
+        go_back(drill, broker)
+        take_all(drill)
+        if broker.exactly_once:
+            drill.command("verify", "jobs")
+        # A job that has run but was not acknowledged is due once more.
+        drill.wait("finish", lambda: drill.cutover("finish"))
+        drill.wait("an empty outbox", outbox.is_empty)
+        moved = drill.moved()
+        drill.wait("all jobs at the broker", lambda: moved.keys() <= set(broker.arrived()))
+        check(drill, broker)
+    assert application.not_done() == 1, "the job for tomorrow"
+
+
+def share_with_faults(drill: Drill, postgres: Postgres) -> None:
+    """Each fault meets a worker in the middle of a job, or a relay in the middle of a move."""
+    journal = drill.journal
+    for name in ("killed", "frozen", "steady"):
+        drill.start_worker(name)
+    drill.set_trap(4 * PERCENT)
+    drill.cutover("start")
+    drill.cutover("set", "50")
+    drill.wait("all workers at work", lambda: all(map(journal.running, drill.workers)))
+    for name in ("killed", "frozen"):
+        journal.hold(name)
+    for name in ("first", "second"):
+        drill.start_relay(name)
+
+    drill.trapped_relay(4 * PERCENT).kill()
+    drill.kill_worker("killed")
+    drill.start_relay("third")
+    journal.allow(5 * PERCENT)
+    frozen = [drill.trapped_relay(9 * PERCENT), drill.workers["frozen"]]
+    for process in frozen:
+        process.freeze()
+    journal.allow(10 * PERCENT)
+    drill.trapped_relay(14 * PERCENT)
+    drill.restart(postgres)
+
+    drill.start_worker("new")  # Not every library's worker outlives its database.
+    drill.set_trap(10 * JOBS)
+    for process in frozen:
+        process.thaw()
+    journal.let_go("frozen")
+    drill.run_natively(10 * PERCENT)
+    drill.set_trap(None)
+
+
+def take_all(drill: Drill) -> None:
+    drill.cutover("set", "100")
+    drill.end_workers()
+    drill.wait("all jobs taken", drill.all_taken)
+
+
+def go_back(drill: Drill, broker: Broker) -> None:
+    """The broker is away, so jobs wait in the relay. They go back, and a native worker runs some of them."""
+    drill.wait("an empty outbox", drill.outbox.is_empty)
+    broker.proxy.refuse()
+    broker.proxy.cut()
+    drill.enqueue(20 * PERCENT)
+    drill.wait("all jobs taken", drill.all_taken)
+    back = drill.roll_back()
+    assert len(back) >= 10 * PERCENT
+    broker.proxy.resume()
+    drill.start_worker("again")
+    drill.run_natively(4 * PERCENT)
+    assert back & set(drill.journal.ended)
+
+
+def check(drill: Drill, broker: Broker) -> None:
+    arrived, moved = broker.arrived(), drill.moved()
+    begun = [run.job for run in drill.journal.begun]
+    again = {name for name, count in (Counter(begun) + moved).items() if count > 1}
+    copies = len(arrived) - len(moved)
+    print(f"{len(drill.journal.ended)} native, {len(moved)} moved, {len(again)} again after a fault, {copies} copies")
+
+    assert {*arrived, *drill.journal.ended} == drill.jobs.keys(), "nothing is lost"
+    assert again <= drill.interrupted, "no job ran twice, or on both sides, unless its worker was interrupted"
+    assert moved == Counter(set(arrived)), "no job moved twice"
+    assert copies == 0 or not broker.exactly_once
+    assert drill.outbox.count(table="dead") == 0
+    for name, attempts, at in drill.outbox.sql("select name, attempts, at from moves"):
+        assert at.timestamp() >= (drill.jobs[name].at or 0), f"{name} moved before its time"
+        assert attempts == 2 * (name in drill.retrying) or name in drill.interrupted, name
+    assert out_of_order(drill, arrived) == []
+    assert out_of_order(drill, begun) == []
+
+
+def out_of_order(drill: Drill, names: Sequence[str]) -> list[str]:
+    """Jobs that came for the first time after a later one of their key."""
+    last: dict[str, str] = {}
+    late = []
+    for name in dict.fromkeys(names):
+        if key := drill.jobs[name].key:
+            if name < last.get(key, ""):
+                late.append(name)
+            last[key] = name
+    return late
