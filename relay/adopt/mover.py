@@ -1,6 +1,7 @@
 """The thread of one adoption: batch after batch, while fewer than `ahead` of its messages wait in the relay.
 
-Any number of relays may move jobs of one adoption: each takes what the others have not locked.
+Any number of relays may move jobs of one adoption: each takes what the others have not locked. For a sink that
+keeps order they take turns.
 """
 
 from __future__ import annotations
@@ -156,6 +157,8 @@ class Mover:
                 workers = [name for name, _ in conn.execute(library.statement("workers"), library.values())]
                 if workers:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
+            if conn.execute(statement("adopt/turn"), asked).fetchone() != (True,):
+                return None, None
             return None, move(conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
 
     def _watch(self) -> None:

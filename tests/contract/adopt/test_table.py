@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any, ClassVar
 
 from relay.adopt.libraries.table import Table
+from relay.adopt.moving import move
+from relay.statements import statement
 from tests.contract.adopt.stand_in import Conn, StandIn
 
 PLAIN = """
@@ -56,6 +58,19 @@ class TestPlainTable(StandIn):
             conn, "insert into jobs (type, payload, queue) values ('app.send', '{', 'q') returning id::text"
         )
         return None if row is None else str(row[0])
+
+    def test_relays_take_turns_where_the_sink_keeps_order(self, url: str, conn: Conn) -> None:
+        """Else the second would move the jobs behind those that the first has locked, and may never commit."""
+        conn.execute("insert into relay.sinks (name, shards) values ('ordered', 4)")
+        ids = self.add(conn, 4)
+        with self.mover(url, sink="ordered") as second:
+            with conn.transaction(force_rollback=True):
+                conn.execute(statement("adopt/turn"), {"adoption": "jobs", "sink": "ordered"})
+                move(conn, second.adoption, 2, ())
+                self.move_all(second)
+                assert (second.moved, second.idle) == (0, False)
+            self.move_all(second)
+        assert self.ids(conn) == ids
 
     def test_inventory_counts_what_is_there(self, url: str, conn: Conn) -> None:
         """Nothing in this table says which jobs run: a column that is not null may mean anything."""
