@@ -155,7 +155,7 @@ def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | Left:
     """A job from a row without its body, and that."""
     data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
     try:
-        headers = json.loads(row["headers"] or "{}")
+        headers = {} if row["headers"] in (None, "", "null") else json.loads(row["headers"])
     except (ValueError, RecursionError):
         headers = None
     kind = row["kind"] or ""

@@ -101,3 +101,11 @@ class TestPgQueuer(LibraryContract):
         with self.mover(url) as mover:
             self.move_all(mover)
         assert [(one.payload, one.body) for one in self.moved(conn)] == [(None, b"\x00\xff"), (None, b"")]
+
+    def test_job_without_headers_moves(self, url: str, conn: Conn) -> None:
+        """`Queries.enqueue` writes JSON's null for them, not SQL's."""
+        ids = self.add(conn)
+        conn.execute(self._sql("update {prefix}pgqueuer set headers = 'null'"))
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == ids
