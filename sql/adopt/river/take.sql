@@ -1,17 +1,43 @@
 -- The rule of JobGetAvailable (riverqueue/river: riverdriver/riverpgxv5/internal/dbsqlc/river_job.sql), and of JobSchedule
 -- for jobs whose time has come; a job that is unique becomes available by River alone, which knows its duplicates. Paused
 -- queues wait (river_queue.sql).
-  select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body, null::text as key,
-         j.scheduled_at as run_at, j.attempt::integer as attempts, j.max_attempts::integer as max_attempts,
-         j.priority::integer as priority, null::text as headers
-    from {jobs} j
-   where (j.state = 'available' or j.state in ('scheduled', 'retryable') and j.unique_key is null)
-     and (j.scheduled_at <= now() or %(scheduled)s)
-     and (%(queues)s::text[] is null or j.queue = any (%(queues)s::text[]))
-     and (%(kinds)s::text[] is null or j.kind like any (%(kinds)s::text[]))
-     and j.id <> all (%(staying)s::text[]::bigint[])
-     and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
-     and not exists (select from {queues} q where q.name = j.queue and q.paused_at is not null)
-   order by j.priority, j.scheduled_at, j.id
-   limit %(limit)s
-     for update of j skip locked
+-- Its index has an order for each state and queue, none for all: the first jobs of each are merged, so that no backlog is
+-- sorted. Only those that are taken are locked, and then read again: a worker may have had them meanwhile.
+with recursive lanes(state, queue) as (
+  (select j.state, j.queue from {jobs} j order by j.state, j.queue limit 1)
+  union all
+  select n.*
+    from lanes l
+   cross join lateral ((select j.state, j.queue from {jobs} j where j.state = l.state and j.queue > l.queue
+                         order by j.queue limit 1)
+                       union all
+                       (select j.state, j.queue from {jobs} j where j.state > l.state order by j.state, j.queue limit 1)
+                       limit 1) n
+), first as materialized (
+  select c.id
+    from lanes l
+   cross join lateral (
+     select j.id, j.priority, j.scheduled_at
+       from {jobs} j
+      where j.state = l.state and j.queue = l.queue
+        and (j.state = 'available' or j.unique_key is null)
+        and j.scheduled_at <= case when %(scheduled)s then 'infinity' else now() end
+        and (%(kinds)s::text[] is null or j.kind like any (%(kinds)s::text[]))
+        and j.id <> all (%(staying)s::text[]::bigint[])
+        and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
+      order by j.priority, j.scheduled_at, j.id
+      limit %(limit)s + 1000  -- others may hold the first ones
+   ) c
+   where l.state in ('available', 'scheduled', 'retryable')
+     and (%(queues)s::text[] is null or l.queue = any (%(queues)s::text[]))
+     and not exists (select from {queues} q where q.name = l.queue and q.paused_at is not null)
+   order by c.priority, c.scheduled_at, c.id
+)
+select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body, null::text as key,
+       j.scheduled_at as run_at, j.attempt::integer as attempts, j.max_attempts::integer as max_attempts,
+       j.priority::integer as priority, null::text as headers
+  from first f
+ cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
+ where (j.state = 'available' or j.state in ('scheduled', 'retryable') and j.unique_key is null)
+   and (j.scheduled_at <= now() or %(scheduled)s)
+ limit %(limit)s

@@ -1,0 +1,46 @@
+"""A batch costs the same however many jobs wait.
+
+These libraries have an index for each queue, and none in the order of all jobs: a plain "order by" sorts the backlog.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import psycopg
+import pytest
+
+from relay.adopt.moving import move
+from relay.database.session import OPTIONS
+from tests.contract.adopt import test_bullmq, test_oban, test_pgboss, test_river
+
+BACKLOG = 10_000
+READ = "select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables"
+
+
+@pytest.mark.parametrize(
+    ("suite", "fresh"),
+    [
+        pytest.param(test_river.TestRiver, "'id', n", id="river"),
+        pytest.param(test_oban.TestOban, "'id', n", id="oban"),
+        pytest.param(test_pgboss.TestPgBoss, "'id', md5(n::text)", id="pgboss", marks=pytest.mark.full),
+        pytest.param(test_bullmq.TestBullMq, "'id', n, 'seq', n", id="bullmq", marks=pytest.mark.full),
+    ],
+)
+def test_batch_does_not_read_the_backlog(relay_database_url: str, suite: Any, fresh: str) -> None:
+    side = suite()
+    side.create(relay_database_url)
+    adoption = side.adoption()
+    table = ".".join(adoption.at.table)
+    with psycopg.connect(relay_database_url, autocommit=True) as conn:
+        conn.execute("insert into relay.sinks (name) values ('main')")
+        side.add(conn)
+        conn.execute(
+            f"insert into {table} select copy.* from {table} j, generate_series(2, {BACKLOG}) n,"
+            f" jsonb_populate_record(j, jsonb_build_object({fresh})) copy".encode()
+        )
+    for statistics in ("select", f"analyze {table}"):
+        with psycopg.connect(relay_database_url, options=" ".join(OPTIONS)) as relay:
+            relay.execute(statistics.encode())
+            assert move(relay, adoption, 100, ()).moved == 100
+            assert relay.execute(READ).fetchall()[0][0] < BACKLOG / 3, statistics
