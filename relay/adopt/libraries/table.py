@@ -83,6 +83,9 @@ class Table(Library):
         if not isinstance(options.done, str) and not {options.state, *options.empty} & options.done.keys():
             raise BadOption("done", "a change of state, or of a column of empty: the job would wait again")
 
+    def statement(self, name: str, **instead: Composable) -> Composed:
+        return super().statement("take_keys" if name == "take" and self.options.key else name, **instead)
+
     def finishing(self) -> Sequence[str]:
         return ("delete" if self.options.done == "delete" else "update",)
 

@@ -128,3 +128,21 @@ class TestOddTable(StandIn):
     def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:
         text = """select to_jsonb(t) - 'select' from "Tenant-1"."Order %% jobs" t where "group" = %(id)s::uuid"""
         return [row[0] for row in conn.execute(text.encode(), {"id": native_id})]
+
+
+class TestTableWithKeys(TestOddTable):
+    options: ClassVar = {**TestOddTable.options, "key": "account"}
+    made = f"""{ODD}; alter table "Tenant-1"."Order %% jobs" add account integer"""
+
+    def test_no_job_passes_one_of_its_key_that_a_worker_has(self, url: str, conn: Conn) -> None:
+        running, locked, free, behind_running, behind_locked, behind_free = self.add(conn, 6)
+        conn.execute('update "Tenant-1"."Order % jobs" set account = n % 3')
+        assert self.claim(conn) == running
+        with self.mover(url, batch_messages=1) as mover:
+            with conn.transaction(force_rollback=True):
+                assert self.claim(conn) == locked
+                self.move_all(mover)
+            assert self.ids(conn) == [free, behind_free]
+            self.complete(conn, running)
+            self.move_all(mover)
+        assert self.ids(conn)[2:] == [locked, behind_running, behind_locked]
