@@ -5,7 +5,20 @@ from __future__ import annotations
 import subprocess
 import sys
 
-NAMES = ("start", "drain", "insert", "horizon", "latency", "memory", "order", "wal", "brokers", "denied", "verify")
+NAMES = (
+    "start",
+    "drain",
+    "insert",
+    "horizon",
+    "latency",
+    "memory",
+    "order",
+    "wal",
+    "brokers",
+    "denied",
+    "verify",
+    "adopt",
+)
 
 
 def main() -> int:
