@@ -35,9 +35,9 @@ select j.id::text as id, j.queue_name as queue, j.job_class as kind,
        null::text as key, j.scheduled_at at time zone %(time_zone)s as run_at, coalesce(j.executions_count, 0) as attempts,
        null::integer as max_attempts, j.priority, null::text as headers
   from locked l
-  join {jobs} j on j.id = l.id
+ -- One by one: a join may read the whole backlog, for the sake of its order.
+ cross join lateral (select j.* from {jobs} j where j.id = l.id offset 0 for update skip locked) j
  where j.finished_at is null
    and j.scheduled_at <= case when %(scheduled)s then 'infinity'::timestamp else now() at time zone %(time_zone)s end
    and (j.locked_by_id is null or coalesce(to_jsonb(j) ->> 'lock_type', '0') = '0')
  order by j.priority nulls last, j.created_at
-   for update of j skip locked

@@ -36,7 +36,8 @@ with recursive names(queue) as (
 select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j.error_count as attempts,
        null::integer as max_attempts, j.priority::integer as priority, null::text as headers
   from locked l
-  join {jobs} j on j.id = l.id
+ -- One by one: a join may read the whole backlog, for the sake of its order.
+ cross join lateral (select j.* from {jobs} j where j.id = l.id offset 0 for update skip locked) j
  cross join lateral (
    select case when j.job_class = 'ActiveJob::QueueAdapters::QueAdapter::JobWrapper' then j.args -> 0 ->> 'job_class'
                else j.job_class end as kind,
@@ -47,4 +48,3 @@ select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j
  where j.finished_at is null and j.expired_at is null
    and j.run_at <= case when %(scheduled)s then 'infinity' else now() end
  order by j.priority, j.run_at, j.id
-   for update of j skip locked

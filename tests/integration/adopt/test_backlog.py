@@ -1,6 +1,7 @@
 """A batch costs the same however many jobs wait.
 
-These libraries have an index for each queue, and none in the order of all jobs: a plain "order by" sorts the backlog.
+Some libraries have no index in the order of all jobs, so that "order by" sorts the backlog. Others have one of all that
+waits, which a plan may prefer to the primary key.
 """
 
 from __future__ import annotations
@@ -12,7 +13,16 @@ import pytest
 
 from relay.adopt.moving import move
 from relay.database.session import OPTIONS
-from tests.contract.adopt import test_bullmq, test_oban, test_pgboss, test_river
+from tests.contract.adopt import (
+    test_bullmq,
+    test_delayed_job,
+    test_good_job,
+    test_oban,
+    test_pgboss,
+    test_procrastinate,
+    test_que,
+    test_river,
+)
 
 BACKLOG = 10_000
 READ = "select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables"
@@ -23,6 +33,10 @@ READ = "select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables"
     [
         pytest.param(test_river.TestRiver, "'id', n", id="river"),
         pytest.param(test_oban.TestOban, "'id', n", id="oban"),
+        pytest.param(test_que.TestQue, "'id', n", id="que"),
+        pytest.param(test_delayed_job.TestDelayedJob, "'id', n", id="delayed_job"),
+        pytest.param(test_procrastinate.TestProcrastinate, "'id', n", id="procrastinate"),
+        pytest.param(test_good_job.TestGoodJob, "'id', md5(n::text)", id="good_job"),
         pytest.param(test_pgboss.TestPgBoss, "'id', md5(n::text)", id="pgboss", marks=pytest.mark.full),
         pytest.param(test_bullmq.TestBullMq, "'id', n, 'seq', n", id="bullmq", marks=pytest.mark.full),
     ],
