@@ -186,6 +186,6 @@ class LibraryContract(CutoverContract):
     def _statement(self, conn: Conn, name: str) -> Sequence[dict[str, Any]]:
         at = self.adoption().at
         assert problems(conn, at) == []
-        asked = {**at.values(), "queues": None, "kinds": None, "limit": 100}
+        asked = {**at.values(), "queues": None, "kinds": None, "limit": 100, "copying": False}
         with conn.cursor(row_factory=psycopg.rows.dict_row) as cursor:
             return cursor.execute(at.statement(name), asked).fetchall()
