@@ -22,6 +22,9 @@ TITLES = (
     *("OLDEST", "AGE P50", "P99", "BYTES P50", "P99"),
 )
 
+LONGEST_COUNT_S = 900.0
+"""One statement reads the whole table, which may take longer than any of a relay's."""
+
 
 @click.group()
 def adopt() -> None:
@@ -58,7 +61,9 @@ def inventory(options: Globals, name: str, as_json: bool, database_url: str | No
     given = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
     settings = load_usable(options.config, {**os.environ, **given})
     adoption = _adoption(settings, name)
-    database = open_database(settings, name="relay adopt inventory")
+    database = open_database(
+        settings, name="relay adopt inventory", timeout=max(LONGEST_COUNT_S, settings.database.timeout)
+    )
     try:
         found = take_stock(database, adoption, settings.sinks.get(adoption.sink or ""), sample)
     finally:

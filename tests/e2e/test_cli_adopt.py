@@ -92,3 +92,12 @@ def test_unknown_name_is_told(relay: Command) -> None:
     done = relay.run("adopt", "inventory", "procrastinat")
     assert done.returncode == 2
     assert 'expected an adoption or a library (the nearest is "procrastinate"), got "procrastinat"' in done.stderr
+
+
+def test_inventory_may_take_longer_than_a_statement_of_a_relay(relay: Command) -> None:
+    with psycopg.connect(relay.url, autocommit=True) as conn:
+        conn.execute("create view slow as select 1 as id, '{}' as payload from pg_sleep(1.1)")
+    relay.configure(
+        'database.timeout = "1s"\nadopt.work = { library = "table", table = "slow", kind_is = "a" }' + SINKS
+    )
+    assert relay.json("adopt", "inventory", "work")["counts"][0]["due"] == 1
