@@ -16,6 +16,9 @@ from tests.servers.postgres import every_postgres
 
 pytestmark = every_postgres
 
+ATTACHABLE = {("writer", "relay.accept_debezium"), ("writer", "relay.shadow_job"), ("worker", "relay.shadow_job")}
+"""These run as whoever inserts, so they give nobody a right."""
+
 
 @pytest.mark.parametrize("role", ROLES)
 def test_no_function_of_ours_can_be_attached_or_called_beyond_what_is_granted(world: World, role: str) -> None:
@@ -39,7 +42,7 @@ def test_no_function_of_ours_can_be_attached_or_called_beyond_what_is_granted(wo
             call = f"select {name}({', '.join(nulls)})"  # type: ignore[arg-type]
             sql = attach if is_trigger else call
             if granted:
-                assert not is_trigger or (role, name) == ("writer", "relay.accept_debezium")
+                assert not is_trigger or (role, name) in ATTACHABLE
                 continue
             with pytest.raises(errors.InsufficientPrivilege):
                 conn.execute(sql.encode())
@@ -66,7 +69,12 @@ STATEMENTS = {
 }
 REFUSED = (errors.InsufficientPrivilege, errors.WrongObjectType, errors.ObjectNotInPrerequisiteState)
 ALLOWED = {
-    "writer": {("outbox", "insert"), ("debezium_outbox", "insert"), ("debezium_outbox", "lock")},
+    "writer": {
+        ("outbox", "insert"),
+        ("debezium_outbox", "insert"),
+        ("debezium_outbox", "lock"),
+        ("shadow_jobs", "insert"),
+    },
     "worker": {("any", "select"), ("any", "insert"), ("any", "delete"), ("any", "copy"), ("any", "lock")},
     "creator": set[tuple[str, str]](),
     "nobody": set[tuple[str, str]](),
@@ -76,7 +84,7 @@ ALLOWED = {
 @pytest.mark.parametrize("role", ROLES)
 def test_no_role_does_to_a_table_what_it_was_not_granted(world: World, role: str) -> None:
     tables = world.rows(
-        "select c.relname from pg_class c where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'v')"
+        "select c.relname from pg_class c where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'p', 'v')"
     )
     with psycopg.connect(world.url_of(role)) as conn:
         for (table,) in tables:
