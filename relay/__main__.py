@@ -5,6 +5,8 @@ In this process the names `relay` and `sinks` are ours: an application beside it
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import sys
 from importlib.util import find_spec
@@ -20,6 +22,9 @@ def main() -> None:
     missing = [name for name in LIBRARIES if find_spec(name) is None]
     if missing:
         sys.exit(f"Error: not installed: {', '.join(missing)}; run: pip install 'outbox-relay[relay]'")
+    # Imports make many objects and no garbage. Searching them, again at the exit, is expensive for a short command.
+    gc.set_threshold(100_000)
+    atexit.register(gc.freeze)
     _take_our_sinks()
     from relay.cli import main as run
 
