@@ -128,6 +128,9 @@ class Batch:
     cancellation: Cancellation = field(default=NEVER, compare=False)
     receipts: Receipts | None = field(default=None, compare=False)
     """During a cut-over: where the sink may note more than outcomes say."""
+    withheld: frozenset[int] = frozenset()
+    """Ids of the claim's other messages, which wait. If the claim is lost, they too get its token as a prior token: a
+    fenced sink must then know that it did not send them."""
 
     def lost(self) -> bool:
         """True once another relay may own the messages. A sink that sends in several steps asks before each step. Then

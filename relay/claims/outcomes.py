@@ -76,8 +76,11 @@ def batch_of(
     """What the sink is given of a claim: all that is not decided."""
     messages = [one for at, one in enumerate(claim.messages) if at not in decided] if decided else claim.messages
     withdrawn = frozenset(one.id for one in messages if one.id in claim.unsent) if claim.unsent else frozenset[int]()
+    withheld = frozenset(claim.messages[at].id for at in decided)
     cancellation = Cancellation(lost, stopping)
-    return Batch(claim.token, messages, claim.claimed_us, tuple(settled), withdrawn, cancellation, claim.receipts)
+    return Batch(
+        claim.token, messages, claim.claimed_us, tuple(settled), withdrawn, cancellation, claim.receipts, withheld
+    )
 
 
 def whole(claim: Claim, outcomes: Sequence[Outcome], decided: Mapping[int, Outcome]) -> Sequence[Outcome]:

@@ -81,7 +81,7 @@ class BatchState:
         """What the batch's commit record says once these are sent too."""
         sent = {*positions, *(position for position, outcome in enumerate(self.outcomes) if outcome == DELIVERED)}
         unsent = [message.id for position, message in enumerate(self.messages) if position not in sent]
-        return CommitRecord.of((self.messages[position].id for position in sent), unsent)
+        return CommitRecord.of((self.messages[position].id for position in sent), [*unsent, *self.batch.withheld])
 
     def wave(self, limits: Limits | None = None) -> Wave:
         """What goes out next; without positions once all is decided. `limits`: of one record batch; None where a

@@ -100,7 +100,8 @@ def _arguments(batch: Batch, part: Part, settled: Sequence[UUID], tag: str | Non
     held = [_list(ids) for ids in earlier.values()]
     lists = [_list(part.ids), _list(part.refused), _list(part.key_numbers)]
     numbers = [MARK_SECONDS, len(earlier), len(settled)]
-    return [len(keys), *keys, *numbers, *lists, "" if tag is None else "part", part.ledger, *held]
+    whole_claim = tag is None and not batch.withheld
+    return [len(keys), *keys, *numbers, *lists, "" if whole_claim else "part", part.ledger, *held]
 
 
 def _list(numbers: Iterable[int]) -> str:

@@ -30,6 +30,16 @@ class FencedSinkContract(SinkContract):
         assert [type(outcome) for outcome in outcomes] == [Delivered, Reject, Delivered, Delivered]
         assert len(self.arrived([*again[::2], message(4)])) == 3
 
+    @pytest.mark.parametrize("sent", [1, 3])
+    def test_what_an_earlier_claim_withheld_is_sent(self, sent: int) -> None:
+        claimed = [message(number) for number in range(1, 5)]
+        first = batch(claimed[:sent], withheld=frozenset(one.id for one in claimed[sent:]))
+        again = [one._replace(prior_tokens=(first.token,)) for one in claimed]
+        with self.opened() as sink, self.opened() as successor:
+            sink.send(first)
+            assert list(successor.send(batch(again))) == [DELIVERED] * 4
+        self.assert_arrived(claimed)
+
     def test_stalled_sender_is_refused(self) -> None:
         stalled = batch([message(1), message(2)])
         again = [one._replace(prior_tokens=(stalled.token,)) for one in stalled.messages]
