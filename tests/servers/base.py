@@ -64,9 +64,11 @@ _GIVEN_PORTS: set[int] = set()
 
 def free_port() -> int:
     """A TCP port that nobody listens on now and that was not given to anybody else here. No outgoing connection gets it
-    before its server starts: Linux takes theirs from 32768 on."""
+    before its server starts: Linux takes theirs from 32768 on. Processes that test at once draw different ports."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     while True:
-        port = random.randrange(12_000, 22_000)
+        port = random.randrange(12_000 + worker, 22_000, workers)
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind((LOCALHOST, port))
             if port not in _GIVEN_PORTS:
