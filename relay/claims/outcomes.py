@@ -91,7 +91,7 @@ def whole(claim: Claim, outcomes: Sequence[Outcome], decided: Mapping[int, Outco
     answers = iter(outcomes)
     found = [decided.get(at) or next(answers) for at in range(len(claim.messages))]
     for at, message in enumerate(claim.messages if claim.unsent else ()):
-        if message.id in claim.unsent and not isinstance(found[at], (Delivered, Hold)):
+        if message.id in claim.unsent and at not in decided and not isinstance(found[at], (Delivered, Hold)):
             found[at] = Reject(sanitize(claim.unsent[message.id]))
     return found
 

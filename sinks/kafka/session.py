@@ -10,7 +10,7 @@ from uuid import UUID
 
 from confluent_kafka import KafkaException
 
-from sinks.base import ARRIVED, Hold, SinkUnavailable
+from sinks.base import ARRIVED, Delivered, Hold, SinkUnavailable
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.client import Deadline, KafkaClient
@@ -143,15 +143,16 @@ class ClaimHistory:
         """Find out what became of earlier claims of these messages, and close those claims. Messages that have arrived
         are delivered. Messages for which it cannot be found out are held. Raises `SinkUnavailable` if no broker
         answers."""
-        undecided = list(state.outcomes.undecided())
-        tokens = {token for position in undecided for token in state.messages[position].prior_tokens}
+        # Rejected ones too: a message that cannot be written now may have been sent before.
+        unsent = [at for at, outcome in enumerate(state.outcomes) if not isinstance(outcome, (Delivered, Hold))]
+        tokens = {token for position in unsent for token in state.messages[position].prior_tokens}
         if not tokens:
             return
         found = {token: self._known[token] for token in tokens if token in self._known}
         trouble = self._learn(found, tokens - found.keys(), state)
         if trouble is not None:
             self._admin.ask(state.deadline)
-        for position in undecided:
+        for position in unsent:
             message = state.messages[position]
             if any(found[token].sent(message.id) for token in message.prior_tokens if token in found):
                 state.outcomes[position] = ARRIVED

@@ -21,7 +21,7 @@ from uuid import UUID
 
 from confluent_kafka import KafkaException
 
-from sinks.base import ClaimRevoked, Reject, SinkUnavailable
+from sinks.base import DELIVERED, ClaimRevoked, Reject, SinkUnavailable
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.classifier import ReportClassifier
@@ -73,17 +73,17 @@ class TransactionalSender:
         self._history.session_ended()
 
     def send(self, state: BatchState) -> None:
-        """Give every message its outcome, unless the claim was lost. Raises `SinkUnavailable` if nothing was committed,
-        or it is not known whether it was; `ClaimRevoked` if another sender has closed the claim and sends its messages.
+        """Give every message its outcome, unless the claim was lost. Raises `SinkUnavailable`, which is `unknown` if
+        anything may be committed; `ClaimRevoked` if another sender has closed the claim and sends its messages.
         """
         try:
             reason = self._send(state)
         except KafkaException as error:
-            reason = describe(error_of(error))
             self.close()
-        except SinkUnavailable:
+            raise SinkUnavailable(describe(error_of(error)), unknown=DELIVERED in state.outcomes) from error
+        except SinkUnavailable as error:
             self.close()
-            raise
+            raise SinkUnavailable(error.reason, unknown=error.unknown or DELIVERED in state.outcomes) from error
         if not state.batch.lost():
             self._classifier.conclude(state, reason, unknown=False)
 

@@ -6,6 +6,7 @@ redis-py's own cluster client is not used: it retries by itself, but the relay m
 from __future__ import annotations
 
 import itertools
+import threading
 import time
 from bisect import bisect_right
 from collections import deque
@@ -69,16 +70,20 @@ def one_slot(name: Callable[[Message], str], *, of_key: bool) -> bool:
 
 
 class Tags(dict[int, str]):
-    """For each slot a hash tag that leads to it, found when it is first asked for."""
+    """For each slot the lowest number that leads to it as a hash tag: every process must look for a mark there."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._numbers = itertools.count()
+        self._lock = threading.Lock()
 
     def __missing__(self, slot: int) -> str:
         # A tenth of a second for all of them together, so that one by one they cost nothing.
-        while slot not in self:
-            tag = str(next(self._numbers))
-            self.setdefault(slot_of(tag), tag)
+        with self._lock:
+            while slot not in self:
+                tag = str(next(self._numbers))
+                self.setdefault(slot_of(tag), tag)
         return self[slot]
-
-    _numbers = itertools.count()
 
 
 class Range(NamedTuple):

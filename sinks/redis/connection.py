@@ -46,8 +46,9 @@ class RedisConnection:
         connection = self._connect()
         left = answered = False
         try:
-            connection.send_packed_command(list(requests))
+            connection.send_packed_command(requests[:1])
             left = True
+            connection.send_packed_command(requests[1:], check_health=False)
             answers = [connection.read_response()]
             answered = True
             return answers + [_answer(connection) for _ in requests[1:]]

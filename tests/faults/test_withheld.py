@@ -6,29 +6,17 @@ and to those that wait for a hand-over.
 
 from __future__ import annotations
 
+from uuid import uuid4
+
 import pytest
 import redis
 
-from relay.claims.claim import LostClaim
-from relay.claims.queue import Queue
+from relay.claims.claim import Claim
+from relay.claims.outcomes import whole
+from sinks.base import Retry
+from sinks.testing import message
 from tests.harness.served import Served
 from tests.redis_sinks import payloads
-
-
-def write(here: Served, kind: str, key: str, payload: int) -> int:
-    text = "insert into relay.outbox (kind, key, payload) values (%s, %s, to_json(%s)) returning id"
-    return int(here.sql(text, kind, key, payload)[0][0])
-
-
-def send_and_lose_the_claim(here: Served) -> None:
-    def too_late(*_: object) -> None:
-        here.sql("update relay.claims set locked_until = now() - interval '1 second'")
-        assert here.store.reap()
-        raise LostClaim
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Queue, "settle", too_late)
-        here.round()
 
 
 @pytest.mark.parametrize("order", ["none", "key"])
@@ -38,13 +26,19 @@ def test_messages_of_an_unavailable_destination_are_sent_later(
     sinks = {"main": {"type": "redis-stream", "url": redis_url, "stream": "{kind}", "order": order, "shards": 1}}
     redis_client.set("broken", "no stream")
     with Served(relay_database_url, sinks) as here:
-        write(here, "broken", "a", 1)
+        here.write("broken", "a", 1)
         here.round()
-        ids = [write(here, "broken", "b", 2), write(here, "fine", "b", 3), write(here, "fine", "c", 4)]
-        send_and_lose_the_claim(here)
+        ids = [here.write("broken", "b", 2), here.write("fine", "b", 3), here.write("fine", "c", 4)]
+        here.send_and_lose_the_claim()
     assert b"4" in payloads(redis_client, "fine")
     redis_client.delete("broken")
     with Served(relay_database_url, sinks) as here:
         here.work(ids)
     assert payloads(redis_client, "broken").count(b"2") == 1
     assert sorted(payloads(redis_client, "fine")) == [b"3", b"4"]
+
+
+def test_a_withheld_message_is_not_given_up_before_the_broker_was_asked() -> None:
+    claim = Claim(uuid4(), "main", [], [message(1)], 0, unsent={1: "no attempts are left"})
+    waits = Retry("hand-over", counted=False)
+    assert whole(claim, [], {0: waits}) == [waits]

@@ -8,11 +8,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from types import TracebackType
 from typing import Any
+from unittest.mock import patch
 
 import psycopg
 
 from relay.admin.apply import apply
-from relay.claims.queue import Shared
+from relay.claims.claim import LostClaim
+from relay.claims.queue import Queue, Shared
 from relay.claims.stuck import unpark_due_keys
 from relay.config.load import load
 from relay.config.settings import SinkSettings
@@ -23,6 +25,7 @@ from relay.process.parts import new_queue
 from relay.process.stopping import Stopping
 from relay.process.store import Store
 from relay.telemetry.metrics import Metrics
+from tests.servers.base import wait_until
 
 QUICK: Mapping[str, Any] = {"max_attempts": 2, "backoff": {"base": "10ms", "max": "20ms"}}
 
@@ -82,6 +85,11 @@ class Served:
             cursor = connection.execute(text.encode(), parameters or None)
             return cursor.fetchall() if cursor.description else []
 
+    def write(self, kind: str, key: str, payload: int) -> int:
+        """A message; its id."""
+        text = "insert into relay.outbox (kind, key, payload) values (%s, %s, to_json(%s)) returning id"
+        return int(self.sql(text, kind, key, payload)[0][0])
+
     def upkeep(self) -> None:
         """What a relay's maintenance does in a round; every backoff is over, and leases live on."""
         self.sql("update relay.stuck_keys set retry_at = now() where retry_at is not null")
@@ -94,6 +102,17 @@ class Served:
     def round(self) -> list[float | None]:
         """Let each worker claim, send and settle once; what each says about its next round."""
         return [engine.run_once() for engine in self.engines]
+
+    def send_and_lose_the_claim(self) -> None:
+        """Rounds until something is claimed; the reaper comes between the send and the settle."""
+
+        def too_late(*_: object) -> None:
+            self.sql("update relay.claims set locked_until = now() - interval '1 second'")
+            assert self.store.reap()
+            raise LostClaim
+
+        with patch.object(Queue, "settle", too_late):
+            wait_until(lambda: 0.0 in self.round(), what="a claim")
 
     def work(self, ids: Iterable[int], timeout: float = 30.0) -> None:
         """Rounds and upkeep until these messages have left the queue."""
