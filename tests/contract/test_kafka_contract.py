@@ -41,8 +41,10 @@ class KafkaContract(SinkContract):
         proxy = self.kafka.brokers[0].proxy
         proxy.refuse()
         proxy.cut()
-        yield
-        proxy.resume()
+        try:
+            yield
+        finally:
+            proxy.resume()
 
 
 class TestKafka(KafkaContract):

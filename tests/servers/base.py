@@ -16,6 +16,7 @@ import socket
 import subprocess
 import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -59,11 +60,11 @@ def as_user(user: str | None) -> dict[str, Any]:
     return {"user": user, "group": pwd.getpwnam(user).pw_gid, "extra_groups": []} if user else {}
 
 
-_GIVEN_PORTS: set[int] = set()
+_GIVEN_PORTS: deque[int] = deque(maxlen=500)
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens on now and that was not given to anybody else here. No outgoing connection gets it
+    """A TCP port that nobody listens on now and that was not given out here lately. No outgoing connection gets it
     before its server starts: Linux takes theirs from 32768 on. Processes that test at once draw different ports."""
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
@@ -72,7 +73,7 @@ def free_port() -> int:
         with socket.socket() as probe, contextlib.suppress(OSError):
             probe.bind((LOCALHOST, port))
             if port not in _GIVEN_PORTS:
-                _GIVEN_PORTS.add(port)
+                _GIVEN_PORTS.append(port)
                 return port
 
 

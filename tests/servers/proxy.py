@@ -14,7 +14,7 @@ from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
-from tests.servers.base import LOCALHOST
+from tests.servers.base import LOCALHOST, free_port
 
 CHUNK = 64 * 1024
 T = TypeVar("T")
@@ -61,11 +61,12 @@ class FaultProxy:
 
     def __init__(self, host: str, port: int) -> None:
         self.upstream = (host, port)
-        self.port = 0
+        self.port = free_port()  # One of the system's choice could be taken while the proxy refuses.
         self.accepted = 0
         """How many connections it has accepted so far."""
         self._rules: dict[Direction, _Rules] = {}
         self._reset_on_limit = True
+        self._cuts = 0
         self._listener: asyncio.Server | None = None
         self._pairs: set[Pair] = set()
         self._serving: set[asyncio.Task[None]] = set()
@@ -170,7 +171,6 @@ class FaultProxy:
             rules.delay, rules.rate, rules.left = 0.0, None, None
         if self._listener is None:
             self._listener = await asyncio.start_server(self._accept, LOCALHOST, self.port)
-            self.port = self._listener.sockets[0].getsockname()[1]
 
     async def _stop_listening(self) -> None:
         if self._listener is not None:
@@ -194,14 +194,14 @@ class FaultProxy:
         await asyncio.sleep(0)
 
     def _accept(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
-        serving = self._loop.create_task(self._serve(from_client, to_client))
+        serving = self._loop.create_task(self._serve(from_client, to_client, self._cuts))
         self._serving.add(serving)
         serving.add_done_callback(self._serving.discard)
         # Also where it was cancelled before it began, or before it had a server.
         serving.add_done_callback(lambda _: to_client.close())
         self._writers.add(to_client)
 
-    async def _serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+    async def _serve(self, from_client: asyncio.StreamReader, to_client: asyncio.StreamWriter, cuts: int) -> None:
         self.accepted += 1
         try:
             from_server, to_server = await asyncio.open_connection(*self.upstream)
@@ -210,6 +210,9 @@ class FaultProxy:
             return
         self._writers.add(to_server)
         pair = (to_client, to_server)
+        if cuts != self._cuts:  # All were cut while this one was on its way to the server.
+            self._cut(pair, reset=True)
+            return
         self._pairs.add(pair)
         try:
             await asyncio.gather(
@@ -252,6 +255,7 @@ class FaultProxy:
             _break(writer, reset)
 
     def _cut_all(self, reset: bool) -> None:
+        self._cuts += 1
         for pair in list(self._pairs):
             self._cut(pair, reset)
 
