@@ -8,8 +8,10 @@ KILLS ?= 200
 JOBS ?= 10000
 SEEDS ?= 20
 SECONDS ?= 60
-# Most tests wait for servers most of the time. Each process has servers of its own.
-AT_ONCE ?= --numprocesses 2 --dist loadfile
+# Most tests wait for servers most of the time. Each process has servers of its own. In the order of their names the long files come first.
+AT_ONCE ?= --numprocesses 4 --dist loadfile --no-loadscope-reorder
+# Tests start thousands of processes, and each would compile the sources again.
+unexport PYTHONDONTWRITEBYTECODE
 
 # Downloads trust what this machine trusts: uv would bring certificates of its own.
 CERTIFICATES := $(wildcard /etc/ssl/certs/ca-certificates.crt)
@@ -55,9 +57,7 @@ endif
 demo: venv
 	$(BIN)/relay demo
 
-# Tests start thousands of processes. Where PYTHONDONTWRITEBYTECODE is set, each would compile the sources again.
 test: check
-	$(BIN)/python -m compileall -q relay sinks
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest $(AT_ONCE)
 	$(BIN)/coverage combine --quiet

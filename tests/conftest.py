@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -26,8 +27,18 @@ pytest_plugins = [
 TESTS = Path(__file__).parent
 NOT_FROM_WHEELS = {"kafka", "elasticmq", "docker"}
 """Fixtures that need more than Python packages."""
+MEASURED = ("e2e/test_cli", "e2e/test_demo", "e2e/test_local", "integration/cutover", "integration/process")
+"""Tests whose processes count for coverage. The others run the same code, and measuring makes each start expensive."""
 missing: dict[str, str] = {}
 """Servers that could not be had, and the packages that bring them."""
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _coverage_of_processes(request: pytest.FixtureRequest) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        if not request.path.relative_to(TESTS).as_posix().startswith(MEASURED):
+            patch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)
+        yield
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -27,13 +27,6 @@ def names(texts: Iterable[Any]) -> list[str]:
     return [re.findall(NAME, str(text))[0] for text in texts]
 
 
-@pytest.fixture(autouse=True)
-def _quick_starts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A drill starts a dozen processes, and that is most of its time: none measures coverage or compiles anew."""
-    for name in ("COVERAGE_PROCESS_CONFIG", "COVERAGE_PROCESS_START", "PYTHONDONTWRITEBYTECODE"):
-        monkeypatch.delenv(name, raising=False)
-
-
 @pytest.fixture(scope="module")
 def own_postgres() -> Iterator[Postgres]:
     """One that may be restarted. Every new database has the relay's schema."""
