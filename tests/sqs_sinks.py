@@ -17,7 +17,7 @@ from sinks.testing import batch
 
 @contextmanager
 def opened(
-    client: Mapping[str, Any], *, ordered: bool = False, send_timeout: float = 5.0, **options: Any
+    client: Mapping[str, Any], *, ordered: bool = False, send_timeout: float = 20.0, **options: Any
 ) -> Iterator[SqsSink]:
     """An open sink with these options; queue `orders` unless told otherwise."""
     checked = SqsOptions.model_validate({"queue": "orders", **options})

@@ -234,14 +234,15 @@ def test_waiting_says_what_it_waits_for(relay: Command, conn: Connection) -> Non
     conn.execute("update relay.dead set sink = 'none' where id = 1")
     waiting = relay.start("dead", "requeue", "1", "2", "--wait", "--yes")
     assert waiting.stderr is not None
+    reasons = (line for line in waiting.stderr if not line.startswith("left the queue"))  # Progress comes at any time.
     try:
-        assert sorted(waiting.stderr.readline() for _ in range(2)) == [
+        assert sorted(next(reasons) for _ in range(2)) == [
             'waiting, but sink "emails" is paused: relay resume emails\n',
             'waiting, but sink "none" is not configured: relay apply\n',
         ]
         conn.execute("update relay.outbox set sink = 'emails' where id = 1")
         relay("resume", "emails")
-        assert waiting.stderr.readline() == 'waiting, but sink "emails" is served by no relay: relay run\n'
+        assert next(reasons) == 'waiting, but sink "emails" is served by no relay: relay run\n'
         relay("run", "--drain")
         output, _ = waiting.communicate(timeout=60)
         assert "delivered: 2;" in output
