@@ -40,6 +40,9 @@ select j.queue || ':' || j.seq || ':' || j.id as id, j.queue, j.name as kind, j.
  cross join lateral (
    select j.* from {jobs} j
     where j.ctid = f.place
+      -- Unchanged since this statement began. If a worker has claimed it since, FOR UPDATE would drop it but keep the lock.
+      -- currtid2 answers the newest version's place; PostgreSQL keeps it for its ODBC driver (src/backend/utils/adt/tid.c).
+      and currtid2(j.tableoid::regclass::text, j.ctid) = j.ctid
       and (j.state = 'waiting'
            or j.state = 'delayed' and (%(scheduled)s or j.process_at_ms <= (extract(epoch from now()) * 1000)::bigint))
       for update skip locked) j

@@ -71,6 +71,17 @@ class TestBullMq(StandIn):
         """
         return [row[0] for row in conn.execute(text, {"id": native_id.split(":")[2]})]
 
+    def test_a_job_that_a_worker_claims_meanwhile_is_not_locked(self, url: str, conn: Conn) -> None:
+        """Else the worker could not complete it before the relay's batch ends. The cursor keeps the older snapshot."""
+        first, second = self.add(conn, 2)
+        asked = {"limit": 5, "staying": [], "share": 100, "scheduled": False, "queues": None, "kinds": None}
+        with self.mover(url) as mover, psycopg.connect(url) as moving, moving.cursor("taken") as taken:
+            taken.execute(mover.adoption.at.statement("take"), asked)
+            assert self.claim(conn) == first
+            assert [row[0] for row in taken] == [second]
+            conn.execute("set lock_timeout = '1s'")
+            self.complete(conn, first)
+
     def test_jobs_that_others_depend_on_and_limited_queues_stay(self, url: str, conn: Conn) -> None:
         code = """
             const children = [{name: "child", queueName: "default"}];
