@@ -12,6 +12,12 @@ import pytest
 from tests.command import Command, configured
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Tests of this folder start up to fifteen commands, each of which may take ten seconds on a busy machine."""
+    if item.get_closest_marker("timeout") is None:
+        item.add_marker(pytest.mark.timeout(300))
+
+
 @pytest.fixture
 def relay(request: pytest.FixtureRequest, relay_database_url: str, tmp_path: Path) -> Command:
     """The command with a file: the test module's `CONFIGURATION`, not applied; else `tests.command.SINKS`, applied."""

@@ -15,7 +15,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
 
@@ -53,6 +53,7 @@ def sent(outbox: Outbox) -> list[int]:
 
 
 def test_jobs_move_by_share_and_come_back(queue: Outbox, tmp_path: Path) -> None:
+    queue.configure(adopt=ADOPT, cutover={"jobs": OPEN}, lease=LONG_LEASE)
     procrastinate.defer(queue.url, 200)
     run(queue, "start", "jobs")
     with queue.relay():

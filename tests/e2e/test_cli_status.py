@@ -115,6 +115,7 @@ def test_relays_are_listed_with_what_they_serve(relay: Command, conn: Connection
     (one,) = relay.json("status")["relays"]
     assert one.pop("up_seconds") > 2 * 3600
     assert one.pop("seen_seconds") < 60
+    conn.execute("update relay.relays set seen_at = now() + interval '1 hour'")  # However long the commands take.
     waits = {"orders": "its order ended"}
     assert one == {"worker": "h:1:a", "host": "h", "version": "1.2", "sinks": ["emails"], "waits": waits}
     assert "relay h:1:a, 1.2, for 2h, serves emails; not orders: its order ended\n" in relay("status")

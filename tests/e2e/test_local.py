@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.local_handlers import FOLDER, notes
 from tests.servers.base import wait_until
 
@@ -22,9 +22,9 @@ both_executors = pytest.mark.parametrize("executor", ["thread", "process"])
 
 
 def configure(outbox: Outbox, handlers: dict[str, str] | None = None, **keys: Any) -> None:
-    """One sink of local handlers, by default claims of one; leases of two seconds."""
+    """One sink of local handlers, by default claims of one."""
     jobs = {"type": "local", "handlers": handlers or WORK, "batch_messages": keys.get("concurrency", 1), **keys}
-    outbox.configure({"jobs": jobs})
+    outbox.configure({"jobs": jobs}, lease=LONG_LEASE)
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
 
 
@@ -38,7 +38,7 @@ def ids(outbox: Outbox, what: str) -> list[int]:
     return [note["id"] for note in notes(outbox.folder, what)]
 
 
-def wait_for(outbox: Outbox, what: str, count: int = 1, timeout: float = 20.0) -> None:
+def wait_for(outbox: Outbox, what: str, count: int = 1, timeout: float = 40.0) -> None:
     wait_until(lambda: len(ids(outbox, what)) >= count, timeout=timeout, what=f"{count} times {what}")
 
 
@@ -136,7 +136,7 @@ def test_checking_the_configuration_imports_nothing(outbox: Outbox) -> None:
 
 @both_executors
 def test_long_work_keeps_its_lease(outbox: Outbox, executor: str) -> None:
-    configure(outbox, executor=executor)
+    configure(outbox, executor=executor, lease="2s")
     long = job(outbox, sleep=5)
     with outbox.relay(), outbox.relay():
         outbox.wait_until_empty()
@@ -145,7 +145,7 @@ def test_long_work_keeps_its_lease(outbox: Outbox, executor: str) -> None:
 
 @both_executors
 def test_a_killed_worker_loses_no_job(outbox: Outbox, executor: str) -> None:
-    configure(outbox, executor=executor, workers=3)
+    configure(outbox, executor=executor, workers=3, lease="2s")
     caught = [job(outbox, until="go") for _ in range(3)]
     with outbox.relay() as relay:
         wait_for(outbox, "begun", 3)
@@ -168,18 +168,14 @@ def runs(pid: int) -> bool:
 
 
 def test_a_job_that_kills_its_process_runs_out_of_attempts_alone(outbox: Outbox) -> None:
-    configure(outbox, concurrency=5, max_attempts=4)
+    configure(outbox, concurrency=5, max_attempts=4, lease="2s")
     killer = job(outbox, sleep=0.2, exit=9)
     others = [job(outbox, sleep=1.0) for _ in range(4)]
     deaths = 0
     while dead(outbox).keys() != {killer}:
-        with outbox.relay(wait=False) as relay:
-            wait_until(
-                lambda relay=relay: not relay.server.running() or outbox.is_empty(),  # type: ignore[misc]
-                timeout=20,
-                what="the relay's end",
-            )
-            deaths += not relay.server.running()
+        done = outbox.run_relay("run", "--drain")  # It may die before anybody has seen it healthy.
+        assert done.returncode in (0, 9), done.stderr
+        deaths += done.returncode == 9
         assert deaths <= 4
     assert dead(outbox)[killer][0] == deaths == 4
     with outbox.relay():

@@ -153,7 +153,7 @@ def test_a_file_that_cannot_be_read_changes_nothing(filed: Outbox) -> None:
     with filed.relay() as relay:
         write(filed, main={"keep_data": "${file:nowhere}"})
         relay.signal(signal.SIGHUP)
-        wait_until(lambda: [one["sink"] for one in relay.events("config_rejected")] == ["main"], timeout=10)
+        wait_until(lambda: [one["sink"] for one in relay.events("config_rejected")] == ["main"])
         delivers(filed, "main")
         (filed.folder / "relay.toml").write_text("[sinks")
         relay.signal(signal.SIGHUP)

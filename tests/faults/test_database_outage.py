@@ -24,6 +24,7 @@ def test_work_resumes(outbox: Outbox, kind: str) -> None:
             proxy.cut()
         elif kind == "silent":
             proxy.stall()
+        sent = len(outbox.broker.calls())
         wait_until(lambda: kind == "flapping" or not relay.ready())
         while time.monotonic() < away_until:
             if kind == "flapping":
@@ -31,7 +32,7 @@ def test_work_resumes(outbox: Outbox, kind: str) -> None:
             time.sleep(0.3)  # an outage is a length of time
         assert relay.healthy()
         # Without a working database nothing new is claimed, whatever the broker says.
-        assert kind == "flapping" or len(outbox.broker.calls()) <= 3
+        assert kind == "flapping" or len(outbox.broker.calls()) <= sent + 2
         before = len(outbox.broker.calls())
         proxy.resume()
         wait_until(lambda: len(outbox.broker.calls()) > before or outbox.is_empty())

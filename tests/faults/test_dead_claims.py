@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 
 LEASE_S = 2.0
@@ -41,10 +41,10 @@ def test_a_message_that_kills_its_process_runs_out_of_attempts_alone(outbox: Out
     (poison,) = outbox.insert(kind="poison")
     good += outbox.insert(8)
     for _ in range(8):
-        with outbox.relay() as relay:
-            wait_until(lambda: relay.server.process.poll() is not None or outbox.is_empty())
-            if outbox.is_empty():
-                break
+        done = outbox.run_relay("run", "--drain")  # It may die before anybody has seen it ready.
+        assert done.returncode in (0, 9), done.stderr
+        if outbox.is_empty():
+            break
     else:
         pytest.fail("relays go on dying")
     assert outbox.sql("select id, attempts from relay.dead") == [(poison, 4)]
@@ -54,13 +54,16 @@ def test_a_message_that_kills_its_process_runs_out_of_attempts_alone(outbox: Out
 
 
 def test_a_crash_frees_exactly_what_its_claim_held(outbox: Outbox) -> None:
-    outbox.configure(lease="1s", send_timeout="500ms", batch_messages=5)
+    outbox.configure(lease=LONG_LEASE, batch_messages=5)
     outbox.broker.script(hang=True)
     with outbox.relay() as victim, outbox.relay() as survivor:
-        ids = outbox.insert(10)
+        ids = outbox.insert(5)
+        wait_until(outbox.broker.calls)
+        ids += outbox.insert(5)
         wait_until(lambda: len(outbox.broker.calls()) == 2)
         theirs = {call.pid: call for call in outbox.broker.calls()}
         victim.kill()
+        outbox.sql("update relay.claims set locked_until = now() where token = %s", theirs[victim.pid].token)
         wait_until(lambda: survivor.metric("relay_reaped_total") == 5)
         free = outbox.sql("select id, prior_tokens::text[] from relay.outbox where attempts = 1 order by id")
         assert free == [(id, [theirs[victim.pid].token]) for id in theirs[victim.pid].ids]

@@ -21,7 +21,7 @@ from relay.errors import DatabaseTooSlow, DatabaseUnavailable
 from relay.process.parts import new_queue
 from sinks import memory
 from sinks.base import DELIVERED, Message, Outcome
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.served import Served
 
 ORDERS = pytest.mark.parametrize("order", ["none", "key"])
@@ -247,16 +247,18 @@ def test_a_settle_whose_answer_was_lost_counts_once_and_as_no_lost_claim(
 
 
 def test_a_message_larger_than_the_memory_of_its_relay_runs_out_of_attempts(outbox: Outbox) -> None:
-    outbox.configure({"main": {}, "other": {}}, max_attempts=2, message_bytes="1GiB")
+    outbox.configure({"main": {}, "other": {}}, max_attempts=2, message_bytes="1GiB", lease=LONG_LEASE)
     ((large,),) = outbox.sql(
         "insert into relay.outbox (sink, kind, body)"
         " select 'main', 'made', convert_to(repeat('x', 300000000), 'UTF8') returning id"
     )
     others = outbox.insert(5, sink="main") + outbox.insert(5, sink="other")
+    outbox.sql("update relay.outbox set run_at = '2999-01-01'")  # Not before the limit is set.
     with outbox.relay() as relay:
         status = Path(f"/proc/{relay.pid}/status").read_text().splitlines()
         used = next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmSize"))
         resource.prlimit(relay.pid, resource.RLIMIT_AS, (used + 200_000_000, used + 200_000_000))
+        outbox.sql("update relay.outbox set run_at = null")
         outbox.wait_until_empty(timeout=60)
         assert relay.healthy()
     assert outbox.sql("select id, attempts from relay.dead") == [(large, 2)]

@@ -9,6 +9,7 @@ from relay.admin.status import read_status
 from relay.database.connection import Database
 from relay.process.store import Store
 from tests.harness.outbox import Outbox
+from tests.servers.base import wait_until
 
 MIB = 1024 * 1024
 
@@ -36,7 +37,7 @@ def test_memory_is_bounded_by_bytes(outbox: Outbox) -> None:
     insert_large(outbox, 512, MIB // 4)
     insert_large(outbox, 4, 8 * MIB)
     with outbox.relay() as relay:
-        outbox.wait_until_empty(timeout=25)
+        outbox.wait_until_empty(timeout=60)
         most = resident(relay.pid, "VmHWM")
         small = outbox.insert(1)
         outbox.wait_until_empty()
@@ -71,6 +72,8 @@ def test_who_does_not_send_reads_no_payload(outbox: Outbox) -> None:
 
 def payload_pages(outbox: Outbox) -> int:
     """Pages of large values that were read so far, by sessions that have ended."""
+    sessions = "select pid from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid()"
+    wait_until(lambda: not outbox.sql(sessions), what="the end of the other sessions")
     found: int = outbox.sql(
         "select toast_blks_read + toast_blks_hit from pg_statio_all_tables where relid = 'relay.outbox'::regclass"
     )[0][0]

@@ -10,7 +10,7 @@ from tests.harness.outbox import Outbox
 def test_a_slow_broker_pins_no_transaction(outbox: Outbox) -> None:
     database = outbox.url.rpartition("/")[2]
     outbox.sql(f"alter database {database} set idle_in_transaction_session_timeout = '1s'")
-    outbox.configure(batch_messages=10)
+    outbox.configure(batch_messages=10, lease="9s")  # Still renewed during the sends.
     outbox.broker.script(delay=3.0)
     oldest = 0.0
     with outbox.relay() as relay:

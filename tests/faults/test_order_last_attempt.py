@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 
 
 @pytest.mark.parametrize("after_dead", ["skip", "block"])
 @pytest.mark.parametrize("answer", ["deliver", "retry"])
 def test_sessions_end_during_the_last_attempt_of_a_key(outbox: Outbox, answer: str, after_dead: str) -> None:
-    outbox.configure(order="key", shards=4, batch_messages=1, after_dead=after_dead)
+    outbox.configure(order="key", shards=4, batch_messages=1, after_dead=after_dead, lease=LONG_LEASE)
     outbox.broker.script(hang=True, kinds={"last": answer})
-    with outbox.relay(timeout=60):
+    with outbox.relay(timeout=60) as relay:
         (first,) = outbox.insert(kind="last", max_attempts=1, key="k1")
         later = outbox.insert(2, key="k1")
         wait_until(outbox.broker.calls)
+        wait_until(lambda: relay.metric("relay_listener_up") == 1)
         assert outbox.end_sessions() >= 3
         outbox.broker.script(kinds={"last": answer})
         blocked = answer == "retry" and after_dead == "block"

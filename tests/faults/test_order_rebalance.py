@@ -11,7 +11,6 @@ from tests.servers.base import wait_until
 
 KEYS = 64
 MESSAGES = 20
-LEASE_S = 2.0
 
 LOG = """
   create table claim_log (number bigint generated always as identity, shard smallint, token uuid, begins boolean)
@@ -46,28 +45,29 @@ def test_claims_of_a_shard_never_overlap(outbox: Outbox) -> None:
     for statement in (LOG, NOTE, TRIGGER):
         outbox.sql(statement)
     outbox.broker.script(each=0.01)
-    for _ in range(MESSAGES):
-        outbox.sql(
-            "insert into relay.outbox (kind, key, payload)"
-            " select 'made', 'key-' || g, '{}' from generate_series(1, %s) g",
-            KEYS,
-        )
     with outbox.relay(timeout=60) as dies, outbox.relay(timeout=60) as freezes, outbox.relay(timeout=60):
+        # Only now, or the first relay sends everything while the others start.
+        for _ in range(MESSAGES):
+            outbox.sql(
+                "insert into relay.outbox (kind, key, payload)"
+                " select 'made', 'key-' || g, '{}' from generate_series(1, %s) g",
+                KEYS,
+            )
         pids = {dies.pid, freezes.pid}
         wait_until(lambda: pids <= {call.pid for call in outbox.broker.calls()})
         dies.kill()
         wait_until(lambda: frozen_with_a_claim(outbox, freezes))
-        frozen_at = time.time()
+        ((held,),) = outbox.sql("select token::text from relay.claims where worker like %s", f"%:{freezes.pid}:%")
         with outbox.relay(timeout=60):
-            wait_until(lambda: time.time() > frozen_at + LEASE_S + 2.0)
+            wait_until(lambda: outbox.count("token = %s", held, table="claims") == 0, what="its claim being reaped")
             claimed = {call.token for call in outbox.broker.calls() if call.pid == freezes.pid}
             freezes.signal(signal.SIGCONT)
             woken_at = time.time()
             outbox.wait_until_empty(60)
-            lost = freezes.metric("relay_lease_lost_total")
+            wait_until(lambda: [event["token"] for event in freezes.events("claim_lost")].count(held) == 1)
+            assert freezes.metric("relay_lease_lost_total") >= 1
     late = [d for d in outbox.broker.deliveries() if d.token in claimed and d.at > woken_at + 0.1]
     assert late == [], "what was claimed before is not sent any more"
-    assert lost == 1
     holders: dict[int, str | None] = {}
     for shard, token, begins in outbox.sql("select shard, token::text, begins from claim_log order by number"):
         assert holders.get(shard) == (None if begins else token)

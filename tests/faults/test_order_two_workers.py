@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.scripted import Delivery, ScriptedBroker
 from tests.servers.base import wait_until
 
@@ -39,8 +39,8 @@ def write(outbox: Outbox) -> None:
 
 def test_every_key_rises_in_every_run(outbox: Outbox) -> None:
     slow = beside(outbox)
-    outbox.configure(order="key", shards=16, batch_messages=5)
-    slow.configure(order="key", shards=16, batch_messages=5, applied=False)
+    outbox.configure(order="key", shards=16, batch_messages=5, lease=LONG_LEASE)
+    slow.configure(order="key", shards=16, batch_messages=5, lease=LONG_LEASE, applied=False)
     slow.broker.script(delay=0.2)
     with slow.relay(timeout=60), outbox.relay(timeout=60):
         for _ in range(RUNS):

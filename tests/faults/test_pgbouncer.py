@@ -8,7 +8,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 
@@ -30,7 +30,7 @@ def test_everything_is_delivered_without_an_error(
     outbox: Outbox, version: str, settings: dict[str, Any], listen: str
 ) -> None:
     with run_pgbouncer(version, outbox.url, **settings) as (pooled, _):
-        outbox.configure(batch_messages=50, workers=2)
+        outbox.configure(batch_messages=50, workers=2, lease=LONG_LEASE)
         outbox.broker.script(kinds={"bad": "retry"})
         addresses: dict[str, Any] = {"url": pooled}
         if listen != "none":
@@ -56,7 +56,7 @@ def test_a_locked_table_does_not_fill_the_server_with_statements_that_nobody_wai
     other applications need. So with whatever else makes a statement wait: a frozen disk, a session that is stopped."""
     waiting = (
         "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
-        " and query_start < now() - interval '2.5 seconds'"
+        " and query_start < now() - interval '7 seconds'"  # Well after the time-out, well before the lock ends.
     )
     with run_pgbouncer("1.26", outbox.url, pool_size=8) as (pooled, _):
         outbox.configure(workers=3, lease="30s", database={"timeout": "2s"})
@@ -67,7 +67,7 @@ def test_a_locked_table_does_not_fill_the_server_with_statements_that_nobody_wai
                 until = time.monotonic() + 12
                 while time.monotonic() < until:
                     seen.append(outbox.sql(waiting)[0][0])
-                    with psycopg.connect(pooled, autocommit=True, connect_timeout=5) as another:
+                    with psycopg.connect(pooled, autocommit=True, connect_timeout=20) as another:
                         another.execute("select 1")
                     time.sleep(0.2)  # between two looks
                 holder.rollback()

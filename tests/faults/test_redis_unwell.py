@@ -9,16 +9,16 @@ from pathlib import Path
 from typing import Any
 
 from sinks.redis.cluster import slot_of
-from tests.harness.outbox import Outbox, Relay
+from tests.harness.outbox import LONG_LEASE, Outbox, Relay
 from tests.redis_clusters import run_cluster
 from tests.redis_sinks import jobs, payloads
 from tests.servers.base import LOCALHOST, port_open, run_server, wait_until
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import DEFAULT_VERSION, find_redis, run_redis
 
-ONE_ATTEMPT: dict[str, Any] = {"max_attempts": 1}
+ONE_ATTEMPT: dict[str, Any] = {"max_attempts": 1, "lease": LONG_LEASE}
 """A message whose attempt counted would be dead."""
-RESUMES_S = 5.0
+RESUMES_S = 20.0
 
 
 def reasons(relay: Relay) -> str:

@@ -6,7 +6,7 @@ import time
 from collections import defaultdict
 from contextlib import ExitStack
 
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.scripted import Call
 from tests.servers.base import wait_until
 
@@ -29,15 +29,16 @@ def test_a_broker_that_comes_back_is_not_run_over(outbox: Outbox) -> None:
         outbox.broker.forget()
         before, started = transactions(outbox), time.monotonic()
         time.sleep(OUTAGE_S)  # how often in a time is the question
+        wait_until(lambda: len(outbox.broker.calls()) >= RELAYS, what="some probes")
         elapsed = time.monotonic() - started
         probes = outbox.broker.calls()
         assert all(len(call.ids) <= 10 for call in probes), "a probe is small"
-        assert RELAYS <= len(probes) <= RELAYS * 3 * elapsed
+        assert len(probes) <= RELAYS * 3 * elapsed
         assert (transactions(outbox) - before) / elapsed < RELAYS * 30
         assert outbox.count("attempts > 0") == 0
         outbox.broker.forget()
         outbox.broker.script(each=0.005)
-        outbox.wait_until_empty(timeout=25)
+        outbox.wait_until_empty(timeout=60)
         assert [event for relay in relays for event in relay.events("claim_reaped")] == []
     by_relay: defaultdict[int, list[Call]] = defaultdict(list)
     for call in outbox.broker.calls():
@@ -50,11 +51,11 @@ def test_a_broker_that_comes_back_is_not_run_over(outbox: Outbox) -> None:
 
 
 def test_what_fails_together_does_not_come_back_together(outbox: Outbox) -> None:
-    outbox.configure(batch_messages=1000, backoff={"base": "100s", "max": "100s"})
+    outbox.configure(batch_messages=1000, backoff={"base": "100s", "max": "100s"}, lease=LONG_LEASE)
     outbox.broker.script(kinds={"made": "retry"})
     with outbox.relay():
         outbox.insert(1000)
-        wait_until(lambda: outbox.count("run_at is not null") == 1000)
+        wait_until(lambda: outbox.count("attempts > 0") == 1000)  # Some are due again at any time.
     buckets = outbox.sql("select count(*) from relay.outbox group by extract(epoch from run_at)::bigint / 5 order by 1")
     assert len(buckets) >= 20
     # 50 are to be expected in every five seconds.

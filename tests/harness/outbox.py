@@ -30,6 +30,9 @@ QUICK: Mapping[str, Any] = {
 }
 """Settings of a sink, scaled down."""
 
+LONG_LEASE = "30s"
+"""For tests that count copies or attempts and wait for no lease: a busy machine outlasts the one of `QUICK`."""
+
 
 @dataclass
 class Relay:

@@ -33,7 +33,7 @@ PUBLICATIONS = {
 @pytest.mark.parametrize("ordered", [False, True], ids=["rows", "shards"])
 def test_nothing_stops_when_a_publication_is_made_while_relays_run(outbox: Outbox, ordered: bool) -> None:
     order = {"order": "key", "shards": 4} if ordered else {}
-    outbox.configure({"main": {**order, "lease": "4s"}})
+    outbox.configure({"main": {**order, "lease": "30s"}})
     with outbox.relay() as relay:
         outbox.insert(50, key="a")
         outbox.wait_until_empty()

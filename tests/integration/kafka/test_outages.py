@@ -6,6 +6,9 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing
+from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -32,6 +35,11 @@ def _running(single: KafkaCluster) -> None:
         single.brokers[0].start()
 
 
+def unhurried(sink: KafkaSink) -> AbstractContextManager[object]:
+    """Time for what must succeed: a broker that has just started takes long over its first transaction."""
+    return patch.object(sink, "config", replace(sink.config, send_timeout=30))
+
+
 def test_topic_that_the_cluster_creates_itself(single: KafkaCluster) -> None:
     """The question for it makes the cluster create it, and the next try finds it."""
     topic = new_name()
@@ -40,6 +48,7 @@ def test_topic_that_the_cluster_creates_itself(single: KafkaCluster) -> None:
     assert len(single.read(topic)) == 1
 
 
+@pytest.mark.timeout(300)  # a broker starts within it
 def test_broker_is_stopped_and_started(single: KafkaCluster) -> None:
     messages = [message(number, key=f"key-{number % 10}") for number in range(1000)]
     plain, once = (single.new_topic(partitions=4) for _ in range(2))
@@ -48,7 +57,8 @@ def test_broker_is_stopped_and_started(single: KafkaCluster) -> None:
         once: make(single.client, once, ordered=True, timeout=4, exactly_once=True),
     }
     for sink in sinks.values():
-        assert deliver_all(sink, messages[:100]) == 0
+        with unhurried(sink):
+            assert deliver_all(sink, messages[:100]) == 0
     single.brokers[0].stop()
     for sink in sinks.values():
         for _ in range(2):
@@ -85,11 +95,11 @@ def test_full_queue_waits_for_a_frozen_broker(single: KafkaCluster, ordered: boo
     messages = [message(number, key="k") for number in range(500)]
     server = single.brokers[0].server
     assert server
-    with opened(single.client, topic, ordered=ordered, timeout=10, queue_buffering_max_messages=100) as sink:
+    with opened(single.client, topic, ordered=ordered, timeout=30, queue_buffering_max_messages=100) as sink:
         sink.send(batch([message(1000)]))
         server.freeze()
-        threading.Timer(3.0, server.thaw).start()
         began = time.monotonic()
+        threading.Timer(3.0, server.thaw).start()
         assert set(sink.send(batch(messages))) == {DELIVERED}
         assert time.monotonic() - began > 2.5
     assert len(single.read(topic)) == 501
@@ -135,10 +145,12 @@ def test_sign_of_life_is_the_broker_s_own(single: KafkaCluster, exactly_once: bo
     topic = single.new_topic()
     server = single.brokers[0].server
     assert server
-    with opened(single.client, topic, exactly_once=exactly_once, timeout=2) as sink:
-        first = batch([message(1)], token=sink.new_token())
-        assert sink.send(first) == [DELIVERED]
-        assert sink.ask()
+    with closing(make(single.client, topic, exactly_once=exactly_once, timeout=2)) as sink:
+        with unhurried(sink):
+            sink.open()
+            first = batch([message(1)], token=sink.new_token())
+            assert sink.send(first) == [DELIVERED]
+            assert sink.ask()
         server.freeze()
         try:
             wait_until(lambda: not answers(sink))  # it takes a moment to freeze
@@ -147,7 +159,8 @@ def test_sign_of_life_is_the_broker_s_own(single: KafkaCluster, exactly_once: bo
                 sink.send(batch([message(1, prior_tokens=(first.token,))], token=sink.new_token()))
         finally:
             server.thaw()
-        assert sink.ask()
+        with unhurried(sink):
+            assert sink.ask()
 
 
 def test_long_linger_delays_no_send(single: KafkaCluster) -> None:

@@ -8,6 +8,7 @@ was started later and finds it unavailable, a row that is moved while it waits.
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -15,6 +16,8 @@ import pytest
 
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
+
+pytestmark = pytest.mark.usefixtures("patient")
 
 BATCH = 200
 HELD = {"do": "hold", "destination": "queue-1", "reason": "denied: AccessDenied"}
@@ -66,7 +69,7 @@ def test_what_waits_costs_a_probe_a_step_and_two_writes_a_row(outbox: Outbox) ->
         assert wait <= 60
         outbox.broker.script()
         outbox.wait_until_empty()
-        assert outbox.count(table="destinations") == 0
+        wait_until(lambda: outbox.count(table="destinations") == 0)
     # Each row: claimed, parked, let go, claimed; each probe: let go, claimed, parked.
     assert updates(outbox) - before <= 4 * (len(ids) + len(new)) + 3 * calls
     assert outbox.broker.copies() == dict.fromkeys([*ids, *new], 1)
@@ -158,12 +161,12 @@ def test_a_sink_of_which_nothing_is_delivered_has_an_open_circuit(outbox: Outbox
         assert check.returncode == 3
         assert "open: queue-1: denied" in check.stdout
         assert "1,000 messages waiting" in check.stdout or "999 messages waiting" in check.stdout
-        calls = len(outbox.broker.calls())
-        assert calls <= 8
+        calls = outbox.broker.calls()
+        assert len(calls) <= 8 + (time.time() - calls[0].at) / 2, "after the first ones, probes are 2 s apart at least"
         outbox.broker.script()
         outbox.wait_until_empty()
         wait_until(lambda: circuits() == {})
-        assert outbox.count(table="destinations") == 0
+        wait_until(lambda: outbox.count(table="destinations") == 0)
         assert relay.metric("relay_messages_total", outcome="dead") == 0
     assert outbox.broker.copies() == dict.fromkeys(ids, 1)
 

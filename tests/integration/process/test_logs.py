@@ -10,8 +10,9 @@ import structlog
 from relay.config.settings import LogSettings
 from relay.telemetry.logs import configure
 from tests.harness.outbox import Outbox
+from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
 
 
 @pytest.mark.parametrize("order", ["none", "key"])
@@ -24,6 +25,7 @@ def test_each_delivered_message_has_a_line_at_level_debug(outbox: Outbox, order:
     written = outbox.sql("select id, message_id::text, kind from relay.outbox order by id")
     with outbox.relay() as relay:
         outbox.wait_until_empty()
+        wait_until(lambda: len(relay.events("message_delivered")) >= 3 and relay.events("message_dead"))
         delivered, dead = relay.events("message_delivered"), relay.events("message_dead")
         assert "secret" not in relay.server.tail(500)
     said = [(event["id"], event["message_id"], event["kind"]) for event in [*delivered, *dead]]

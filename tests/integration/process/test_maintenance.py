@@ -123,11 +123,12 @@ def test_what_is_due_becomes_ready_and_wakes_the_workers(upkeep: Upkeep) -> None
     assert upkeep.count("run_at is not null") == 2
 
 
-def test_it_comes_again_when_the_next_message_is_due(upkeep: Upkeep) -> None:
-    upkeep.insert(1, run_at="now() + interval '400 milliseconds'")
-    assert 0.005 <= upkeep.tick() < 0.4
+def test_it_comes_again_when_the_next_message_is_due(upkeep: Upkeep, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(maintenance, "LONGEST_WAIT_S", 1000.0)
+    upkeep.insert(1, run_at="now() + interval '400 seconds'")
+    assert 300 < upkeep.tick() < 400
     upkeep.sql("update relay.outbox set run_at = now() + interval '1 hour'")
-    assert upkeep.tick() > 0.5
+    assert 800 <= upkeep.tick() <= 1000
 
 
 def test_more_than_fit_into_one_statement_all_become_ready(upkeep: Upkeep, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -319,6 +320,7 @@ def test_a_goodbye_takes_along_who_is_long_gone(upkeep: Upkeep) -> None:
 def test_messages_without_a_route_are_looked_at_part_by_part(upkeep: Upkeep, monkeypatch: pytest.MonkeyPatch) -> None:
     """From the beginning again and again, and not more often than makes sense."""
     monkeypatch.setattr(late_routes, "MESSAGES", 10)
+    monkeypatch.setattr(late_routes, "LOOK_S", 1000.0)
     upkeep.sql("delete from relay.routes")
     upkeep.insert(15, kind="'nobody'")
     upkeep.insert(6)

@@ -53,9 +53,9 @@ def test_a_probe_is_small_and_alone(outbox: Outbox) -> None:
     with outbox.relay():
         outbox.insert(500)
         wait_until(lambda: len(outbox.broker.calls()) >= 6)
-    opened = outbox.broker.calls()[0].at
-    probes = [call for call in outbox.broker.calls() if call.at > opened + 0.2]
-    assert {len(call.ids) for call in probes} == {10}
+    calls = outbox.broker.calls()
+    probes = [call for call in calls if len(call.ids) == 10]
+    assert len(calls) - len(probes) <= 3, "each worker may have claimed once before the circuit opened"
     gaps = [later.at - earlier.at for earlier, later in pairwise(probes)]
     assert min(gaps) > 0.1, "one probe at a time"
 

@@ -11,6 +11,7 @@ from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 
+@pytest.mark.usefixtures("patient")
 def test_rows_moved_while_claimed_lose_nothing(outbox: Outbox) -> None:
     """A message that is to be tried again moves to where a delivered one was."""
     outbox.configure(backoff={"base": "1h", "max": "1h"})
@@ -122,6 +123,7 @@ def test_ids_that_commit_out_of_order_are_all_found(outbox: Outbox) -> None:
     assert len(outbox.broker.copies()) == 101
 
 
+@pytest.mark.usefixtures("patient")
 def test_a_paused_sink_is_not_claimed_for(outbox: Outbox) -> None:
     outbox.configure({"main": {}, "other": {}}, routes=[{"kind": "*", "sink": "main"}, {"kind": "*", "sink": "other"}])
     with outbox.relay():

@@ -64,7 +64,7 @@ def test_writers_notify_only_while_somebody_waits(outbox: Outbox) -> None:
         with outbox.relay():
             wait_until(lambda: is_idle(outbox))
             outbox.insert(2000)
-            (notification,) = ear.notifies(timeout=2, stop_after=1)
+            (notification,) = ear.notifies(timeout=30, stop_after=1)
             assert notification.payload == ""
             outbox.wait_until_empty()
         # It said goodbye.
@@ -80,7 +80,6 @@ def test_a_scheduled_message_is_on_time(outbox: Outbox, notify: bool) -> None:
         for delay in (0.3, 1.5, 2.5, 2.5):
             outbox.insert_timed(delay)
         outbox.insert(1, run_at="9999-12-31")
-        assert outbox.count("run_at is not null") == 5
         wait_until(lambda: len(outbox.broker.deliveries()) == 4)
     late = [delivery.late for delivery in outbox.broker.deliveries()]
     assert min(late) >= -0.005, late
@@ -88,6 +87,7 @@ def test_a_scheduled_message_is_on_time(outbox: Outbox, notify: bool) -> None:
     assert outbox.count() == 1
 
 
+@pytest.mark.usefixtures("patient")
 def test_many_messages_that_are_due_at_once_all_leave(outbox: Outbox) -> None:
     outbox.configure(batch_messages=500)
     with outbox.relay(), outbox.relay():

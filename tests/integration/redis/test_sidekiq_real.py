@@ -26,6 +26,8 @@ WRITTEN = 300.0
 """Seconds ago at which the messages were written."""
 CLAIMED = 90.0
 """Seconds ago at which they were claimed. The Web UI shows when a queue's latency began from a minute on."""
+SLACK = 40.0
+"""Seconds that starting and ending Ruby may take. Less than half of what lies between these times and now."""
 
 
 @pytest.fixture
@@ -105,7 +107,7 @@ def test_active_jobs_run(server: RedisServer, client: redis.Redis, real: Sidekiq
         "job_id": str(one.message_id),
         "queue": "mail",
     }
-    assert enqueued == pytest.approx(time.time() - CLAIMED, abs=15)
+    assert enqueued == pytest.approx(time.time() - CLAIMED, abs=SLACK)
 
 
 def test_failed_job_is_retried_and_another_is_dead(server: RedisServer, client: redis.Redis, real: Sidekiq) -> None:
@@ -127,14 +129,14 @@ def test_failed_job_is_retried_and_another_is_dead(server: RedisServer, client: 
     now = time.time()
     for job in (*state["retries"], *state["dead"]):
         assert job["error"] == "ArgumentError"
-        assert job["created_at"] == pytest.approx(now - WRITTEN, abs=15)
-        assert job["enqueued_at"] == pytest.approx(now - CLAIMED, abs=15)
+        assert job["created_at"] == pytest.approx(now - WRITTEN, abs=SLACK)
+        assert job["enqueued_at"] == pytest.approx(now - CLAIMED, abs=SLACK)
     for job in state["retries"]:
-        assert now - 15 < job["at"] < now + 120
+        assert now - SLACK < job["at"] < now + 120
     pages = real.pages("/retries", "/morgue", f"/retries/{_key(client, 'retry', jid(waiting))}")
     assert all(name in pages["/retries"] for name in ("Failing", "FailingActive"))
     assert "Failing" in pages["/morgue"]
-    assert all(now - WRITTEN - 15 < shown < now + 120 for page in pages.values() for shown in times(page))
+    assert all(now - WRITTEN - SLACK < shown < now + 120 for page in pages.values() for shown in times(page))
 
 
 def _key(client: redis.Redis, name: str, jid: str) -> str:
@@ -215,15 +217,15 @@ def test_api_and_web_ui_read_the_times(server: RedisServer, client: redis.Redis,
     queue = state["queues"]["default"]
     assert queue["size"] == 2
     for latency in (state["latency"], queue["latency"], *[job["latency"] for job in queue["jobs"]]):
-        assert latency == pytest.approx(CLAIMED, abs=15)
+        assert latency == pytest.approx(CLAIMED, abs=SLACK)
     by_jid = {job["jid"]: job for job in queue["jobs"]}
     for job in by_jid.values():
-        assert job["created_at"] == pytest.approx(now - WRITTEN, abs=15)
-        assert job["enqueued_at"] == pytest.approx(now - CLAIMED, abs=15)
+        assert job["created_at"] == pytest.approx(now - WRITTEN, abs=SLACK)
+        assert job["enqueued_at"] == pytest.approx(now - CLAIMED, abs=SLACK)
     assert by_jid[jid(active)]["class"] == ACTIVE_JOB_CLASS
     assert by_jid[jid(active)]["display_class"] == "NoteActive"
     assert by_jid[jid(active)]["display_args"] == [7]
     pages = real.pages("/", "/queues", "/queues/default")
     for text in ("NoteActive", "blue", "payload"):
         assert text in pages["/queues/default"]
-    assert times(pages["/queues"]) == [pytest.approx(now - CLAIMED, abs=15)]
+    assert times(pages["/queues"]) == [pytest.approx(now - CLAIMED, abs=SLACK)]

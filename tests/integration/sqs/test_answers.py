@@ -7,7 +7,10 @@ import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -238,10 +241,10 @@ def test_cut_call_does_not_hide_what_others_delivered(sqs_stub: SqsStub) -> None
 
 def test_late_answer_ends_in_time_and_is_unknown(sqs_stub: SqsStub) -> None:
     one = message(1, key="k")
-    with opened(sqs_stub.client, queue="orders.fifo", send_timeout=0.6) as sink:
+    with opened(sqs_stub.client, queue="orders.fifo") as sink:
         assert send(sink, [message(0)]) == [DELIVERED]
         sqs_stub.on_send = once(Slow(6.0))
-        with in_less_than(30.0):
+        with patch.object(sink, "config", replace(sink.config, send_timeout=2.0)), in_less_than(30.0):
             assert unavailable(sink, [one]).unknown is True
         # The call that hangs holds up no other, and what it brings at last is no second copy.
         with in_less_than(30.0):
@@ -250,11 +253,20 @@ def test_late_answer_ends_in_time_and_is_unknown(sqs_stub: SqsStub) -> None:
     assert sorted(sqs_stub.bodies()) == sorted(f'[{number}, "payload"]' for number in range(3))
 
 
+def test_read_time_out_of_botocore_is_unknown(sqs_stub: SqsStub, monkeypatch: pytest.MonkeyPatch) -> None:
+    only_boto3(monkeypatch)
+    sqs_stub.on_send = lambda call: Slow(6.0)
+    hasty = {**sqs_stub.client, "config": {"read_timeout": 0.1}}
+    with opened(hasty, queue=sqs_stub.queue_url("orders"), size_limit=4096) as sink:
+        assert unavailable(sink, [message(1)]).unknown is True
+
+
 def test_slow_service_gets_as_much_as_fits_into_the_time(sqs_stub: SqsStub) -> None:
-    sqs_stub.on_send = lambda call: Slow(0.2)
-    with opened(sqs_stub.client, in_flight=1, send_timeout=1.0) as sink:
+    """By the sender's clock each call takes 8 s, and none starts in the second half of the time."""
+    clock = SimpleNamespace(monotonic=lambda: 8.0 * len(sqs_stub.sends()))
+    with patch("sinks.sqs.batch_sender.time", clock), opened(sqs_stub.client, in_flight=1, send_timeout=40.0) as sink:
         outcomes = send(sink, [message(number) for number in range(200)])
-    assert len(sqs_stub.sent) == outcomes.count(DELIVERED) >= 10
+    assert len(sqs_stub.sent) == outcomes.count(DELIVERED) == 30
     assert set(outcomes[len(sqs_stub.sent) :]) == {Retry("not sent: no time was left", counted=False)}
 
 

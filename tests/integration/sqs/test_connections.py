@@ -164,12 +164,12 @@ def test_tls_is_verified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, boto3:
         only_boto3(monkeypatch)
     files = certificate(tmp_path)
     with run_stub(tls=files) as stub:
-        where: dict[str, Any] = {"queue": stub.queue_url("orders"), "size_limit": 4096, "send_timeout": 1.0}
+        where: dict[str, Any] = {"queue": stub.queue_url("orders"), "size_limit": 4096}
         with opened({**CLIENT, "verify": str(files[0])}, **where) as sink:
             assert send(sink, [message(1)]) == [DELIVERED]
         with opened({**CLIENT, "verify": False}, **where) as sink:
             assert send(sink, [message(2)]) == [DELIVERED]
-        with opened(CLIENT, **where) as sink:
+        with opened(CLIENT, send_timeout=1.0, **where) as sink:
             assert unavailable(sink, [message(3)]).unknown is False
         monkeypatch.setenv("AWS_CA_BUNDLE", str(files[0]))
         with opened(CLIENT, **where) as sink:

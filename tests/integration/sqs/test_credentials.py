@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -84,21 +86,25 @@ def test_credentials_may_come_later(sqs_stub: SqsStub, credentials: Path) -> Non
 
 
 SHORT_LIVED = """
-[ ! -e {slow} ] || sleep 100
+[ ! -e {slow} ] || for _ in $(seq 500); do [ -e "$0" ] || exit 1; sleep 0.2; done
 now=$(date -u -d '+60 seconds' +%Y-%m-%dT%H:%M:%SZ)
 echo '{{"Version": 1, "AccessKeyId": "A", "SecretAccessKey": "s", "SessionToken": "A-token", "Expiration": "'$now'"}}'
 """
 
 
-def test_renewing_that_takes_too_long_ends_in_time(sqs_stub: SqsStub, credentials: Path, tmp_path: Path) -> None:
+def test_renewing_that_takes_too_long_ends_in_time(
+    sqs_stub: SqsStub, credentials: Path, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
     slow, program = tmp_path / "slow", tmp_path / "program"
     program.write_text(SHORT_LIVED.format(slow=slow))
+    request.addfinalizer(program.unlink)  # ends it: at its exit Python waits for the thread that waits for it
     (tmp_path / "config").write_text(f"[default]\ncredential_process = sh {program}\n")
-    with opened(client(sqs_stub), send_timeout=1.0) as sink:
+    with opened(client(sqs_stub)) as sink:
         assert send(sink, [message(1)]) == [DELIVERED]
         slow.touch()
         began = time.monotonic()
-        assert unavailable(sink, [message(2)]).unknown is False
+        with patch.object(sink, "config", replace(sink.config, send_timeout=1.0)):
+            assert unavailable(sink, [message(2)]).unknown is False
         assert time.monotonic() - began < 60
         slow.unlink()
         assert send(sink, [message(2)]) == [DELIVERED]

@@ -17,7 +17,7 @@ from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
 
 MANY = 20_000
 SAMPLES = 40

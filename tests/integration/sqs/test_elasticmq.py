@@ -89,15 +89,18 @@ def test_short_schedule_is_held_back_by_the_queue(elasticmq: ElasticMq) -> None:
     queue = elasticmq.new_queue()
     now_us = 1_764_445_001_000_000
     later = message(1, headers={"relay.at": now_us / 1e6 + 1.5})
-    began = time.monotonic()
+    much_later = message(3, headers={"relay.at": now_us / 1e6 + 600})
     with opened(elasticmq.client, queue=queue, schedule="sqs") as sink:
-        assert send(sink, [later, message(2)], claimed_us=now_us) == [DELIVERED] * 2
-    assert [each["Body"] for each in elasticmq.take(queue)] == ['[2, "payload"]']
-    while not (received := elasticmq.take(queue)):
-        assert time.monotonic() - began < 10
+        began = time.monotonic()
+        assert send(sink, [later, message(2), much_later], claimed_us=now_us) == [DELIVERED] * 3
+    bodies = [each["Body"] for each in elasticmq.take(queue)]
+    assert '[2, "payload"]' in bodies
+    while '[1, "payload"]' not in bodies:
+        assert time.monotonic() - began < 60
         time.sleep(0.05)
+        bodies += [each["Body"] for each in elasticmq.take(queue)]
     assert time.monotonic() - began >= 1.5
-    assert [each["Body"] for each in received] == ['[1, "payload"]']
+    assert sorted(bodies) == ['[1, "payload"]', '[2, "payload"]']
 
 
 def test_queues_by_template(elasticmq: ElasticMq) -> None:

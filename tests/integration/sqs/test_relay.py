@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import time
 from collections import defaultdict
 from typing import Any
 
@@ -12,7 +13,7 @@ from tests.harness.outbox import Outbox
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault
 from tests.servers.sqs_stub import SqsStub
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
 
 
 def sink(stub: SqsStub, **keys: Any) -> dict[str, dict[str, Any]]:
@@ -79,8 +80,9 @@ def test_bad_message_dies_and_its_neighbours_arrive(outbox: Outbox, sqs_stub: Sq
 
 def test_short_schedule_is_handed_to_the_queue(outbox: Outbox, sqs_stub: SqsStub) -> None:
     outbox.configure(sink(sqs_stub, schedule="sqs"))
+    began = time.monotonic()
     outbox.sql("insert into relay.outbox (kind, payload, run_at) values ('made', '1', now() + interval '5 minutes')")
     with outbox.relay(wait=False):
         outbox.wait_until_empty()
     ((_, entry),) = sqs_stub.sent
-    assert 290 <= entry["DelaySeconds"] <= 300
+    assert 299 - (time.monotonic() - began) <= entry["DelaySeconds"] <= 300

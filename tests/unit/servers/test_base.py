@@ -107,7 +107,7 @@ def test_a_lock_keeps_other_processes_out(tmp_path: Path, monkeypatch: pytest.Mo
         other = subprocess.Popen([PYTHON, "-c", script], stdout=subprocess.PIPE, text=True, cwd=root)
         with pytest.raises(subprocess.TimeoutExpired):
             other.wait(timeout=0.5)
-    assert other.communicate(timeout=10)[0] == "in\n"
+    assert other.communicate(timeout=60)[0] == "in\n"
 
 
 def test_a_package_that_cannot_be_had_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
