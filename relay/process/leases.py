@@ -11,6 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Final
 from uuid import UUID
 
 import structlog
@@ -21,6 +22,9 @@ from relay.process.stopping import Stopping
 from relay.process.store import Store
 
 log = structlog.get_logger("relay")
+
+LOOK_S: Final = 0.25
+"""So soon heartbeats notice that a reload has brought a shorter lease."""
 
 
 class Lease:
@@ -91,9 +95,17 @@ class Heartbeat:
 
     def run(self) -> None:
         # Graceful stop or not: what is still being sent still needs its lease.
-        while not self._stopping.wait_forced(self._shortest() / (6 if self._failing else 3)):
+        while not self._wait():
             self.beat()
         self._store.database.close()
+
+    def _wait(self) -> bool:
+        """Wait for the next beat; True where the process stops."""
+        began = time.monotonic()
+        while (left := began + self._shortest() / (6 if self._failing else 3) - time.monotonic()) > 0:
+            if self._stopping.wait_forced(min(left, LOOK_S)):
+                return True
+        return False
 
     def beat(self) -> None:
         """Renew every lease that this process holds."""

@@ -8,7 +8,8 @@ claim that is locked at that moment and held for lost.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from unittest.mock import patch
 from uuid import UUID, uuid4
 
 import pytest
@@ -22,17 +23,20 @@ from relay.process.stopping import Stopping
 from relay.process.store import Store
 
 
-class Rounds(Stopping):
-    """Ends after so many waits, and notes them."""
+class Clock(Stopping):
+    """Its waits take no real time. Ends after so many seconds."""
 
-    def __init__(self, rounds: int) -> None:
+    def __init__(self, seconds: float) -> None:
         super().__init__()
-        self.waits: list[float | None] = []
-        self._rounds = rounds
+        self.now = 0.0
+        self._end = seconds
+
+    def monotonic(self) -> float:
+        return self.now
 
     def wait_forced(self, seconds: float | None = None) -> bool:
-        self.waits.append(seconds)
-        return len(self.waits) > self._rounds
+        self.now += seconds or 0
+        return self.now > self._end
 
 
 class Connection(Database):
@@ -70,28 +74,45 @@ def nearly_over() -> Lease:
     return Lease(claim(), 3600.0, time.monotonic() - 3540)
 
 
+def beats(store: Answers, clock: Clock, shortest: Callable[[], float] = lambda: 30.0) -> list[float]:
+    """The times at which a claim is renewed."""
+    times, leases, extend = [], Leases(), store.extend_claims
+
+    def noted(tokens: Sequence[UUID], lease: float) -> Mapping[UUID, bool]:
+        times.append(clock.now)
+        return extend(tokens, lease)
+
+    with (
+        patch("relay.process.leases.time", clock),
+        patch.object(store, "extend_claims", noted),
+        leases.holding(claim(), 30.0, 0.0),
+    ):
+        Heartbeat(store, leases, shortest, clock).run()
+    return times
+
+
 @pytest.mark.parametrize(
-    ("failures", "parts"),
-    [((), [3, 3, 3, 3]), ((True,), [3, 6, 3, 3]), ((True, True), [3, 6, 6, 3])],
+    ("failures", "times"), [((), [10, 20, 30]), ((True,), [10, 15, 25]), ((True, True), [10, 15, 20, 30])]
 )
 def test_it_comes_every_third_of_a_lease_and_twice_as_often_after_a_failure(
-    failures: Sequence[bool], parts: list[int]
+    failures: Sequence[bool], times: list[int]
 ) -> None:
-    leases, stopping, store = Leases(), Rounds(3), Answers(*failures)
-    with leases.holding(claim(), 30.0, time.monotonic()):
-        with capture_logs() as said:
-            Heartbeat(store, leases, lambda: 30.0, stopping).run()
-    assert stopping.waits == [30.0 / part for part in parts]
-    assert len(store.asked) == 3
+    store = Answers(*failures)
+    with capture_logs() as said:
+        assert beats(store, Clock(30)) == times
     assert store.connection.closed
     assert len(said) == (1 if failures else 0), "one line for one trouble"
 
 
 def test_a_graceful_stop_ends_no_heartbeat() -> None:
-    stopping = Rounds(2)
-    stopping.stop()
-    Heartbeat(Answers(), Leases(), lambda: 30.0, stopping).run()
-    assert len(stopping.waits) == 3
+    clock = Clock(20)
+    clock.stop()
+    assert beats(Answers(), clock) == [10, 20]
+
+
+def test_a_shorter_lease_of_a_reload_counts_at_once() -> None:
+    clock = Clock(7)
+    assert beats(Answers(), clock, lambda: 3600.0 if clock.now < 5 else 3.0) == [5, 6, 7]
 
 
 def test_leases_of_one_length_are_asked_about_together() -> None:
