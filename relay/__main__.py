@@ -9,12 +9,15 @@ import atexit
 import gc
 import os
 import sys
+import threading
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
 LIBRARIES: Final = ("click", "prometheus_client", "psycopg", "pydantic", "rich", "structlog")
 """What the extra `relay` brings."""
+THREADS_S: Final = 3.0
+"""So long the end of the process waits for threads of libraries and handlers."""
 
 
 def main() -> None:
@@ -28,7 +31,20 @@ def main() -> None:
     _take_our_sinks()
     from relay.cli import main as run
 
-    run()
+    try:
+        run()
+    except SystemExit as end:
+        if threading.active_count() > 1:
+            _limit_wait_for_threads(end.code if isinstance(end.code, int) else 1)
+        raise
+
+
+def _limit_wait_for_threads(code: int) -> None:
+    """Python would wait for ever for a thread that hangs, such as one that asks for AWS credentials."""
+    timer = threading.Timer(THREADS_S, os._exit, [code])
+    timer.daemon = True
+    timer.start()
+    atexit.register(timer.cancel)  # Runs after that wait, and before other exit handlers.
 
 
 def _take_our_sinks() -> None:

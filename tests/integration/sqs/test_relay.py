@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import random
+import signal
 import time
 from collections import defaultdict
 from typing import Any
@@ -10,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.harness.outbox import Outbox
+from tests.servers.base import wait_until
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault
 from tests.servers.sqs_stub import SqsStub
 
@@ -86,3 +89,22 @@ def test_short_schedule_is_handed_to_the_queue(outbox: Outbox, sqs_stub: SqsStub
         outbox.wait_until_empty()
     ((_, entry),) = sqs_stub.sent
     assert 299 - (time.monotonic() - began) <= entry["DelaySeconds"] <= 300
+
+
+def test_a_credential_program_that_hangs_does_not_keep_the_process(outbox: Outbox, sqs_stub: SqsStub) -> None:
+    """Any thread of a library or a handler could do the same: Python waits for them at its exit."""
+    asked, program, config = (outbox.folder / name for name in ("asked", "program", "aws"))
+    fresh = {"Version": 1, "AccessKeyId": "A", "SecretAccessKey": "s", "Expiration": "$(date -u -d +5min +%FT%TZ)"}
+    program.write_text(f"[ ! -e {asked} ] || {{ echo again >{asked}; sleep 100; }}\ncat <<E\n{json.dumps(fresh)}\nE\n")
+    config.write_text(f"[default]\ncredential_process = sh {program}\n")
+    outbox.configure(sink(sqs_stub, client={key: sqs_stub.client[key] for key in ("region_name", "endpoint_url")}))
+    outbox.environment |= {"AWS_CONFIG_FILE": str(config)}
+    with outbox.relay("--grace", "100ms") as relay:
+        outbox.insert(1)
+        outbox.wait_until_empty()
+        asked.touch()
+        outbox.insert(1)
+        wait_until(asked.read_text)
+        relay.signal(signal.SIGTERM)
+        assert relay.exit_code() == 0
+    assert outbox.count() == 1
