@@ -1,4 +1,4 @@
-"""A backlog, one native worker of `tests/drill/`, and a real relay that moves jobs as fast as it can.
+"""A native worker of `tests/drill/` and a real relay: with a backlog that moves at full speed, and with steady traffic.
 
 The time of a native claim is the one that the server logs for its statement, so it is the same for every language. The
 worker and its sessions have one core, the relay and its sessions another: else claims would mostly wait for a core.
@@ -11,13 +11,15 @@ import os
 import re
 import tempfile
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from statistics import median, quantiles
+from typing import Any
 
 import psycopg
 
+from benchmarks.adopt.producer import Producer
 from benchmarks.report import Report
 from benchmarks.stage import cpu_of
 from tests.drill.application import Application, Job, program_of
@@ -31,6 +33,8 @@ from tests.servers.postgres import new_database
 CORES = os.sched_getaffinity(0)
 AT_ONCE = 10
 """Jobs of one claim in PgQueuer, pg-boss and River; the others claim one."""
+TURNS = 8
+"""Of steady traffic, without and with a relay: so the machine's noise meets both."""
 CLAIMS = {
     "delayed_job": "for update",
     "procrastinate": "procrastinate_fetch_job",
@@ -70,12 +74,19 @@ def measure(report: Report, postgres: str, server: Server, library: str, jobs: i
         for what, cutover in (("moving", False), ("moving in a cut-over", True)):
             results = [trial.beside_a_relay(cutover=cutover) for _ in range(rounds)]
             cpu = median(cpu for cpu, _, _ in results)
-            alone = quantiles([ms for _, claims, _ in results for ms in claims], n=100, method="inclusive")[98]
-            beside = quantiles([ms for _, _, claims in results for ms in claims], n=100, method="inclusive")[98]
             report.add(f"{library}: {what}, server CPU", cpu * 1e6, "µs/job")
             report.add(f"{library}: {what}, against native", cpu / native, "times", at_most=2)
-            versus = f"{beside:.2f} ms, alone {alone:.2f} ms"
-            report.add(f"{library}: {what}, p99 of native claims", beside / alone, "times", versus=versus, at_most=1.5)
+            _compare(report, f"{library}: {what}", results)
+        results = [trial.steady() for _ in range(rounds)]
+        report.add(f"{library}: steady traffic, moved", 100 * median(part for part, _, _ in results), "%")
+        _compare(report, f"{library}: steady traffic", results)
+
+
+def _compare(report: Report, what: str, results: list[tuple[float, list[float], list[float]]]) -> None:
+    alone = quantiles([ms for _, claims, _ in results for ms in claims], n=100, method="inclusive")[98]
+    beside = quantiles([ms for _, _, claims in results for ms in claims], n=100, method="inclusive")[98]
+    versus = f"{beside:.2f} ms, alone {alone:.2f} ms"
+    report.add(f"{what}, p99 of native claims", beside / alone, "times", versus=versus, at_most=1.5)
 
 
 class Trial:
@@ -104,16 +115,31 @@ class Trial:
             with self._claims() as alone:
                 _run(journal, 1000)
             with self._on(max(CORES)), psycopg.connect(outbox.url, autocommit=True) as conn, outbox.relay():
-
-                def moved() -> int:
-                    last = "select pg_sequence_last_value(pg_get_serial_sequence('relay.outbox', 'id'))"
-                    return conn.execute(last).fetchall()[0][0] or 0
-
                 with self._claims() as beside:
                     journal.allow(math.inf)
-                    wait_until(lambda: moved() + len(journal.ended) > 0.9 * self._jobs, timeout=600, interval=0.05)
+                    wait_until(lambda: _moved(conn) + len(journal.ended) > 0.9 * self._jobs, timeout=600, interval=0.05)
                 (cpu,) = _cpu(outbox, "application_name like 'outbox-relay adopt%'").values()
-                return cpu / moved(), alone, beside
+                return cpu / _moved(conn), alone, beside
+
+    def steady(self) -> tuple[float, list[float], list[float]]:
+        """The part of the jobs that moved at a share of 50; milliseconds of native claims without and with a relay."""
+        alone: list[float] = []
+        beside: list[float] = []
+        jobs = min(400, (self._jobs - 100) // TURNS)
+        with self._copy() as outbox, psycopg.connect(outbox.url, autocommit=True) as conn:
+            for step in (("start", "jobs"), ("set", "jobs", "50")):
+                outbox.run_relay("cutover", *step).check_returncode()
+            producer = Producer(conn, self._application.library)
+            producer.write(100)
+            with self._worker(outbox, logged=True) as journal, self._on(max(CORES)):
+                journal.allow(math.inf)
+                os.sched_setaffinity(conn.info.backend_pid, {max(CORES)})
+                for times in [alone, beside, beside, alone] * (TURNS // 4):
+                    with outbox.relay() if times is beside else nullcontext(), self._claims() as claims:
+                        producer.write(jobs)
+                        wait_until(lambda: _moved(conn) + len(journal.ended) >= producer.written, timeout=600)
+                    times += claims
+            return _moved(conn) / (jobs * TURNS / 2), alone, beside
 
     @contextmanager
     def _copy(self) -> Iterator[Outbox]:
@@ -157,6 +183,11 @@ def _run(journal: Journal, jobs: int) -> None:
     goal = len(journal.ended) + jobs
     journal.allow(goal)
     wait_until(lambda: len(journal.ended) >= goal, timeout=600)
+
+
+def _moved(conn: psycopg.Connection[Any]) -> int:
+    ((last,),) = conn.execute("select pg_sequence_last_value(pg_get_serial_sequence('relay.outbox', 'id'))")
+    return last or 0
 
 
 def _cpu(outbox: Outbox, which: str) -> dict[int, float]:
