@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+from unittest.mock import Mock
+
 import pytest
 
+from relay.claims import unread
+from relay.claims.parking import unpark_due_destinations
 from relay.claims.rows import RowQueue
 from relay.claims.shards import ShardQueue
 from relay.database.connection import Database
-from relay.errors import DatabaseUnavailable
+from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError
 from sinks.base import ARRIVED, DELIVERED, Hold, Reject, Retry
 from tests.harness.ordered import OrderedSink, ordered_sink
 from tests.integration.claims.conftest import Worker
@@ -37,6 +42,26 @@ def test_where_nothing_is_left_a_failure_is_forgotten(worker: Worker) -> None:
     ids = worker.insert(1, 2, 3)
     worker.queue.abandon(worker.claim(1).token)  # so that all is looked at
     assert worker.claim().ids == list(ids)
+
+
+def test_a_message_whose_key_is_too_long_is_given_up_unread(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(unread, "LONGEST_KEY", 3)
+    worker.insert(1)
+    fail(worker)
+    claim = worker.claim()
+    worker.queue.read(claim, 1000)
+    assert "its key is too long" in claim.unsent[1]
+    assert claim.rows[0].payload is None
+
+
+def test_a_read_that_fails_on_this_side_gives_nothing_up(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+    worker.insert(1)
+    fail(worker)
+    claim = worker.claim()
+    monkeypatch.setattr(worker.database, "query", Mock(side_effect=RelayError("out of memory for query result")))
+    with pytest.raises(DatabaseTooSlow):
+        worker.queue.read(claim, 1000)
+    assert claim.unsent == {}
 
 
 def test_a_claim_names_the_probes_in_it(worker: Worker) -> None:
@@ -148,4 +173,18 @@ def test_a_large_message_of_a_stuck_key_that_is_gone_leaves_an_empty_claim(relay
     here.worker.settle(claim, here.worker.decide(claim, []))
     here.sink.drain(here.worker)
     assert here.sink.keys(key="a") == [first]
+    here.sink.close()
+
+
+def test_a_probe_is_of_the_key_that_chance_picks(relay_database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Else one key for which the destination is never available could keep all others waiting."""
+    here = Ordered(relay_database_url)
+    here.sink.insert("a", "b", "c")
+    here.sink.round(here.worker, lambda _: Hold("down", "there"))
+    highest, picked = max(here.sink.sql("select relay.hash_of(key, null), id from relay.outbox"))
+    monkeypatch.setattr("relay.claims.parking.random", Mock(getrandbits=lambda _: highest + 2**63))
+    here.sink.sql("update relay.destinations set retry_at = now()")
+    with closing(Database(relay_database_url)) as database:
+        assert unpark_due_destinations(database, 1) == 1
+    assert here.sink.round(here.worker) == [picked]
     here.sink.close()

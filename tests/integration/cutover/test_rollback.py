@@ -34,7 +34,7 @@ def test_sqs_call_without_an_answer(outbox: Outbox, sqs_stub: SqsStub) -> None:
 
 def test_any_sink_that_does_not_know(outbox: Outbox) -> None:
     cutover = Cutover(outbox, {})
-    outbox.broker.script(later="unknown")
+    outbox.broker.script(later={"do": "unavailable", "unknown": True})
     cutover.add(50)
     with outbox.relay():
         wait_until(outbox.broker.deliveries)

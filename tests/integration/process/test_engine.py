@@ -572,3 +572,25 @@ def test_its_end_closes_the_sink_and_the_connection(worker: Make) -> None:
             "select count(*) from pg_stat_activity where datname = current_database() and application_name = %(name)s"
         )
         assert other.query(count, {"name": "outbox-relay worker"})[0][0] == 0
+
+
+def during_a_cutover(one: Worker) -> list[int]:
+    """One adopted job."""
+    one.sql("insert into relay.cutovers (adoption, share, ledger) values ('jobs', 100, gen_random_uuid())")
+    one.sql(statement("ledger/keep"))
+    return one.insert(headers="jsonb_build_object('adopted_from', 'jobs')")
+
+
+def test_a_delivered_job_of_a_cutover_enters_the_ledger(worker: Make) -> None:
+    one = worker()
+    (job,) = during_a_cutover(one)
+    one.engine.run_once()
+    assert one.sql("select id from relay.ledger") == [(job,)]
+
+
+def test_a_job_of_a_cutover_that_may_have_arrived_keeps_a_token_without_a_fence(worker: Make) -> None:
+    """Else a rollback would put it back, and it would run twice."""
+    one = worker(raising(SinkUnavailable("no answer", unknown=True)))
+    during_a_cutover(one)
+    one.engine.run_once()
+    assert one.state() == [(0, 1, 0)]

@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from sinks.base import DELIVERED, Hold, Reject, Sink, SinkConfig, SinkUnavailable
+from sinks.redis.script import mark_key
 from sinks.redis.sidekiq_job import QUEUE_NAMES
 from sinks.redis.stream import NAMES, RedisStreamOptions, RedisStreamSink
 from sinks.testing import batch, message
@@ -91,6 +92,19 @@ def test_out_of_memory_while_an_earlier_claim_is_looked_at(server: RedisServer, 
         client.config_set("maxmemory", 0)
         assert list(sink.send(claim)) == [DELIVERED]
     assert len(jobs(client)) == 1
+
+
+@pytest.mark.full
+def test_earlier_claim_that_cannot_be_revoked_refuses_all() -> None:
+    """Its sender could wake up, and push a second copy. Rights by command and key need Redis 7."""
+    silent = batch([message(1)])
+    claim = batch([one._replace(prior_tokens=(silent.token,)) for one in silent.messages])
+    with run_redis(REDIS_70) as server, server.client() as client:
+        client.execute_command("ACL SETUSER", "default", "-set", f"(+set ~{mark_key(claim.token)})")
+        with streams(server.url) as sink, pytest.raises(SinkUnavailable) as caught:
+            sink.send(claim)
+        assert not caught.value.unknown
+        assert payloads(client) == []
 
 
 def test_demoted_primary_is_left_for_the_one_at_the_same_address(server: RedisServer, client: redis.Redis) -> None:

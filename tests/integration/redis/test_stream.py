@@ -7,6 +7,7 @@ from uuid import UUID
 import redis
 
 from sinks.base import DELIVERED, Number
+from sinks.receipts import Receipts
 from sinks.template import Template
 from sinks.testing import batch, message
 from tests.redis_sinks import entries, names, payloads, streams
@@ -78,3 +79,10 @@ def test_more_headers_than_an_entry_takes(redis_url: str, redis_client: redis.Re
     assert names(outcomes) == ["Delivered", "Reject"]
     assert "1001 headers" in repr(outcomes[1])
     assert len(entries(redis_client, "orders")[0]) == 1004
+
+
+def test_receipt_names_the_entry(redis_url: str, redis_client: redis.Redis) -> None:
+    receipts = Receipts("ledger")
+    with streams(redis_url) as sink:
+        assert list(sink.send(batch([message(1)], receipts=receipts))) == [DELIVERED]
+    assert receipts.by_id[1].position == redis_client.xinfo_stream("orders")["last-generated-id"].decode()

@@ -1,8 +1,14 @@
-"""What a delivery may say about where reading starts: nothing that another worker has learnt since."""
+"""What a delivery or a look may say about where reading starts: nothing that another worker has learnt since."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from unittest.mock import Mock
+
+import pytest
+
 from relay.claims.watermarks import Snapshot, Watermarks
+from relay.statements import statement
 
 
 def watermarks(after: tuple[int, ...], commit_horizon: int = 100) -> Watermarks:
@@ -18,7 +24,8 @@ def test_delivered_shards_move_on_up_to_the_id_that_nobody_writes_below() -> Non
 
 
 def test_what_was_read_before_all_was_forgotten_moves_nothing() -> None:
-    forgotten = watermarks((10, 10))
+    """From 0, since a watermark that was moved back stays there for that reason alone."""
+    forgotten = watermarks((0, 10))
     before = forgotten.snapshot
     forgotten.forget()
     forgotten.snapshot = forgotten.snapshot._replace(commit_horizon=100)
@@ -58,3 +65,59 @@ def test_another_server_makes_all_that_was_known_worthless() -> None:
     known.met(8)
     assert known.snapshot == Snapshot((0, 0), 0, 1)
     assert known.ready.cached() == []
+
+
+@pytest.fixture
+def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
+    """Stands still until a test sets it."""
+    clock = Mock(return_value=0.0)
+    monkeypatch.setattr("relay.claims.watermarks.time", Mock(monotonic=clock))
+    return clock
+
+
+def server(last_id: int, writers: Sequence[str] = (), during_look: Callable[[], None] = lambda: None) -> Mock:
+    """A database with one shard, in which no message can be seen."""
+
+    def query(sql: str, params: dict[str, object] | None = None) -> list[tuple[object, ...]]:
+        if sql == statement("claims/last_id"):
+            return [(last_id, 7)]
+        if sql == statement("claims/writers"):
+            return [(writer,) for writer in writers]
+        assert params
+        during_look()
+        return [(params["highest"],)]
+
+    return Mock(query=query)
+
+
+def test_a_look_that_began_before_all_was_forgotten_moves_nothing() -> None:
+    forgotten = Watermarks("orders", 1)
+    forgotten.advance(server(100, during_look=forgotten.forget))
+    assert forgotten.snapshot == Snapshot((0,), 0, 1)
+
+
+def test_writers_of_the_former_server_say_nothing_of_the_next() -> None:
+    """A prepared transaction has another name there, and may still commit an id below 100."""
+    forgotten = Watermarks("orders", 1)
+    forgotten.advance(server(100, writers=["3/17"]))
+    forgotten.forget()
+    forgotten.advance(server(100, writers=["-1/800"]))
+    assert forgotten.snapshot == Snapshot((0,), 0, 1)
+
+
+def test_between_two_looks_only_the_commit_horizon_moves(clock: Mock) -> None:
+    moved = Watermarks("orders", 1)
+    moved.advance(server(100))
+    moved.advance(server(150))
+    assert moved.snapshot == Snapshot((100,), 100, 0), "it is too early to ask"
+    clock.return_value = 0.5
+    moved.advance(server(200))
+    assert moved.snapshot == Snapshot((100,), 200, 0)
+
+
+def test_after_a_look_at_everything_the_next_is_not_due_at_once(clock: Mock) -> None:
+    moved, looked = Watermarks("orders", 1), Mock()
+    for now in (1000.0, 1000.5):
+        clock.return_value = now
+        moved.advance(server(100, during_look=looked))
+    looked.assert_called_once()

@@ -75,3 +75,21 @@ def test_no_two_tokens_are_alike_however_many_there_are_and_wherever_the_records
 def test_token_made_elsewhere_tells_no_place() -> None:
     assert log_position(uuid4()) == ANYWHERE
     assert log_position(TokenMaker().new_token()) == ANYWHERE
+
+
+def test_sender_that_comes_back_to_a_place_repeats_no_token() -> None:
+    """With so few tokens that the counter never runs over, which would give it another identity anyway."""
+    sender = TokenMaker()
+    tokens = set()
+    for offset in (0, 5000, 0, 5000):
+        sender.move(LogPosition(1, offset, 7))
+        tokens.add(sender.new_token())
+    assert len(tokens) == 4
+
+
+def test_counter_that_runs_over_leaves_the_place_as_it_is() -> None:
+    sender, place = TokenMaker(), LogPosition(1, 0, 7)
+    sender.move(place)
+    for _ in range(2**16):
+        sender.new_token()
+    assert log_position(sender.new_token()) == place
