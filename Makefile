@@ -1,6 +1,7 @@
 # Every target does its own set-up; `make venv` does nothing once it is done.
 
-PYTHON ?= python3
+# The system's Python, if it is new enough: distributions optimize their builds, and version managers often do not.
+PYTHON ?= $(shell /usr/bin/python3 -c 'import sys; assert sys.version_info >= (3, 11); print(sys.executable)' 2>/dev/null || echo python3)
 VENV := .venv
 BIN := $(VENV)/bin
 UV := $(shell uv --version >/dev/null 2>&1 && echo uv)
