@@ -333,7 +333,7 @@ def test_transactions_are_as_short_as_the_cluster_wants_them(odd: KafkaCluster) 
     In the same way the user's own `transaction.timeout.ms` may be too long. And a sender that dies is not waited for
     longer than its transaction may take.
     """
-    topic = odd.new_topic()
+    topic = odd.new_topic(retention_ms=-1)  # The messages' times are older than this cluster's retention.
     with opened(odd.client, topic, exactly_once=True, timeout=100) as sink:
         assert sink.send(claim(sink, range(5))) == [DELIVERED] * 5
         assert 2000 < sink.options["transaction.timeout.ms"] <= 5000
