@@ -10,7 +10,7 @@ from typing import Any
 from relay.config.load import load
 from relay.cutover import steps
 from relay.database.connection import Database
-from tests.harness.outbox import Outbox
+from tests.harness.outbox import LONG_LEASE, Outbox
 
 TABLE = """
 create table if not exists jobs (
@@ -20,7 +20,7 @@ create table if not exists jobs (
 """
 ADOPT = {"library": "table", "table": "jobs", "sink": "main", "kind": "kind", "key": "account", "run_at": "run_at"}
 NO_GATES = {"verified": "0s", "quiet": "0s", "deployed": False}
-PATIENT = {"lease": "30s", "send_timeout": "15s"}
+PATIENT = {"lease": LONG_LEASE, "send_timeout": "15s"}
 """A busy machine must not make a send time out: that would be a duplicate."""
 
 

@@ -7,14 +7,13 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing
-from dataclasses import replace
-from unittest.mock import patch
 
 import pytest
 
 from sinks.base import DELIVERED, SinkUnavailable
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
+from tests.harness.timeouts import send_timeout
 from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
@@ -37,7 +36,7 @@ def _running(single: KafkaCluster) -> None:
 
 def unhurried(sink: KafkaSink) -> AbstractContextManager[object]:
     """Time for what must succeed: a broker that has just started takes long over its first transaction."""
-    return patch.object(sink, "config", replace(sink.config, send_timeout=30))
+    return send_timeout(sink, 30)
 
 
 def test_topic_that_the_cluster_creates_itself(single: KafkaCluster) -> None:

@@ -7,7 +7,6 @@ import json
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -19,6 +18,7 @@ from sinks.base import DELIVERED, Batch, Hold, Reject, Retry, SinkUnavailable
 from sinks.key_order import AFTER_FAILURE
 from sinks.sqs.failures import Pace
 from sinks.testing import message
+from tests.harness.timeouts import send_timeout
 from tests.servers.base import free_port, wait_until
 from tests.servers.sqs_answers import Call, Cut, Failures, Fault, Raw, Silence, Slow
 from tests.servers.sqs_stub import SqsStub
@@ -244,7 +244,7 @@ def test_late_answer_ends_in_time_and_is_unknown(sqs_stub: SqsStub) -> None:
     with opened(sqs_stub.client, queue="orders.fifo") as sink:
         assert send(sink, [message(0)]) == [DELIVERED]
         sqs_stub.on_send = once(Slow(6.0))
-        with patch.object(sink, "config", replace(sink.config, send_timeout=2.0)), in_less_than(30.0):
+        with send_timeout(sink, 2.0), in_less_than(30.0):
             assert unavailable(sink, [one]).unknown is True
         # The call that hangs holds up no other, and what it brings at last is no second copy.
         with in_less_than(30.0):

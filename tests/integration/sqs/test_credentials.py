@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 from pathlib import Path
-from unittest.mock import patch
 
 import pytest
 
 from sinks.base import DELIVERED, Hold
 from sinks.testing import message
+from tests.harness.timeouts import send_timeout
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_stub import SqsStub
 from tests.sqs_sinks import only_boto3, opened, send, unavailable
@@ -103,7 +102,7 @@ def test_renewing_that_takes_too_long_ends_in_time(
         assert send(sink, [message(1)]) == [DELIVERED]
         slow.touch()
         began = time.monotonic()
-        with patch.object(sink, "config", replace(sink.config, send_timeout=1.0)):
+        with send_timeout(sink, 1.0):
             assert unavailable(sink, [message(2)]).unknown is False
         assert time.monotonic() - began < 60
         slow.unlink()
