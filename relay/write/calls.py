@@ -5,8 +5,7 @@ asynchronous write that nobody awaits is an error: nothing was written, and the 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
-from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from uuid import UUID
 
 from relay.errors import UsageError
@@ -18,8 +17,6 @@ BATCH_ROWS: Final = 1_000
 """Most messages in one statement."""
 
 Ids = list[UUID | None]
-
-T_co = TypeVar("T_co", covariant=True)
 
 
 def write(
@@ -40,17 +37,12 @@ def write(
     """
     calls = [call for part in batches(rows, BATCH_ROWS) for call in _calls(part)]
 
-    def ids(answers: list[Rows]) -> Ids:
-        return [
-            UUID(text) if text else None
-            for call, found in zip(calls, answers, strict=True)
-            for text in _texts(call, found)
-        ]
+    def answered(answers: list[Rows]) -> Any:
+        texts = (text for call, found in zip(calls, answers, strict=True) for text in _texts(call, found))
+        return answer([UUID(text) if text else None for text in texts])
 
     done = run(conn, calls, require_transaction=require_transaction, asynchronous=asynchronous)
-    if isinstance(done, list):
-        return answer(ids(done))
-    return Awaited(_later(done, lambda answers: answer(ids(answers))), partial(_drop, conn, done))
+    return answered(done) if isinstance(done, list) else Awaited(conn, done, answered)
 
 
 def _calls(rows: Sequence[Row]) -> Iterator[Call]:
@@ -65,34 +57,27 @@ def _calls(rows: Sequence[Row]) -> Iterator[Call]:
 
 
 def _texts(call: Call, found: Rows) -> list[str | None]:
-    if call.answers:
-        return [row[0] for row in found] or [None]
-    texts: list[str | None] = call.params["message_id"]
-    return texts
+    return ([row[0] for row in found] or [None]) if call.answers else call.params["message_id"]
 
 
 async def _later(done: Awaitable[list[Rows]], answer: Callable[[list[Rows]], Any]) -> Any:
     return answer(await done)
 
 
-def _drop(conn: Any, done: Coroutine[Any, Any, list[Rows]]) -> None:
-    done.close()
-    spoil(conn)
-
-
-class Awaited(Coroutine[Any, Any, T_co]):
-    """As the coroutine `work`; when it is dropped without having begun, `spoil` is called and an error is raised.
+class Awaited(Coroutine[Any, Any, Any]):
+    """Awaits `done` and gives its `answer`; when it is dropped without having begun, an error is raised.
 
     An error that is raised while an object is dropped is only printed (`sys.unraisablehook`), so `spoil` has to see to
     it that the transaction cannot be committed.
     """
 
-    def __init__(self, work: Coroutine[Any, Any, T_co], spoil: Callable[[], None]) -> None:
-        self._work = work
-        self._spoil = spoil
+    def __init__(self, conn: Any, done: Coroutine[Any, Any, list[Rows]], answer: Callable[[list[Rows]], Any]) -> None:
+        self._conn = conn
+        self._done = done
+        self._work = _later(done, answer)
         self._begun = False
 
-    def __await__(self) -> Generator[Any, Any, T_co]:
+    def __await__(self) -> Generator[Any, Any, Any]:
         self._begun = True
         return self._work.__await__()
 
@@ -111,5 +96,6 @@ class Awaited(Coroutine[Any, Any, T_co]):
     def __del__(self) -> None:
         if not self._begun:
             self.close()
-            self._spoil()
+            self._done.close()
+            spoil(self._conn)
             raise UsageError("a message was not written: `await` is missing; its transaction cannot be committed")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any, Final
 
 from relay.errors import InvalidMessage
@@ -52,13 +52,16 @@ def json_text(value: Any, path: str) -> str:
         raise InvalidMessage(f"{path}: expected JSON, got something nested too deeply") from error
 
 
-def check_text(value: str, path: str) -> None:
+def check_text(text: str, path: str) -> None:
     """Refuse text that PostgreSQL could not store.
 
     Raises:
         InvalidMessage: it holds a NUL or half a surrogate pair.
     """
-    _refuse_first(_text_faults(value, path))
+    if (at := text.find("\0")) >= 0:
+        raise InvalidMessage(f"{path}: expected text without the character U+0000 (NUL), got one at position {at}")
+    if half := _surrogate(text):
+        raise InvalidMessage(f"{path}: expected Unicode text, got half a surrogate pair (U+{ord(half):04X})")
 
 
 class _Pairs(list[tuple[str, Any]]):
@@ -70,11 +73,11 @@ def _encoded(value: Any, path: str) -> str:
         text = _encode(value)
     except (TypeError, ValueError) as error:
         if not _hooked:
-            _refuse_first(_faults(value, path))
+            _check(value, path)
         raise InvalidMessage(f"{path}: expected JSON: {error}") from error
     # An escaped backslash before "u0000" looks the same; then the closer look finds nothing.
-    if "\\u0000" in text or not _encodable(text):
-        _refuse_first(_faults(json.loads(text) if _hooked else value, path))
+    if "\\u0000" in text or _surrogate(text):
+        _check(json.loads(text) if _hooked else value, path)
     return text
 
 
@@ -84,59 +87,38 @@ def _checked(text: RawJson, path: str) -> str:
         value = json.loads(text, parse_int=lambda _: 0, object_pairs_hook=_Pairs)
     except ValueError as error:
         raise InvalidMessage(f"{path}: expected JSON: {error}") from error
-    _refuse_first(_faults(value, path))
+    _check(value, path)
     return str(text)
 
 
-def _refuse_first(faults: Iterator[str]) -> None:
-    for fault in faults:
-        raise InvalidMessage(fault)
-
-
-def _faults(value: Any, path: str) -> Iterator[str]:
-    """Everything in a value that must not leave, depth first."""
+def _check(value: Any, path: str) -> None:
+    """Refuse the first thing in a value that must not leave, depth first."""
     if isinstance(value, str):
-        yield from _text_faults(value, path)
+        check_text(value, path)
     elif isinstance(value, float):
         if not math.isfinite(value):
-            yield f"{path}: expected a finite number, got {value}"
+            raise InvalidMessage(f"{path}: expected a finite number, got {value}")
     elif isinstance(value, (dict, _Pairs)):
         for key, inner in value.items() if isinstance(value, dict) else value:
-            yield from _key_faults(key, path)
-            yield from _faults(inner, path + _step(key))
+            if key is not None and not isinstance(key, (str, int, float)):
+                raise InvalidMessage(f"{path}: expected text as the name of a field, got {type(key).__name__}")
+            _check(key, path + _step(key))
+            _check(inner, path + _step(key))
     elif isinstance(value, (list, tuple)):
         for index, inner in enumerate(value):
-            yield from _faults(inner, f"{path}[{index}]")
+            _check(inner, f"{path}[{index}]")
     elif value is not None and not isinstance(value, int):
-        yield f"{path}: expected what JSON knows (text, number, true, false, null, array, object), got {_type(value)}"
+        known = "text, number, true, false, null, array, object"
+        raise InvalidMessage(f"{path}: expected what JSON knows ({known}), got {type(value).__name__}")
 
 
-def _key_faults(key: Any, path: str) -> Iterator[str]:
-    if key is None or isinstance(key, (str, int, float)):
-        yield from _faults(key, path + _step(key))
-    else:
-        yield f"{path}: expected text as the name of a field, got {_type(key)}"
-
-
-def _text_faults(text: str, path: str) -> Iterator[str]:
-    if "\0" in text:
-        yield f"{path}: expected text without the character U+0000 (NUL), got one at position {text.index(chr(0))}"
-    if not _encodable(text):
-        yield f"{path}: expected Unicode text, got half a surrogate pair (U+{_surrogate(text):04X})"
-
-
-def _encodable(text: str) -> bool:
-    if text.isascii():
-        return True
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return False
-    return True
-
-
-def _surrogate(text: str) -> int:
-    return next(ord(character) for character in text if "\ud800" <= character <= "\udfff")
+def _surrogate(text: str) -> str | None:
+    if not text.isascii():
+        try:
+            text.encode()
+        except UnicodeEncodeError as error:
+            return text[error.start]
+    return None
 
 
 def _step(key: Any) -> str:
@@ -145,7 +127,3 @@ def _step(key: Any) -> str:
     except ValueError:  # An integer of more digits than Python writes.
         return "[…]"
     return f".{name}" if name.isascii() and name.isidentifier() else f"[{json.dumps(name)}]"
-
-
-def _type(value: Any) -> str:
-    return type(value).__name__
