@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 import click
 
 from relay.commands import Globals
-from relay.errors import RelayError
+from relay.errors import ConfigError, RelayError
 
 FULL: Final = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO}
 
@@ -71,7 +71,7 @@ class LazyGroup(click.Group):
         if args[0] not in COMMANDS and not args[0].startswith("-"):
             from relay.config.tree import nearest
 
-            ctx.fail(f'expected a command ({nearest(args[0], list(COMMANDS))}), got "{args[0]}"')
+            ctx.fail(f'expected a command ({nearest(args[0], COMMANDS)}), got "{args[0]}"')
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -162,7 +162,6 @@ def _report(error: Exception, *, debug: bool) -> int:
 
         traceback.print_exception(error)
     from relay.config.masking import mask_url
-    from relay.errors import ConfigError
 
     if isinstance(error, ConfigError):
         for problem in error.problems:

@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 import click
@@ -44,6 +45,11 @@ def shown_key(key: str) -> str:
 def counted(number: int, noun: str) -> str:
     """`1 message`, `2,000 messages`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
+
+
+def timestamp(moment: datetime) -> str:
+    """A time in UTC, to the second: `2026-01-31T12:00:00Z`."""
+    return moment.isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
 def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

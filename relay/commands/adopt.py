@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import os
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 import click
 
 from relay.commands import Globals
 from relay.commands.common import open_database, print_json
-from relay.errors import CheckFailed, UsageError
+from relay.commands.sinks_table import age
+from relay.config.tree import nearest
+from relay.errors import CheckFailed, ConfigError, UsageError
 from relay.tables import counted, one_line, print_table
 
 if TYPE_CHECKING:
@@ -61,13 +64,9 @@ def inventory(options: Globals, name: str, as_json: bool, database_url: str | No
     given = {} if database_url is None else {"RELAY_DATABASE_URL": database_url}
     settings = load_usable(options.config, {**os.environ, **given})
     adoption = _adoption(settings, name)
-    database = open_database(
-        settings, name="relay adopt inventory", timeout=max(LONGEST_COUNT_S, settings.database.timeout)
-    )
-    try:
+    timeout = max(LONGEST_COUNT_S, settings.database.timeout)
+    with closing(open_database(settings, name="relay adopt inventory", timeout=timeout)) as database:
         found = take_stock(database, adoption, settings.sinks.get(adoption.sink or ""), sample)
-    finally:
-        database.close()
     if as_json:
         print_json(found.document())
     else:
@@ -80,8 +79,6 @@ def inventory(options: Globals, name: str, as_json: bool, database_url: str | No
 def _adoption(settings: Settings, name: str) -> AdoptionSettings:
     from relay.config.adoptions import default_adoption
     from relay.config.registry import LIBRARIES, UnknownPlugIn, installed
-    from relay.config.tree import nearest
-    from relay.errors import ConfigError
 
     if name in settings.broken_adoptions:
         raise ConfigError(settings.broken_adoptions[name])
@@ -123,6 +120,4 @@ def _cells(count: KindCount) -> tuple[str, ...]:
 
 
 def _seconds(seconds: float | None) -> str:
-    from relay.commands.sinks_table import age
-
     return "" if seconds is None else age(max(seconds, 0.0))

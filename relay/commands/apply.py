@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from relay.commands import Globals
-from relay.commands.common import confirm, database_of, print_json
+from relay.commands.common import confirm, database_of, print_json, say
 from relay.tables import counted
 
 if TYPE_CHECKING:
@@ -41,7 +40,6 @@ def apply(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
             return
         if changes.removed and not yes:
             _ask(changes)
-        say = partial(click.echo, err=True)
         changes = work.apply(database, settings, say=say, may_remove=changes.removed)
         repaired = upkeep.repair(database, say=say)
         rerouted = sum(work.reroute(database))
@@ -51,8 +49,7 @@ def apply(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
 
 def _ask(changes: Difference) -> None:
     for names in sorted(changes.removed):
-        title = f"sink {names[0]}" if len(names) == 1 else f"route {names[0]} → {names[1]}"
-        click.echo(f"- {title}", err=True)
+        say(f"- sink {names[0]}" if len(names) == 1 else f"- route {names[0]} → {names[1]}")
     confirm("Remove these, which the file does not have?")
 
 
@@ -88,10 +85,9 @@ def _show(
         click.echo("nothing was changed")
     for old, new in changes.sinks:
         if not dry_run and old and new and bool(old.shards) != bool(new.shards):
-            click.echo(
+            say(
                 f'the order of sink "{new.name}" {"begins" if new.shards else "ends"}: relays whose configuration says '
-                "the same go over to it within seconds, others stop serving it",
-                err=True,
+                "the same go over to it within seconds, others stop serving it"
             )
     if rerouted:
         click.echo(f"routed {counted(rerouted, 'message')} that had no route until now")

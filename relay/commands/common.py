@@ -6,19 +6,20 @@ import json
 import select
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from relay.commands import Globals
+from relay.config.tree import nearest
+from relay.errors import RelayError, UsageError
+from relay.statements import statement
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
     from relay.database.connection import Database
     from relay.database.failures import Role
-    from relay.errors import UsageError
-
 
 LONGEST_ANSWER_S = 10.0
 """So long a question waits for an answer where standard input is no terminal."""
@@ -37,14 +38,11 @@ def open_database(
     # Imported here because psycopg takes longer than `--help` may.
     from relay.database.connection import Database
 
-    given = settings.database
-    pooled = given.listen_url is not None
-    timeout = timeout or given.timeout
     return Database(
         settings.database_url,
-        timeout=timeout,
+        timeout=timeout or settings.database.timeout,
         name=name,
-        pooled=pooled,
+        pooled=settings.database.listen_url is not None,
         brief=True,
         needs=needs,
         origin=settings.database_origin(),
@@ -65,34 +63,31 @@ def database_of(options: Globals, name: str, timeout: float | None = None) -> It
     from relay.database.schema import check_version
 
     settings = options.base()
-    database = open_database(settings, name=name, timeout=timeout)
-    try:
+    with closing(open_database(settings, name=name, timeout=timeout)) as database:
         check_version(database)
         yield database, settings
-    finally:
-        database.close()
+
+
+def applied_sinks(database: Database) -> list[str]:
+    """Names of the sinks that the database has."""
+    return [name for name, *_ in database.query(statement("admin/apply/configured_sinks"))]
 
 
 def unknown_sink(database: Database, sink: str) -> UsageError:
     """The error for a sink that the database does not have; names the nearest one."""
-    from relay.config.tree import nearest
-    from relay.errors import UsageError
-    from relay.statements import statement
-
-    names = [name for name, *_ in database.query(statement("admin/apply/configured_sinks"))]
-    return UsageError(f'expected a sink that "relay apply" has written ({nearest(sink, names)}), got "{sink}"')
+    meant = nearest(sink, applied_sinks(database))
+    return UsageError(f'expected a sink that "relay apply" has written ({meant}), got "{sink}"')
 
 
-def check_sink(database: Database, sink: str) -> None:
-    """Refuse a sink that the database does not have.
-
-    Raises:
-        UsageError: as `unknown_sink`.
-    """
-    from relay.statements import statement
-
-    if all(name != sink for name, *_ in database.query(statement("admin/apply/configured_sinks"))):
+def check_sink(database: Database, sink: str | None) -> None:
+    """Refuse a sink that the database does not have, with the `UsageError` of `unknown_sink`. None passes."""
+    if sink is not None and sink not in applied_sinks(database):
         raise unknown_sink(database, sink)
+
+
+def say(text: str) -> None:
+    """A line on standard error."""
+    click.echo(text, err=True)
 
 
 def confirm(question: str) -> None:
@@ -101,8 +96,6 @@ def confirm(question: str) -> None:
     Raises:
         RelayError: nobody answers: what standard input is has ended, or says nothing.
     """
-    from relay.errors import RelayError
-
     nobody = RelayError(f"nobody answers here: {question} Nothing was changed: pass --yes where the answer is yes")
     if not sys.stdin.isatty() and not select.select([sys.stdin], [], [], LONGEST_ANSWER_S)[0]:
         raise nobody

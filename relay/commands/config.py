@@ -11,6 +11,7 @@ import click
 
 from relay.commands import Globals
 from relay.errors import CheckFailed, UsageError
+from relay.tables import print_table
 
 NEXT = """\
 Wrote {file}. Next:
@@ -62,7 +63,6 @@ def check(options: Globals) -> None:
 def show(options: Globals, as_json: bool) -> None:
     """Show every setting in effect, secrets masked, with where it came from."""
     from relay.config.effective import load_effective
-    from relay.tables import print_table
 
     settings = load_effective(options.config, os.environ)
     if as_json:

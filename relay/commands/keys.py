@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +10,7 @@ import click
 from relay.commands import Globals
 from relay.commands.common import check_sink, database_of, print_json
 from relay.errors import RelayError, UsageError
-from relay.tables import counted, one_line, shown_key
+from relay.tables import counted, one_line, print_table, shown_key, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.keys import WaitingKey
@@ -42,8 +41,7 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
     if limit is None and not as_json:
         limit = LINES
     with database_of(options, "relay keys blocked") as (database, _):
-        if sink is not None:
-            check_sink(database, sink)
+        check_sink(database, sink)
         found = stuck_keys(database, sink=sink, everything=everything)
         rows = list(islice(found, limit))
         more = next(found, None) is not None
@@ -53,8 +51,6 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
     if not rows:
         click.echo("no key waits" if everything else "no blocked keys; --all lists keys that wait for a retry, too")
         return
-    from relay.tables import print_table
-
     print_table(TITLES, [_row(row) for row in rows])
     if more:
         click.echo("there are more: --limit", err=True)
@@ -78,48 +74,23 @@ def release(options: Globals, keys: tuple[str, ...], sink: str | None, everythin
     if keys and sink is None:
         raise UsageError("expected --sink with keys")
     with database_of(options, "relay keys release") as (database, _):
-        if sink is not None:
-            check_sink(database, sink)
+        check_sink(database, sink)
         released = release(database, sink=sink, keys=list(keys) if keys else None)
     if as_json:
         print_json({"released": len(released)})
     else:
         click.echo(f"released {counted(len(released), 'key')}")
-    _say_others([key for key in keys if key not in released], nothing=not released)
-
-
-def _say_others(keys: list[str], *, nothing: bool) -> None:
-    """Name keys that were not there to be released.
-
-    Raises:
-        RelayError: it is all of them.
-    """
-    if not keys:
-        return
-    names = ", ".join(f'"{shown_key(key)}"' for key in keys)
-    text = f"no messages of these keys wait: {names}; relay keys blocked --all lists those that do"
-    if nothing:
-        raise RelayError(text)
-    click.echo(text, err=True)
+    if others := ", ".join(f'"{shown_key(key)}"' for key in keys if key not in released):
+        text = f"no messages of these keys wait: {others}; relay keys blocked --all lists those that do"
+        if not released:
+            raise RelayError(text)
+        click.echo(text, err=True)
 
 
 def _facts(key: WaitingKey) -> dict[str, Any]:
-    return {
-        "sink": key.sink,
-        "key": key.key,
-        "waiting": key.waiting,
-        "since": _time(key.since),
-        "retry_at": _time(key.retry_at),
-        "reason": key.reason,
-        "upto": key.upto,
-    }
+    return {**key._asdict(), "since": timestamp(key.since), "retry_at": key.retry_at and timestamp(key.retry_at)}
 
 
 def _row(key: WaitingKey) -> tuple[str, ...]:
-    reason = one_line(key.reason or "")
-    retry = _time(key.retry_at) or "when released"
-    return (key.sink, shown_key(key.key), f"{key.waiting:,}", str(_time(key.since)), retry, reason)
-
-
-def _time(time: datetime | None) -> str | None:
-    return None if time is None else time.isoformat(timespec="seconds").replace("+00:00", "Z")
+    retry = timestamp(key.retry_at) if key.retry_at else "when released"
+    return (key.sink, shown_key(key.key), f"{key.waiting:,}", timestamp(key.since), retry, one_line(key.reason or ""))

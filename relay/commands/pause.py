@@ -8,6 +8,7 @@ from relay.commands import Globals
 from relay.commands.common import database_of, unknown_sink
 from relay.commands.sinks_table import age
 from relay.errors import UsageError
+from relay.statements import statement
 from relay.tables import one_line
 
 
@@ -17,8 +18,6 @@ from relay.tables import one_line
 @click.pass_obj
 def pause(options: Globals, sink: str, reason: str) -> None:
     """Stop deliveries to a sink. What is claimed is still sent; new messages wait."""
-    from relay.statements import statement
-
     reason = one_line(reason)
     if not reason:
         raise UsageError("expected a reason, got an empty text")
@@ -33,8 +32,6 @@ def pause(options: Globals, sink: str, reason: str) -> None:
 @click.pass_obj
 def resume(options: Globals, sink: str) -> None:
     """Resume deliveries to a sink."""
-    from relay.statements import statement
-
     with database_of(options, "relay resume") as (database, _):
         before = database.query(statement("admin/resume_sink"), {"sink": sink})
         if not before:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import click
 
 from relay.commands import Globals
-from relay.commands.common import confirm, database_of, print_json, unknown_sink
+from relay.commands.common import confirm, database_of, print_json, say, unknown_sink
 from relay.tables import counted, progress
 
 MOST = 1024
@@ -30,7 +28,6 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
     """
     from relay.admin import reshard as work
 
-    say = partial(click.echo, err=True)
     moved = 0
     with database_of(options, "relay reshard", timeout=LONGEST_LOOK_S) as (database, settings):
         there = work.look(database, sink)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import click
 
 from relay.commands import Globals
+from relay.config.tree import nearest
+from relay.errors import UsageError
 
 
 @click.command()
@@ -20,8 +22,6 @@ def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None,
 
     A first SIGTERM or Ctrl-C finishes what is claimed; a second one gives it back and leaves at once.
     """
-    from relay.config.tree import nearest
-    from relay.errors import UsageError
     from relay.process.service import Service
     from relay.telemetry.logs import configure
     from sinks.quantities import parse_duration
@@ -29,9 +29,7 @@ def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None,
     settings = options.usable()
     for sink in sinks:
         if sink not in settings.shards:
-            raise UsageError(
-                f'--sink: expected a configured sink ({nearest(sink, list(settings.shards))}), got "{sink}"'
-            )
+            raise UsageError(f'--sink: expected a configured sink ({nearest(sink, settings.shards)}), got "{sink}"')
     try:
         grace_s = parse_duration(grace)
     except ValueError as error:

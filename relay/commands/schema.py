@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from contextlib import closing
-from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from relay.commands import Globals
-from relay.commands.common import open_database
+from relay.commands.common import open_database, say
+from relay.database import migrations
 from relay.errors import CheckFailed, SchemaMismatch, UsageError
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ LONGEST_MIGRATION_S = 24 * 3600.0
 @click.pass_obj
 def migrate(options: Globals, sql: bool, after: int | None, check: bool) -> None:
     """Create or upgrade the schema "relay". Safe to run by several at once, and when it is up to date."""
-    from relay.database import migrations, schema
+    from relay.database import schema
 
     if sql and check:
         raise UsageError("expected --sql or --check, got both")
@@ -39,15 +39,13 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool) -> None
     if sql:
         click.echo(migrations.script([file for file in files if file.version > (after or 0)]), nl=False)
         return
-    settings = options.base()
-    database = open_database(settings, name="relay migrate", timeout=LONGEST_MIGRATION_S, needs="owner")
+    database = open_database(options.base(), name="relay migrate", timeout=LONGEST_MIGRATION_S, needs="owner")
     with closing(database):
         if check:
             _check(database)
-            return
-        applied = schema.migrate(database, say=partial(click.echo, err=True))
-    for migration in applied:
-        click.echo(f"applied {migration}")
+        else:
+            for migration in schema.migrate(database, say=say):
+                click.echo(f"applied {migration}")
     click.echo(f'schema "relay" is up to date: version {newest}')
 
 
@@ -55,15 +53,13 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool) -> None
 @click.option("--sql", is_flag=True, help="Print the SQL. Needs no database.")
 def grants(sql: bool) -> None:
     """Print what gives the roles relay_writer and relay_worker their rights. `relay migrate` grants the same."""
-    from relay.database import migrations
-
     if not sql:
         raise UsageError("expected --sql: this only prints SQL, for psql; to grant it: relay migrate")
     click.echo(migrations.grants(), nl=False)
 
 
 def _check(database: Database) -> None:
-    from relay.database import migrations, schema
+    from relay.database import schema
 
     try:
         todo = [f"{migration} is to be applied" for migration in migrations.missing(database.query)]
@@ -72,4 +68,3 @@ def _check(database: Database) -> None:
     todo += [f"index {name} was left half-built" for name in schema.invalid_indexes(database)]
     if todo:
         raise CheckFailed(f"{'; '.join(todo)}; run: relay migrate")
-    click.echo(f'schema "relay" is up to date: version {migrations.migrations()[-1].version}')

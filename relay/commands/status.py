@@ -13,7 +13,7 @@ from relay.commands.common import database_of, print_json
 from relay.commands.parameters import duration
 from relay.commands.sinks_table import TITLES, age, cells, narrow, reasons
 from relay.errors import CheckFailed, UsageError
-from relay.tables import counted, one_line
+from relay.tables import counted, one_line, print_table
 
 if TYPE_CHECKING:
     from relay.admin.status import RelayStatus, SinkStatus, Status
@@ -72,18 +72,12 @@ def status(
 
 
 def _refuse_idle(option: str, *, needs: str, given: bool) -> None:
-    """Refuse an option that would do nothing.
-
-    Raises:
-        UsageError: it was given without the one that it belongs to.
-    """
+    """Refuse an option that would do nothing without the one that it belongs to."""
     if not given and click.get_current_context().get_parameter_source(option) is not ParameterSource.DEFAULT:
         raise UsageError(f"expected --{option.replace('_', '-')} with --{needs}, got it alone")
 
 
 def _print(now: Status) -> None:
-    from relay.tables import print_table
-
     if sys.stdout.isatty():
         print_table(*narrow(now.sinks))
         _say(*reasons(now.sinks))
@@ -120,36 +114,18 @@ def _say(*lines: str) -> None:
 
 
 def _document(now: Status) -> dict[str, Any]:
-    sinks = {sink.name: _facts(sink) for sink in now.sinks}
+    sinks: dict[str, dict[str, Any]] = {}
+    for sink in now.sinks:
+        unknown = {} if sink.known else {"unknown": True}
+        sinks[sink.name] = {**_facts(sink, "name", "known", "served"), "circuit": sink.circuit, **unknown}
     for one in now.unavailable:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
-    return {"sinks": sinks, "unrouted": now.unrouted, "relays": [_relay(relay) for relay in now.inventory]}
+    relays = [_facts(relay) if relay.adoptions else _facts(relay, "adoptions") for relay in now.inventory]
+    return {"sinks": sinks, "unrouted": now.unrouted, "relays": relays}
 
 
-def _relay(relay: RelayStatus) -> dict[str, Any]:
-    facts = {**relay._asdict(), "up_seconds": round(relay.up_seconds, 3), "seen_seconds": round(relay.seen_seconds, 3)}
-    return {key: value for key, value in facts.items() if key != "adoptions" or value}
-
-
-def _facts(sink: SinkStatus) -> dict[str, Any]:
-    facts = {
-        "due": sink.due,
-        "scheduled": sink.scheduled,
-        "later": sink.later,
-        "retrying": sink.retrying,
-        "held": sink.held,
-        "keys": sink.keys,
-        "claimed": sink.claimed,
-        "dead": sink.dead,
-        "oldest_due_seconds": _rounded(sink.oldest_due_seconds),
-        "paused": sink.paused,
-        "paused_seconds": _rounded(sink.paused_seconds),
-        "circuit": sink.circuit,
-        "circuit_reason": sink.circuit_reason,
-    }
-    return facts if sink.known else {**facts, "unknown": True}
-
-
-def _rounded(seconds: float | None) -> float | None:
-    return None if seconds is None else round(seconds, 3)
+def _facts(row: SinkStatus | RelayStatus, *left_out: str) -> dict[str, Any]:
+    """Its fields, with seconds rounded to milliseconds."""
+    facts = {name: value for name, value in row._asdict().items() if name not in left_out}
+    return {name: round(value, 3) if isinstance(value, float) else value for name, value in facts.items()}

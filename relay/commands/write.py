@@ -8,15 +8,19 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 import click
 
+from relay import Event, Job, RawJson, enqueue_many, publish_many
 from relay.commands import Globals
-from relay.commands.common import open_database, print_json
-from relay.commands.parameters import header, moment
+from relay.commands.common import applied_sinks, open_database, print_json, say
+from relay.commands.parameters import header, moment, stacked
+from relay.config.tree import nearest
+from relay.database.migrations import refuse_foreign
 from relay.errors import ActionRequired, InvalidMessage, RelayError, UsageError
+from relay.tables import shown
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
@@ -28,7 +32,6 @@ BATCH_LINES = 1000
 POSITION = re.compile(r"(?:events|jobs)\[(\d+)\]\.")
 """How the write side says which of many messages an error is about."""
 
-F = TypeVar("F", bound=Callable[..., Any])
 Write = Callable[[Any, Sequence[Any]], Sequence[UUID | None]]
 
 
@@ -39,32 +42,26 @@ class Line(NamedTuple):
     text: bytes
 
 
-def _common(command: F) -> F:
-    """The options of both commands."""
-    for decorate in (
-        click.option("--json", "as_json", is_flag=True, help="One JSON document."),
-        click.option("--sink", metavar="NAME", help="Skip the routes, send it there; to several: NAME,NAME."),
-        click.option(
-            "--header",
-            "headers",
-            type=header,
-            multiple=True,
-            metavar="NAME=TEXT",
-            help="A header; NAME:=JSON where the value is no text. May be repeated.",
-        ),
-        click.option("--key", metavar="TEXT", help="Ordering key."),
-        click.option(
-            "--dedupe-key", metavar="TEXT", help="Do nothing where a live message has it; then prints: duplicate."
-        ),
-        click.option(
-            "--max-attempts", type=click.IntRange(1), metavar="N", help="Dead after so many. Default: as its sink says."
-        ),
-        click.option(
-            "--run-at", type=moment, metavar="TIME", help="Not before: 5m (from now), or 2026-01-31T12:00:00Z."
-        ),
-    ):
-        command = decorate(command)
-    return command
+_common = stacked(
+    click.option("--run-at", type=moment, metavar="TIME", help="Not before: 5m (from now), or 2026-01-31T12:00:00Z."),
+    click.option(
+        "--max-attempts", type=click.IntRange(1), metavar="N", help="Dead after so many. Default: as its sink says."
+    ),
+    click.option(
+        "--dedupe-key", metavar="TEXT", help="Do nothing where a live message has it; then prints: duplicate."
+    ),
+    click.option("--key", metavar="TEXT", help="Ordering key."),
+    click.option(
+        "--header",
+        "headers",
+        type=header,
+        multiple=True,
+        metavar="NAME=TEXT",
+        help="A header; NAME:=JSON where the value is no text. May be repeated.",
+    ),
+    click.option("--sink", metavar="NAME", help="Skip the routes, send it there; to several: NAME,NAME."),
+    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
+)
 
 
 @click.command()
@@ -75,10 +72,6 @@ def _common(command: F) -> F:
 @click.pass_obj
 def publish(options: Globals, /, payload: str, message_id: UUID | None, as_json: bool, **fields: Any) -> None:
     """Write a message; print its message id. PAYLOAD is JSON; -: one a line from standard input."""
-    from relay.write.json_text import RawJson
-    from relay.write.messages import Event
-    from relay.write.outbox import publish_many
-
     if payload == LINES and message_id is not None:
         raise UsageError("expected one message with --message-id, got standard input")
     event = partial(Event, message_id=message_id, **_fields(payload, fields))
@@ -92,10 +85,6 @@ def publish(options: Globals, /, payload: str, message_id: UUID | None, as_json:
 @click.pass_obj
 def enqueue(options: Globals, /, args: str, as_json: bool, **fields: Any) -> None:
     """Write a job; print its message id. ARGS is a JSON array; -: one a line from standard input."""
-    from relay.write.json_text import RawJson
-    from relay.write.messages import Job
-    from relay.write.outbox import enqueue_many
-
     job = partial(Job, **_fields(args, fields))
     _write(options, fields["sink"], args, as_json, enqueue_many, lambda text: job(args=RawJson(text)))
 
@@ -110,32 +99,18 @@ def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | No
     """Say which of these sinks nobody delivers. Not an error: another relay's configuration may have it."""
     if not sinks:
         return
-    from relay.config.tree import nearest
-    from relay.tables import shown
-
-    applied = _applied(database)
-    known, where = (list(settings.shards), "configured here") if applied is None else (applied, "applied")
+    try:
+        known, where = applied_sinks(database), "applied"
+    except ActionRequired:  # This role may not read them.
+        known, where = list(settings.shards), "configured here"
     for name in filter(None, sinks.split(",")):
         if name not in known:
-            others = nearest(name, known)
-            click.echo(f'sink "{shown(name)}" is not {where} ({others}): its messages wait until it is', err=True)
-
-
-def _applied(database: Database) -> list[str] | None:
-    """The sinks of the database; None where this role may not read them."""
-    from relay.statements import statement
-
-    try:
-        return [name for name, *_ in database.query(statement("admin/apply/configured_sinks"))]
-    except ActionRequired:
-        return None
+            say(f'sink "{shown(name)}" is not {where} ({nearest(name, known)}): its messages wait until it is')
 
 
 def _write(
     options: Globals, sink: str | None, given: str, as_json: bool, many: Write, made: Callable[[str], Any]
 ) -> None:
-    from relay.database.migrations import refuse_foreign
-
     settings = options.base()
     with closing(open_database(settings, name="relay write", needs="relay_writer")) as database:
         # The schema's version is not asked for: a role that may only insert could not read it.
@@ -162,8 +137,9 @@ def _write_one(database: Database, as_json: bool, many: Write, message: Any) -> 
 def _write_lines(database: Database, as_json: bool, many: Write, made: Callable[[str], Any]) -> None:
     """A transaction a batch: what was printed is committed, whatever comes after."""
     written: list[UUID | None] = []
+    lines = (Line(number, text.strip()) for number, text in enumerate(sys.stdin.buffer, 1) if text.strip())
     try:
-        for batch in _batches(sys.stdin.buffer):
+        while batch := list(islice(lines, BATCH_LINES)):
             with _told_by_line(batch), database.transaction() as conn:
                 message_ids = many(conn, [made(line.text.decode()) for line in batch])
             if as_json:
@@ -173,12 +149,6 @@ def _write_lines(database: Database, as_json: bool, many: Write, made: Callable[
     finally:
         if as_json:
             print_json([{"message_id": message_id} for message_id in written])
-
-
-def _batches(stream: BinaryIO) -> Iterator[list[Line]]:
-    lines = (Line(number, text.strip()) for number, text in enumerate(stream, 1) if text.strip())
-    while batch := list(islice(lines, BATCH_LINES)):
-        yield batch
 
 
 @contextmanager

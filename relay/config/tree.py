@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Collection
 from typing import Any, Final
 
 KeyPath = tuple[str | int, ...]
@@ -54,7 +54,7 @@ def put(tree: Any, path: KeyPath, value: Any) -> None:
     tree[path[-1]] = value
 
 
-def nearest(word: str, known: Sequence[str]) -> str:
+def nearest(word: str, known: Collection[str]) -> str:
     """How to name what was meant: the nearest known word, or all of them where none is near."""
     # Imported here because only a mistake needs it.
     from difflib import get_close_matches

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from relay.commands import Globals
-from relay.commands.common import confirm, print_json
+from relay.commands.common import confirm, print_json, say
 from relay.commands.cutover.adoption import adoption_of
 from relay.commands.cutover.show import leaks, status
 from relay.errors import CheckFailed, RelayError, UsageError
@@ -47,7 +46,6 @@ def shadow(options: Globals, name: str, off: bool) -> None:
     """
     from relay.cutover.shadow import missing_rights, turn_off, turn_on
 
-    say = partial(click.echo, err=True)
     with adoption_of(options, name) as (database, adoption, sink):
         if off:
             click.echo(f"shadow copies are off; discarded unsent: {turn_off(database, adoption, say):,}")
@@ -97,7 +95,6 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
     from relay.cutover.standing import count_messages
     from relay.cutover.steps import running_state
 
-    say = partial(click.echo, err=True)
     with adoption_of(options, name) as (database, adoption, sink):
         running_state(database, name)
         ours = count_messages(database, adoption)

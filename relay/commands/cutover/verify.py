@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,9 +12,6 @@ from relay.commands.cutover.adoption import adoption_of, sink_of, utc
 from relay.commands.parameters import duration, moment
 from relay.errors import CheckFailed
 from relay.tables import print_table
-
-if TYPE_CHECKING:
-    pass
 
 
 @click.command()

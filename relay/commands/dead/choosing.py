@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from relay.commands.parameters import moment
+from relay.commands.parameters import moment, stacked
 from relay.errors import UsageError
 from relay.tables import cut
 
@@ -34,24 +33,15 @@ class MessageId(click.ParamType[int]):
 
 ID = MessageId()
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-def filters(command: F) -> F:
-    """The options that choose dead messages."""
-    for decorate in reversed(
-        [
-            click.argument("ids", nargs=-1, type=ID, metavar="[ID]..."),
-            click.option("--sink", metavar="NAME", help="Of this sink."),
-            click.option("--kind", metavar="PATTERN", help="Of these kinds: * any run of characters, ? one."),
-            click.option("--error", metavar="TEXT", help="Whose error contains this text."),
-            click.option("--since", type=moment, metavar="TIME", help="Dead since: 2h (ago), or 2026-01-31T12:00:00Z."),
-            click.option("--until", type=moment, metavar="TIME", help="Dead before, written in the same ways."),
-            click.option("--all", "everything", is_flag=True, help="All of them."),
-        ]
-    ):
-        command = decorate(command)
-    return command
+filters = stacked(
+    click.argument("ids", nargs=-1, type=ID, metavar="[ID]..."),
+    click.option("--sink", metavar="NAME", help="Of this sink."),
+    click.option("--kind", metavar="PATTERN", help="Of these kinds: * any run of characters, ? one."),
+    click.option("--error", metavar="TEXT", help="Whose error contains this text."),
+    click.option("--since", type=moment, metavar="TIME", help="Dead since: 2h (ago), or 2026-01-31T12:00:00Z."),
+    click.option("--until", type=moment, metavar="TIME", help="Dead before, written in the same ways."),
+    click.option("--all", "everything", is_flag=True, help="All of them."),
+)
 
 
 def asked_of(

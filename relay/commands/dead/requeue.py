@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from relay.commands import Globals
 from relay.commands.common import confirm, database_of, print_json
 from relay.commands.dead.choosing import asked_of, filters
+from relay.commands.parameters import stacked
 from relay.errors import RelayError, UsageError
 from relay.tables import counted, progress, shown, shown_key
 
@@ -21,18 +21,11 @@ if TYPE_CHECKING:
 LOOK_EVERY_S = 0.5
 LINES = 20
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-def _changes(command: F) -> F:
-    """The options of whatever changes many messages."""
-    for decorate in (
-        click.option("--json", "as_json", is_flag=True, help="One JSON document."),
-        click.option("--dry-run", is_flag=True, help="Only say how many."),
-        click.option("--yes", is_flag=True, help="Do not ask."),
-    ):
-        command = decorate(command)
-    return command
+_changes = stacked(
+    click.option("--yes", is_flag=True, help="Do not ask."),
+    click.option("--dry-run", is_flag=True, help="Only say how many."),
+    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
+)
 
 
 @click.command()
@@ -42,15 +35,7 @@ def _changes(command: F) -> F:
 @_changes
 @click.pass_obj
 def requeue(
-    options: Globals,
-    /,
-    yes: bool,
-    dry_run: bool,
-    as_json: bool,
-    everything: bool,
-    again: bool,
-    wait: bool,
-    **asked: Any,
+    options: Globals, /, yes: bool, dry_run: bool, as_json: bool, again: bool, wait: bool, **asked: Any
 ) -> None:
     """Make dead messages live again.
 
@@ -63,7 +48,7 @@ def requeue(
     from relay.admin.dead import pages, requeue
 
     with database_of(options, "relay dead requeue") as (database, _):
-        chosen, matched, missing = _choose(database, "requeue", yes or dry_run, everything, asked)
+        chosen, matched, missing = _choose(database, "requeue", sure=yes or dry_run, **asked)
         found, requeued, sinks = 0, list[int](), set[str]()
         if not dry_run:
             with progress("requeued", matched) as advance:
@@ -78,11 +63,8 @@ def requeue(
         document = {"matched": matched, "requeued": len(requeued), "skipped": skipped, "dry_run": dry_run}
         print_json(document | (outcome._asdict() if outcome else {}))
     else:
-        click.echo(
-            f"would requeue {counted(matched, 'message')}"
-            if dry_run
-            else f"requeued {counted(len(requeued), 'message')}"
-        )
+        verb, number = ("would requeue", matched) if dry_run else ("requeued", len(requeued))
+        click.echo(f"{verb} {counted(number, 'message')}")
         if skipped:
             click.echo(
                 f"{counted(skipped, 'message')} stayed dead: a live message has the same dedupe_key, "
@@ -100,12 +82,12 @@ def requeue(
 @filters
 @_changes
 @click.pass_obj
-def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, everything: bool, **asked: Any) -> None:
+def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **asked: Any) -> None:
     """Delete dead messages for good. A key that one of them blocks goes on waiting until it is released."""
     from relay.admin.dead import discard, pages
 
     with database_of(options, "relay dead discard") as (database, _):
-        chosen, matched, missing = _choose(database, "discard", yes or dry_run, everything, asked)
+        chosen, matched, missing = _choose(database, "discard", sure=yes or dry_run, **asked)
         discarded, blocked = 0, list[tuple[str, str]]()
         if not dry_run:
             with progress("discarded", matched) as advance:
@@ -118,16 +100,14 @@ def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, everyt
         keys = [{"sink": sink, "key": key} for sink, key in blocked]
         print_json({"matched": matched, "discarded": discarded, "dry_run": dry_run, "blocked_keys": keys})
     else:
-        what = (
-            f"would discard {counted(matched, 'message')}" if dry_run else f"discarded {counted(discarded, 'message')}"
-        )
-        click.echo(what)
+        verb, number = ("would discard", matched) if dry_run else ("discarded", discarded)
+        click.echo(f"{verb} {counted(number, 'message')}")
         _say_blocked(blocked)
     _check_all_found(missing)
 
 
 def _choose(
-    database: Database, verb: str, sure: bool, everything: bool, asked: dict[str, Any]
+    database: Database, verb: str, *, sure: bool, everything: bool, **asked: Any
 ) -> tuple[Filters, int, list[int]]:
     """Which messages, how many, and which ids are none of them; asks whether that is meant."""
     from relay.admin.dead import Filters, count, unknown
@@ -142,10 +122,6 @@ def _choose(
 
 
 def _check_all_found(missing: list[int]) -> None:
-    """
-    Raises:
-        RelayError: an id was given that no dead message has, or that the filters leave out.
-    """
     if missing:
         named = ", ".join(map(str, missing[:LINES]))
         more = f" and {len(missing) - LINES:,} more" if len(missing) > LINES else ""

@@ -16,7 +16,7 @@ from relay.commands.common import database_of, print_json
 from relay.commands.dead.choosing import ID, asked_of, filters
 from relay.commands.dead.requeue import discard, requeue
 from relay.errors import RelayError
-from relay.tables import cut, one_line, shown
+from relay.tables import cut, one_line, print_table, shown, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.dead import DeadMessage, Details
@@ -29,13 +29,9 @@ LONGEST_FACT = 2000
 """Characters of a line that `show` prints, but for what the message carries."""
 
 
-@click.group()
+@click.group(commands=[requeue, discard])
 def dead() -> None:
     """List, show, requeue or discard dead messages."""
-
-
-dead.add_command(requeue)
-dead.add_command(discard)
 
 
 @dead.command("list")
@@ -64,8 +60,6 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
         unknown = f": no sink is called {sink}" if sink is not None and sink not in settings.shards else ""
         click.echo(f"no dead messages{unknown}")
         return
-    from relay.tables import print_table
-
     print_table(TITLES, [_row(message) for message in rows])
     if more:
         click.echo(f"there are more: --after {rows[-1].id}, or --all", err=True)
@@ -97,10 +91,9 @@ def show(options: Globals, id: int, payload: bool, as_json: bool) -> None:
 
 
 def _row(message: DeadMessage) -> tuple[str, ...]:
-    died_at = message.died_at.isoformat(timespec="seconds").replace("+00:00", "Z")
     error = cut(one_line(message.error), LONGEST_ERROR)
     kind, key = cut(message.kind, LONGEST_TEXT), cut(message.key or "", LONGEST_TEXT)
-    return (str(message.id), message.sink, kind, key, str(message.attempts), died_at, error)
+    return (str(message.id), message.sink, kind, key, str(message.attempts), timestamp(message.died_at), error)
 
 
 def _beginning(text: str) -> str:
