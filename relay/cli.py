@@ -37,7 +37,7 @@ COMMANDS: Final = {
     "config": Lazy("config:config", "Check or show the configuration."),
     "run": Lazy("run:run", "Deliver messages until stopped."),
     "status": Lazy("status:status", "Show the backlog of each sink."),
-    "dead": Lazy("dead:dead", "List, show, requeue or discard dead messages."),
+    "dead": Lazy("dead.show:dead", "List, show, requeue or discard dead messages."),
     "pause": Lazy("pause:pause", "Stop deliveries to a sink."),
     "resume": Lazy("pause:resume", "Resume deliveries to a sink."),
     "keys": Lazy("keys:keys", "List and release keys whose messages wait for an earlier one."),

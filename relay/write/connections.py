@@ -188,12 +188,8 @@ def _sqlalchemy_session(session: Any, calls: Sequence[Call], required: bool) -> 
 
 
 async def _sqlalchemy_async(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
-    answers: list[Rows] = await conn.run_sync(_sqlalchemy, calls, required)
-    return answers
-
-
-async def _sqlalchemy_async_session(session: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
-    answers: list[Rows] = await session.run_sync(_sqlalchemy_session, calls, required)
+    # `run_sync` of a connection passes a connection, that of a session a session.
+    answers: list[Rows] = await conn.run_sync(run, calls, require_transaction=required)
     return answers
 
 
@@ -228,8 +224,8 @@ _DRIVERS: Final[dict[tuple[str, str], Driver | str]] = {
     ("sqlalchemy", "Session"): _sqlalchemy_session,
     ("sqlalchemy", "scoped_session"): _sqlalchemy_session,
     ("sqlalchemy", "AsyncConnection"): _sqlalchemy_async,
-    ("sqlalchemy", "AsyncSession"): _sqlalchemy_async_session,
-    ("sqlalchemy", "async_scoped_session"): _sqlalchemy_async_session,
+    ("sqlalchemy", "AsyncSession"): _sqlalchemy_async,
+    ("sqlalchemy", "async_scoped_session"): _sqlalchemy_async,
     ("django", "BaseDatabaseWrapper"): _django,
     ("django", "ConnectionProxy"): _django,
     ("django", "CursorWrapper"): "db",

@@ -90,28 +90,24 @@ def item(made: type[_Item], given: Any, path: str) -> _Item:
     )
 
 
-def made(function: str, of: type[_Item], given: Mapping[str, Any]) -> _Item:
-    """An `Event` or a `Job` from the arguments of a function. Raises TypeError for one that it does not take."""
+def one_row(function: str, of: type[_Item], given: Mapping[str, Any]) -> list[Row]:
+    """The row of a function's arguments. Raises TypeError for one that it does not take, and as `row_of`."""
     names = [field.name for field in fields(of)]
     others = [name for name in given if name not in names]
     if others:
         raise TypeError(f"{function}(): expected arguments among {', '.join(names)}, got {', '.join(others)}")
-    return of(**given)
+    return [row_of(of(**given))]
 
 
-def listed(given: Any, of: type[_Item], path: str) -> Iterable[Any]:
-    """What was given to write many messages.
-
-    Raises:
-        InvalidMessage: it is not many of them: one, or nothing that can be gone through.
-    """
+def many_rows(given: Any, of: type[_Item], path: str) -> list[Row]:
+    """A row for each of many messages. Raises InvalidMessage if they are not many, and as `item` and `row_of`."""
     if isinstance(given, (Event, Job, Mapping, str, bytes)) or not isinstance(given, Iterable):
         raise InvalidMessage(f"{path}: expected a list of {of.__name__}s, got one {type(given).__name__}")
-    return given
+    return [row_of(item(of, one, f"{path}[{at}]"), f"{path}[{at}].") for at, one in enumerate(given)]
 
 
-def event_row(event: Event, path: str = "") -> Row:
-    """The event as a row.
+def row_of(message: Event | Job, path: str = "") -> Row:
+    """The event or the job as a row.
 
     Args:
         path: what stands before the fields' names in an error: `events[3].`.
@@ -119,19 +115,12 @@ def event_row(event: Event, path: str = "") -> Row:
     Raises:
         InvalidMessage: a field is not what it should be; names it.
     """
-    body = bytes(event.payload) if isinstance(event.payload, (bytes, bytearray, memoryview)) else None
-    payload = json_text(event.payload, f"{path}payload") if body is None else None
-    return _row(event, path, payload, body, event.message_id)
-
-
-def job_row(job: Job, path: str = "") -> Row:
-    """The job as a row. Arguments and errors as for `event_row`."""
-    return _row(job, path, json_text(job.args, f"{path}args"), None, None)
-
-
-def _row(
-    message: Event | Job, path: str, payload: str | None, body: bytes | None, message_id: UUID | str | None
-) -> Row:
+    if isinstance(message, Job):
+        payload, body, message_id = json_text(message.args, f"{path}args"), None, None
+    elif isinstance(message.payload, (bytes, bytearray, memoryview)):
+        payload, body, message_id = None, bytes(message.payload), message.message_id
+    else:
+        payload, body, message_id = json_text(message.payload, f"{path}payload"), None, message.message_id
     run_at, delay = _when(message.run_at, f"{path}run_at")
     return Row(
         kind=_kind(message.kind, f"{path}kind"),

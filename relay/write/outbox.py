@@ -14,10 +14,9 @@ from typing import Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, overloa
 from uuid import UUID
 
 from relay.write.calls import Ids, write
-from relay.write.messages import Event, Job, Row, event_row, item, job_row, listed, made
+from relay.write.messages import Event, Job, Row, many_rows, one_row
 
 T = TypeVar("T")
-M = TypeVar("M", Event, Job)
 Answer: TypeAlias = Coroutine[Any, Any, T]
 Events: TypeAlias = Iterable[Event | Mapping[str, Any] | tuple[Any, ...]]
 Jobs: TypeAlias = Iterable[Job | Mapping[str, Any] | tuple[Any, ...]]
@@ -92,7 +91,7 @@ def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = T
         NoTransaction: the connection would commit at once.
         UsageError: not a connection that can be written through.
     """
-    rows = [event_row(made("publish", Event, {"kind": kind, "payload": payload, **fields}))]
+    rows = one_row("publish", Event, {"kind": kind, "payload": payload, **fields})
     return write(conn, rows, _first, require_transaction=require_transaction)
 
 
@@ -106,7 +105,7 @@ def apublish(
 ) -> Answer[UUID | None]: ...
 def apublish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = True, **fields: Any) -> Answer[Any]:
     """As `publish`, for an asynchronous connection. Raises what is wrong with a field before it is awaited."""
-    rows = [event_row(made("apublish", Event, {"kind": kind, "payload": payload, **fields}))]
+    rows = one_row("apublish", Event, {"kind": kind, "payload": payload, **fields})
     return _awaitable(conn, rows, _first, require_transaction)
 
 
@@ -126,7 +125,7 @@ def enqueue(conn: Any, kind: str, args: Any, *, require_transaction: bool = True
 
     The other arguments, and the errors, are those of `publish`; there is no `message_id`.
     """
-    rows = [job_row(made("enqueue", Job, {"kind": kind, "args": args, **fields}))]
+    rows = one_row("enqueue", Job, {"kind": kind, "args": args, **fields})
     return write(conn, rows, _first, require_transaction=require_transaction)
 
 
@@ -134,7 +133,7 @@ def aenqueue(
     conn: Any, kind: str, args: Any, *, require_transaction: bool = True, **fields: Unpack[JobFields]
 ) -> Answer[UUID | None]:
     """As `enqueue`, for an asynchronous connection. Raises what is wrong with a field before it is awaited."""
-    rows = [job_row(made("aenqueue", Job, {"kind": kind, "args": args, **fields}))]
+    rows = one_row("aenqueue", Job, {"kind": kind, "args": args, **fields})
     return _awaitable(conn, rows, _first, require_transaction)
 
 
@@ -153,12 +152,12 @@ def publish_many(conn: Any, events: Events, *, require_transaction: bool = True)
 
     The errors are those of `publish`, with the event's position before the field: `events[3].payload`.
     """
-    return write(conn, _rows(events, Event, event_row, "events"), list, require_transaction=require_transaction)
+    return write(conn, many_rows(events, Event, "events"), list, require_transaction=require_transaction)
 
 
 def apublish_many(conn: Any, events: Events, *, require_transaction: bool = True) -> Answer[Ids]:
     """As `publish_many`, for an asynchronous connection."""
-    return _awaitable(conn, _rows(events, Event, event_row, "events"), list, require_transaction)
+    return _awaitable(conn, many_rows(events, Event, "events"), list, require_transaction)
 
 
 @overload
@@ -176,12 +175,12 @@ def enqueue_many(conn: Any, jobs: Jobs, *, require_transaction: bool = True) -> 
 
     The errors are those of `publish`, with the job's position before the field: `jobs[3].args`.
     """
-    return write(conn, _rows(jobs, Job, job_row, "jobs"), list, require_transaction=require_transaction)
+    return write(conn, many_rows(jobs, Job, "jobs"), list, require_transaction=require_transaction)
 
 
 def aenqueue_many(conn: Any, jobs: Jobs, *, require_transaction: bool = True) -> Answer[Ids]:
     """As `enqueue_many`, for an asynchronous connection."""
-    return _awaitable(conn, _rows(jobs, Job, job_row, "jobs"), list, require_transaction)
+    return _awaitable(conn, many_rows(jobs, Job, "jobs"), list, require_transaction)
 
 
 def _awaitable(conn: Any, rows: list[Row], answer: Callable[[Ids], T], require_transaction: bool) -> Answer[T]:
@@ -191,8 +190,3 @@ def _awaitable(conn: Any, rows: list[Row], answer: Callable[[Ids], T], require_t
 
 def _first(ids: Ids) -> Any:
     return ids[0]
-
-
-def _rows(items: Iterable[Any], of: type[M], row: Callable[[M, str], Row], name: str) -> list[Row]:
-    given = enumerate(listed(items, of, name))
-    return [row(item(of, one, f"{name}[{at}]"), f"{name}[{at}].") for at, one in given]

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from relay import Event, RawJson, set_json_default
 from relay.errors import InvalidMessage, RelayError
 from relay.write.json_text import check_text, json_text
-from relay.write.messages import event_row
+from relay.write.messages import row_of
 
 NUL = "expected text without the character U+0000 (NUL), got one at position 1"
 HALF = "expected Unicode text, got half a surrogate pair (U+D800)"
@@ -171,7 +171,7 @@ def test_an_application_may_say_how_its_values_are_written() -> None:
     value = {"id": UUID(int=1), "total": Decimal("9.90"), "at": [date(2026, 1, 31)]}
     expected = '{"id":"00000000-0000-0000-0000-000000000001","total":"9.90","at":["2026-01-31"]}'
     assert json_text(value, "payload") == expected
-    assert event_row(Event(kind="k", payload=value, headers=value)).headers == expected
+    assert row_of(Event(kind="k", payload=value, headers=value)).headers == expected
     for bad in ({"a": Path("x\0")}, {"a": Path("x\ud800")}):
         with pytest.raises(InvalidMessage, match=r"payload\.a: expected"):
             json_text(bad, "payload")

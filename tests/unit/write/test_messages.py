@@ -24,7 +24,7 @@ from relay import (
     publish_many,
 )
 from relay.errors import InvalidMessage
-from relay.write.messages import Row, batches, columns, event_row, item, job_row
+from relay.write.messages import Row, batches, columns, item, row_of
 
 ID = UUID("0c9a1e3a-0000-4000-8000-00000000002a")
 
@@ -46,7 +46,7 @@ class Nowhere(tzinfo):
 
 
 def test_an_event_becomes_text_and_bytes() -> None:
-    row = event_row(item(Event, (Kind.CREATED, {"id": 42}, "42", {"a": 1}, ID, "orders"), ""))
+    row = row_of(item(Event, (Kind.CREATED, {"id": 42}, "42", {"a": 1}, ID, "orders"), ""))
     assert row == Row(
         "order.created", "42", '{"id":42}', None, '{"a":1}', str(ID), True, None, None, None, None, "orders"
     )
@@ -55,18 +55,18 @@ def test_an_event_becomes_text_and_bytes() -> None:
 
 @pytest.mark.parametrize("payload", [b"\xff\xfe\x00", bytearray(b"\xff\xfe\x00"), memoryview(b"\xff\xfe\x00")])
 def test_bytes_are_a_body(payload: Any) -> None:
-    row = event_row(Event(kind="k", payload=payload))
+    row = row_of(Event(kind="k", payload=payload))
     assert (row.payload, row.body) == (None, b"\xff\xfe\x00")
 
 
 def test_null_is_a_payload() -> None:
-    assert event_row(Event(kind="k", payload=None)).payload == "null"
-    assert event_row(Event(kind="k", payload=RawJson(" null"))).payload == " null"
+    assert row_of(Event(kind="k", payload=None)).payload == "null"
+    assert row_of(Event(kind="k", payload=RawJson(" null"))).payload == " null"
 
 
 def test_message_ids_are_fresh_or_given() -> None:
-    assert event_row(Event(kind="k", payload=1)).message_id != event_row(Event(kind="k", payload=1)).message_id
-    assert event_row(Event(kind="k", payload=1, message_id=str(ID).upper())).message_id == str(ID)
+    assert row_of(Event(kind="k", payload=1)).message_id != row_of(Event(kind="k", payload=1)).message_id
+    assert row_of(Event(kind="k", payload=1, message_id=str(ID).upper())).message_id == str(ID)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_message_ids_are_fresh_or_given() -> None:
     ],
 )
 def test_a_time_is_a_point_or_a_delay(run_at: Any, expected: tuple[Any, Any]) -> None:
-    row = job_row(Job(kind="k", args=[], run_at=run_at))
+    row = row_of(Job(kind="k", args=[], run_at=run_at))
     assert (row.run_at, row.delay) == expected
 
 
@@ -99,7 +99,7 @@ def test_a_time_is_a_point_or_a_delay(run_at: Any, expected: tuple[Any, Any]) ->
 )
 def test_a_time_that_could_be_misread_is_refused(run_at: Any, fault: str) -> None:
     with pytest.raises(InvalidMessage, match=f"^run_at: {re.escape(fault)}"):
-        job_row(Job(kind="k", args=[], run_at=run_at))
+        row_of(Job(kind="k", args=[], run_at=run_at))
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_a_time_that_could_be_misread_is_refused(run_at: Any, fault: str) -> Non
 )
 def test_every_field_of_a_job_is_checked(fields: dict[str, Any], fault: str) -> None:
     with pytest.raises(InvalidMessage, match=f"^jobs\\[3\\]\\.{re.escape(fault)}"):
-        job_row(Job(**{"kind": "k", "args": [], **fields}), "jobs[3].")
+        row_of(Job(**{"kind": "k", "args": [], **fields}), "jobs[3].")
 
 
 @pytest.mark.parametrize(
@@ -152,11 +152,11 @@ def test_every_field_of_a_job_is_checked(fields: dict[str, Any], fault: str) -> 
 )
 def test_every_field_of_an_event_is_checked(fields: dict[str, Any], fault: str) -> None:
     with pytest.raises(InvalidMessage, match=f"^events\\[0\\]\\.{re.escape(fault)}"):
-        event_row(Event(**{"kind": "k", "payload": 1, **fields}), "events[0].")
+        row_of(Event(**{"kind": "k", "payload": 1, **fields}), "events[0].")
 
 
 def test_the_limits_of_the_schema_are_allowed() -> None:
-    job_row(Job(kind="é" * 255, args=[], max_attempts=2**31 - 1, dedupe_key="é" * 512, sink="a" * 63, key="k" * 8100))
+    row_of(Job(kind="é" * 255, args=[], max_attempts=2**31 - 1, dedupe_key="é" * 512, sink="a" * 63, key="k" * 8100))
 
 
 @pytest.mark.parametrize("given", [Event(kind="k", payload=1), ("k", 1), ["k", 1], {"kind": "k", "payload": 1}])
@@ -199,16 +199,16 @@ def test_one_message_where_many_are_expected_is_told_so(write: Any, many: str, g
 
 
 def test_a_column_of_nulls_costs_nothing() -> None:
-    found = columns([event_row(Event(kind="a", payload=1)), event_row(Event(kind="b", payload=b"2", key="key"))])
+    found = columns([row_of(Event(kind="a", payload=1)), row_of(Event(kind="b", payload=b"2", key="key"))])
     assert (found["kind"], found["key"], found["payload"]) == (["a", "b"], [None, "key"], ["1", None])
     assert (found["sink"], found["headers"], found["delay"]) == (None, None, None)
 
 
 def test_batches_hold_everything_once() -> None:
-    rows = [event_row(Event(kind=str(number), payload=number)) for number in range(5)]
+    rows = [row_of(Event(kind=str(number), payload=number)) for number in range(5)]
     assert [[row.kind for row in part] for part in batches(rows, 2)] == [["0", "1"], ["2", "3"], ["4"]]
 
 
 def test_several_sinks_are_named_as_in_sql() -> None:
-    assert event_row(Event(kind="k", payload=1, sink="orders,audit")).sink == "orders,audit"
-    assert job_row(Job(kind="k", args=[], sink="a")).sink == "a"
+    assert row_of(Event(kind="k", payload=1, sink="orders,audit")).sink == "orders,audit"
+    assert row_of(Job(kind="k", args=[], sink="a")).sink == "a"
