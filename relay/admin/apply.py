@@ -11,6 +11,7 @@ from typing import Any, LiteralString
 
 from psycopg import Connection
 
+from relay.admin import audit
 from relay.admin.difference import Difference, difference
 from relay.adopt.moving import like
 from relay.config.settings import UNROUTED, Settings
@@ -83,6 +84,7 @@ def _apply(database: Database, settings: Settings, may_remove: Collection[tuple[
             conn.execute(statement("admin/apply/lock_writers"))
             refuse(lambda sql, params: conn.execute(sql, params).fetchall(), changes)
         _write(conn, changes)
+        audit.record(conn, len(changes.sinks) + len(changes.routes))
     return changes
 
 

@@ -14,6 +14,7 @@ from uuid import UUID
 
 from psycopg import Connection
 
+from relay.admin import audit
 from relay.database.connection import Database
 from relay.database.locks import in_pieces
 from relay.database.unreadable import Unreadable, headers_of, text_of, time_of
@@ -165,6 +166,7 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
     def write(conn: Connection[Any], part: list[int]) -> tuple[int, list[int]]:
         row = conn.execute(statement("admin/dead/requeue"), {"ids": part, "again": again}).fetchone()
         found, moved = row or (0, [])
+        audit.record(conn, len(moved))
         return len(part) - found, moved
 
     done = in_pieces(database, write, ids, seconds=SEARCH_S)
@@ -173,7 +175,9 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
 
 def discard(database: Database, ids: list[int]) -> Discarded:
     """Delete them for good."""
-    rows = database.query(statement("admin/dead/discard"), {"ids": ids})
+    with database.transaction() as conn:
+        rows = conn.execute(statement("admin/dead/discard"), {"ids": ids}, binary=True).fetchall()
+        audit.record(conn, len(rows[0][0] or ()))
     encoding = database.encoding
     blocked = [(sink, text_of(key, encoding) or "") for _, sink, key in rows if sink is not None]
     return Discarded(rows[0][0] or [], blocked)

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
 
+from relay.admin import audit
 from relay.database.connection import Database
 from relay.database.unreadable import text_of, time_of
 from relay.statements import statement
@@ -54,4 +55,4 @@ def release(database: Database, *, sink: str | None, keys: Sequence[str] | None)
         keys: None: all that wait for a person.
     """
     params = {"sink": sink, "keys": None if keys is None else list(keys)}
-    return [row[0] for row in database.query(statement("admin/release_keys"), params)]
+    return [row[0] for row in audit.change(database, statement("admin/release_keys"), params)]

@@ -15,6 +15,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
+from relay.admin import audit
 from relay.database.connection import Database
 from relay.database.locks import Say, with_patience
 from relay.database.schema import set_missing
@@ -40,11 +41,12 @@ def look(database: Database, sink: str) -> tuple[int, int] | None:
     return shards[sink], live + dead
 
 
-def begin(database: Database, sink: str, shards: int, *, say: Say) -> int | None:
+def begin(database: Database, sink: str, shards: int, *, say: Say, audited: bool = True) -> int | None:
     """Stop claiming and count by the new number; return the old one, None where there is no such sink.
 
     Args:
         shards: 0: without order.
+        audited: False if the caller has recorded its own change.
         say: told what it waits for.
     """
 
@@ -54,6 +56,7 @@ def begin(database: Database, sink: str, shards: int, *, say: Say) -> int | None
         with database.transaction() as conn:
             conn.execute(statement("admin/apply/begin_apply"))
             row = conn.execute(statement("admin/reshard/begin_reshard"), {"sink": sink, "shards": shards}).fetchone()
+            audit.record(conn, int(audited and row is not None))
         return None if row is None else int(row[0])
 
     return with_patience(work, database, say)

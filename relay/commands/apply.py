@@ -10,6 +10,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.common import confirm, database_of, print_json, say
+from relay.commands.parameters import reason
 from relay.tables import counted
 
 if TYPE_CHECKING:
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 
 
 @click.command()
+@reason()
 @click.option("--dry-run", is_flag=True, help="Show the difference and change nothing.")
 @click.option("--yes", is_flag=True, help="Remove sinks and routes without a question.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")

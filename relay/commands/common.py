@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from relay.commands import Globals
+from relay.commands.parameters import REASON
 from relay.config.tree import nearest
 from relay.errors import RelayError, UsageError
 from relay.statements import statement
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
     from relay.database.connection import Database
     from relay.database.failures import Role
 
+UNAUDITED = ("yes", "as_json", "reason")
+"""Options that do not say what a command changes."""
 LONGEST_ANSWER_S = 10.0
 """So long a question waits for an answer where standard input is no terminal."""
 
@@ -52,6 +55,7 @@ def open_database(
 @contextmanager
 def database_of(options: Globals, name: str, timeout: float | None = None) -> Iterator[tuple[Database, BaseSettings]]:
     """The configured database, whose schema fits this release, for the length of a command; and the configuration.
+    Changes inside the block are audited as those of this command.
 
     Args:
         name: what `pg_stat_activity` shows.
@@ -60,12 +64,20 @@ def database_of(options: Globals, name: str, timeout: float | None = None) -> It
     Raises:
         SchemaMismatch: the schema is missing, older or newer.
     """
+    from relay.admin.audit import acting
     from relay.database.schema import check_version
 
     settings = options.base()
     with closing(open_database(settings, name=name, timeout=timeout)) as database:
         check_version(database)
-        yield database, settings
+        context = click.get_current_context()
+        given = {key: value for key, value in context.params.items() if key not in UNAUDITED and _is_given(value)}
+        with acting(context.command_path, given, context.meta.get(REASON)):
+            yield database, settings
+
+
+def _is_given(value: Any) -> bool:
+    return value is not None and value is not False and value != ()
 
 
 def applied_sinks(database: Database) -> list[str]:

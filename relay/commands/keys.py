@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from relay.commands import Globals
+from relay.commands import Globals, parameters
 from relay.commands.common import check_sink, database_of, print_json
 from relay.errors import RelayError, UsageError
 from relay.tables import counted, one_line, print_table, shown_key, timestamp
@@ -60,6 +60,7 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
 @click.option("--sink", metavar="NAME", help="Of this sink; may be left out only with --all.")
 @click.option("--all", "everything", is_flag=True, help="All that wait for an operator.")
+@parameters.reason()
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
 def release(options: Globals, keys: tuple[str, ...], sink: str | None, everything: bool, as_json: bool) -> None:

@@ -10,12 +10,33 @@ from typing import Any
 
 import click
 
+from relay.errors import UsageError
+from relay.tables import one_line
+
+REASON = "relay.reason"
+"""Where the context keeps `--reason`."""
+
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
 def stacked(*options: Decorator) -> Decorator:
     """One decorator for several options, which `--help` lists in this order."""
     return lambda command: reduce(lambda inner, option: option(inner), reversed(options), command)
+
+
+def reason(*, required: bool = False) -> Decorator:
+    """`--reason`, for the audit log. Only a command that requires it gets it as an argument."""
+
+    def remember(ctx: click.Context, _: click.Parameter, text: str | None) -> str | None:
+        line = ctx.meta[REASON] = None if text is None else one_line(text)
+        if line == "":
+            raise UsageError("expected a reason, got an empty text")
+        return line
+
+    shown = "relay status and relay audit show it" if required else "relay audit shows it"
+    return click.option(
+        "--reason", required=required, expose_value=required, callback=remember, metavar="TEXT", help=f"Why; {shown}."
+    )
 
 
 def duration(text: str) -> float:

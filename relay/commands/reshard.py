@@ -6,6 +6,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.common import confirm, database_of, print_json, say, unknown_sink
+from relay.commands.parameters import reason
 from relay.tables import counted, progress
 
 MOST = 1024
@@ -16,6 +17,7 @@ LONGEST_LOOK_S = 3600.0
 @click.command()
 @click.argument("sink")
 @click.argument("shards", type=click.IntRange(0, MOST), metavar="N")
+@reason()
 @click.option("--dry-run", is_flag=True, help="Only say what would be done.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")

@@ -87,7 +87,7 @@ def _halted(database: Database, sink: str, say: Say) -> Iterator[Version]:
     shards, _ = there
     # Open transactions of writers matter only to a reshard, which may be what has halted the sink before.
     was_halted = bool(database.query(statement("cutover/rollback/halted"), {"sink": sink}))
-    reshard.begin(database, sink, shards, say=say)
+    reshard.begin(database, sink, shards, say=say, audited=False)
     version: Version = []
     resumed = False
     try:

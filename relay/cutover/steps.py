@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
-import os
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -13,6 +11,7 @@ from typing import Any, NamedTuple
 import psycopg
 from psycopg.types.json import Jsonb
 
+from relay.admin import audit
 from relay.adopt import catalog
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -146,7 +145,9 @@ def _locked(database: Database, adoption: str) -> Iterator[psycopg.Connection[An
 
 def log(conn: psycopg.Connection[Any], adoption: str, step: str, figures: Mapping[str, Any]) -> int:
     """Write a line of `relay.cutover_log`; returns its id."""
-    asked = {"adoption": adoption, "step": step, "person": _person(), "details": Jsonb(dict(figures))}
+    audit.record(conn, 1)
+    person = f"{audit.os_user()}@{socket.gethostname()}"
+    asked = {"adoption": adoption, "step": step, "person": person, "details": Jsonb(dict(figures))}
     ((line,),) = conn.execute(statement("cutover/write_log"), asked)
     return int(line)
 
@@ -154,11 +155,3 @@ def log(conn: psycopg.Connection[Any], adoption: str, step: str, figures: Mappin
 def add_figures(database: Database, line: int, figures: Mapping[str, Any]) -> None:
     """Figures come after their step: counting a large table must not delay a pause."""
     database.run(statement("cutover/add_figures"), {"id": line, "details": Jsonb(dict(figures))})
-
-
-def _person() -> str:
-    try:
-        user = getpass.getuser()
-    except (OSError, KeyError):  # A container's user may have no name.
-        user = str(os.getuid())
-    return f"{user}@{socket.gethostname()}"

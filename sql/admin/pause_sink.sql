@@ -2,3 +2,4 @@
 update relay.sinks
    set paused_at = coalesce(paused_at, clock_timestamp()), paused_reason = %(reason)s
  where name = %(sink)s
+returning name

@@ -35,13 +35,15 @@ begin
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
     grant usage on schema relay to relay_worker;
     for v_table, v_rights in
-      select c.oid::regclass, case when c.relkind <> 'v' and c.relname <> 'migrations' then 'select, insert, update, delete'
+      select c.oid::regclass, case when c.relkind <> 'v' and c.relname not in ('migrations', 'audit')
+                                   then 'select, insert, update, delete'
                                    else 'select' end
         from pg_catalog.pg_class c
        where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'p', 'v')
     loop
       execute pg_catalog.format('grant %s on %s to relay_worker', v_rights, v_table);
     end loop;
+    grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job
        to relay_worker;

@@ -105,7 +105,12 @@ def test_who_may_do_what_to_tables(world: World) -> None:
         *(("outbox", name) for name in WRITERS_COLUMNS),
         *(("shadow_jobs", name) for name in ("adoption", "source", "job")),
     ]
-    assert set(world.rows(columns)) == {(*column, "relay_writer", "INSERT") for column in allowed}
+    audited = ("os_user", "host", "run", "command", "filter", "changed", "reason")
+    assert set(world.rows(columns)) == {
+        *((*column, "relay_writer", "INSERT") for column in allowed),
+        *(("audit", name, "relay_worker", "INSERT") for name in audited),
+    }
+    assert {row[2] for row in rows if row[0] == "audit"} == {"SELECT"}, "nobody rewrites the audit log"
 
 
 def test_nothing_depends_on_what_others_own(world: World) -> None:

@@ -10,6 +10,7 @@ from relay.commands import Globals
 from relay.commands.common import confirm, print_json, say
 from relay.commands.cutover.adoption import adoption_of
 from relay.commands.cutover.show import leaks, status
+from relay.commands.parameters import reason
 from relay.errors import CheckFailed, RelayError, UsageError
 from relay.tables import counted, one_line, progress
 
@@ -25,6 +26,7 @@ def cutover() -> None:
 
 @cutover.command()
 @click.argument("name")
+@reason()
 @click.pass_obj
 def start(options: Globals, name: str) -> None:
     """Start the cut-over of adoption NAME with a share of 0: relays take no more of its jobs."""
@@ -38,6 +40,7 @@ def start(options: Globals, name: str) -> None:
 @cutover.command()
 @click.argument("name")
 @click.option("--off", is_flag=True, help="Stop copying, and discard copies that still wait.")
+@reason()
 @click.pass_obj
 def shadow(options: Globals, name: str, off: bool) -> None:
     """Send a marked copy of each new job to the sink, while native workers run the job.
@@ -65,6 +68,7 @@ def shadow(options: Globals, name: str, off: bool) -> None:
 @cutover.command("set")
 @click.argument("name")
 @click.argument("share", type=click.IntRange(0, 100))
+@reason()
 @click.pass_obj
 def set_share(options: Globals, name: str, share: int) -> None:
     """Let relays take SHARE percent of the jobs, from now on."""
@@ -73,6 +77,7 @@ def set_share(options: Globals, name: str, share: int) -> None:
 
 @cutover.command()
 @click.argument("name")
+@reason()
 @click.pass_obj
 def pause(options: Globals, name: str) -> None:
     """Let relays take no more jobs. Those that they have are still sent."""
@@ -84,6 +89,7 @@ def pause(options: Globals, name: str) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.option("--force", is_flag=True, help="Also put back jobs that the broker may have: they may run twice.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@reason()
 @click.pass_obj
 def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool) -> None:
     """Let relays take no more jobs, and put those that wait back into the native table.
@@ -108,8 +114,8 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
         print_json({"back": done.back, "refused": dict(done.refused), "sent": left.waiting, "dead": left.dead})
         return
     click.echo(f'native workers run every job of "{name}"; {counted(done.back, "job")} went back')
-    for reason, jobs in done.refused.items():
-        click.echo(f"{counted(jobs, 'job')} did not go back, as the native table refuses them ({one_line(reason)})")
+    for why, jobs in done.refused.items():
+        click.echo(f"{counted(jobs, 'job')} did not go back, as the native table refuses them ({one_line(why)})")
     if left.waiting:
         hint = (
             "; --force puts back those that the broker may have" if left.waiting > left.can_return and not force else ""
@@ -121,6 +127,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 
 @cutover.command()
 @click.argument("name")
+@reason()
 @click.pass_obj
 def finish(options: Globals, name: str) -> None:
     """End the cut-over, if its gates hold. Relays go on to take every job; there is no way back."""

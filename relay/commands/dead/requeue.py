@@ -10,7 +10,7 @@ import click
 from relay.commands import Globals
 from relay.commands.common import confirm, database_of, print_json
 from relay.commands.dead.choosing import asked_of, filters
-from relay.commands.parameters import stacked
+from relay.commands.parameters import reason, stacked
 from relay.errors import RelayError, UsageError
 from relay.tables import counted, progress, shown, shown_key
 
@@ -22,6 +22,7 @@ LOOK_EVERY_S = 0.5
 LINES = 20
 
 _changes = stacked(
+    reason(),
     click.option("--yes", is_flag=True, help="Do not ask."),
     click.option("--dry-run", is_flag=True, help="Only say how many."),
     click.option("--json", "as_json", is_flag=True, help="One JSON document."),

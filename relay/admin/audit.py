@@ -1,0 +1,85 @@
+"""The audit log, `relay.audit`: who changed what, and why.
+
+A command says once what it is (`acting`). Whatever it calls then writes `record` in the transaction of each change.
+"""
+
+from __future__ import annotations
+
+import getpass
+import json
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import datetime
+from typing import Any, LiteralString, NamedTuple
+from uuid import uuid4
+
+from psycopg import Connection
+
+from relay.database.connection import Database
+from relay.database.unreadable import time_of
+from relay.statements import statement
+
+_action: ContextVar[Mapping[str, Any] | None] = ContextVar("action", default=None)
+
+
+class Run(NamedTuple):
+    """One run of a command that changed something."""
+
+    at: datetime
+    role: str
+    os_user: str
+    host: str
+    command: str
+    filter: dict[str, Any]
+    changed: int
+    reason: str | None
+
+
+@contextmanager
+def acting(command: str, chosen: Mapping[str, Any], reason: str | None = None) -> Iterator[None]:
+    """Inside the block, `record` writes changes as those of this command.
+
+    Args:
+        chosen: its arguments and options; they must hold no payload and no secret.
+    """
+    text = json.dumps(chosen, default=str, ensure_ascii=False)
+    before = _action.set({"run": uuid4(), "command": command, "filter": text, "reason": reason})
+    try:
+        yield
+    finally:
+        _action.reset(before)
+
+
+def record(conn: Connection[Any], changed: int) -> None:
+    """Write that this transaction changes so many things. Writes nothing for 0, and outside of `acting`."""
+    if changed and (action := _action.get()):
+        who = {"os_user": os_user(), "host": socket.gethostname()}
+        conn.execute(statement("admin/audit/record"), {**action, **who, "changed": changed})
+
+
+def change(database: Database, sql: LiteralString, params: dict[str, Any]) -> list[tuple[Any, ...]]:
+    """As `Database.query`, for a statement that returns a row for each thing that it changes; records them."""
+    with database.transaction() as conn:
+        rows = conn.execute(sql, params, binary=True).fetchall()
+        record(conn, len(rows))
+    return rows
+
+
+def os_user() -> str:
+    """The user of the operating system; its number if it has no name, as in many containers."""
+    try:
+        return getpass.getuser()
+    except (OSError, KeyError):
+        return str(os.getuid())
+
+
+def runs(database: Database, *, since: str | None, limit: int) -> list[Run]:
+    """The latest runs, the newest first. Raises as `Database.query` does."""
+    found = database.query(statement("admin/audit/runs"), {"since": since, "runs": limit})
+    return [
+        Run(time_of(at), role, user, host, command, json.loads(chosen), changed, reason)
+        for at, role, user, host, command, chosen, changed, reason in found
+    ]

@@ -1,0 +1,1 @@
+"""`relay audit` (`audit.py`): who changed what."""

@@ -1,0 +1,25 @@
+-- Who changed what, and why. A row is written in the transaction of its change, so there is no change without a row and no row
+-- without a change. Members of relay_worker can add rows, but can neither change them nor choose their time and role.
+create table relay.audit (
+  id       bigint generated always as identity primary key,
+  at       timestamptz not null default clock_timestamp(),
+  role     text not null default session_user,
+  os_user  text not null,
+  host     text not null,
+  run      uuid not null,
+  command  text not null,
+  filter   jsonb not null,
+  changed  bigint not null,
+  reason   text
+);
+comment on table relay.audit is 'Changes by operators, one row a transaction.';
+comment on column relay.audit.id is 'Order of the changes.';
+comment on column relay.audit.at is 'When it was changed.';
+comment on column relay.audit.role is 'Database role that was logged in.';
+comment on column relay.audit.os_user is 'User of the operating system, as the command said.';
+comment on column relay.audit.host is 'Host, as the command said.';
+comment on column relay.audit.run is 'The same in all rows of one run of a command.';
+comment on column relay.audit.command is 'Such as "relay dead requeue".';
+comment on column relay.audit.filter is 'Its arguments and options.';
+comment on column relay.audit.changed is 'How many messages, keys, sinks or routes this transaction changed.';
+comment on column relay.audit.reason is 'Why, in the words of the operator.';

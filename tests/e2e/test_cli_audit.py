@@ -1,0 +1,53 @@
+"""`relay audit`: every command that changes something says who, what, how many and why."""
+
+from __future__ import annotations
+
+import getpass
+import socket
+from typing import Any
+
+import psycopg
+
+from tests.command import SINKS, Command
+
+DEAD = """
+insert into relay.dead (id, sink, shard, kind, payload, message_id, attempts, error, created_at)
+select n, 'emails', 0, 'Send', '{}', gen_random_uuid(), 1, 'no', now() from generate_series(1, 1500) n
+"""
+
+
+def test_changes_are_listed(relay: Command, conn: psycopg.Connection[Any]) -> None:
+    conn.execute(DEAD)
+    conn.execute("insert into relay.stuck_keys (sink, key_hash, key, upto) values ('orders', 1, 'k', 1)")
+    relay("pause", "emails", "--reason", "maintenance")
+    relay("dead", "discard", "--all", "--dry-run")
+    relay("dead", "discard", "1", "2", "--yes")
+    relay("dead", "requeue", "--kind", "S*", "--yes", "--reason", "fixed\nby now")
+    relay("keys", "release", "--all")
+    relay.configure(f'{SINKS}\n[[routes]]\nkind = "more"\nsink = "orders"\n')
+    relay("apply")
+    relay("reshard", "orders", "4", "--yes")
+
+    runs = relay.json("audit")[::-1]
+
+    assert [(run["command"], run["filter"], run["changed"], run["reason"]) for run in runs] == [
+        ("relay pause", {"sink": "emails"}, 1, "maintenance"),
+        ("relay dead discard", {"ids": [1, 2]}, 2, None),
+        ("relay dead requeue", {"kind": "S*"}, 1498, "fixed by now"),
+        ("relay keys release", {"everything": True}, 1, None),
+        ("relay apply", {}, 1, None),
+        ("relay reshard", {"sink": "orders", "shards": 4}, 1, None),
+    ]
+    who = {(run["role"], run["os_user"], run["host"]) for run in runs}
+    assert who == {(conn.info.user, getpass.getuser(), socket.gethostname())}
+    conn.execute("update relay.audit set at = at - interval '3 hours' where command <> 'relay apply'")
+    assert [line.split()[4] for line in relay("audit", "--since", "2h").splitlines()[1:]] == ["apply"]
+
+
+def test_no_change_without_its_row(relay: Command, conn: psycopg.Connection[Any]) -> None:
+    conn.execute(DEAD)
+    conn.execute("alter table relay.audit add check (false)")
+
+    assert relay.run("dead", "discard", "--all", "--yes").returncode == 1
+
+    assert conn.execute("select count(*) from relay.dead").fetchone() == (1500,)
