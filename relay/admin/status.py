@@ -12,6 +12,7 @@ from relay.claims.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError
+from relay.pace.standing import Standing, read_standings
 from relay.statements import folder, statement
 
 
@@ -72,6 +73,12 @@ class Status:
     """Destinations that take no messages."""
     inventory: list[RelayStatus] = field(default_factory=list)
     """Those relays."""
+    paces: dict[str, Standing] = field(default_factory=dict)
+    """Of sinks with a rate or a window, by name."""
+
+    def paced(self, sink: SinkStatus) -> str | None:
+        """Why its rate or window makes a sink's due messages wait; None: they do not."""
+        return self.paces[sink.name].waits if sink.waiting and sink.name in self.paces else None
 
     def problems(self, *, max_age: float, max_dead: int) -> list[str]:
         """What should wake a person.
@@ -98,7 +105,8 @@ class Status:
             if sink.dead > max_dead:
                 found.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
             if sink.waiting and sink.oldest_due_seconds is not None and sink.oldest_due_seconds > max_age:
-                found.append(f'sink "{sink.name}" has a message that is due for {sink.oldest_due_seconds:,.0f} seconds')
+                late = f'sink "{sink.name}" has a message that is due for {sink.oldest_due_seconds:,.0f} seconds'
+                found.append(f"{late} ({paced})" if (paced := self.paced(sink)) else late)
         for one in self.unavailable:
             found.append(
                 f'sink "{one.sink}", destination "{one.name}" is unavailable for {one.seconds:,.0f} seconds,'
@@ -154,7 +162,8 @@ def read_status(database: Database) -> Status:
     unrouted = sum(row.due + row.scheduled for row in rows if row.name == UNROUTED)
     relays = [_relay(*row) for row in database.query(statement("admin/status/relays"))]
     sinks = [row for row in rows if row.name != UNROUTED]
-    return Status(sinks, unrouted, len(relays), count_waiting(database), relays)
+    paces = read_standings(database, [sink.name for sink in sinks])
+    return Status(sinks, unrouted, len(relays), count_waiting(database), relays, paces)
 
 
 def _relay(

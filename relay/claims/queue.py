@@ -75,6 +75,11 @@ class Queue(ABC):
         self._last_end: tuple[UUID, str] | None = None
         """The token and the transaction of the last try to end a claim."""
 
+    @property
+    def database(self) -> Database:
+        """Its connection, for the worker's other statements."""
+        return self._database
+
     @abstractmethod
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         """Claim up to `limit` ready messages; None where there are none. The token must be fresh."""

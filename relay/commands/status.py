@@ -88,6 +88,14 @@ def _print(now: Status) -> None:
             f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
             f"{counted(one.waiting, 'message')} waiting: {one.reason}"
         )
+    _say(*(f"{sink.name} waits: {paced}" for sink in now.sinks if (paced := now.paced(sink))))
+    _say(
+        *(
+            f"{name}: its window is open, as the broker gives no signal: {one.failure}"
+            for name, one in now.paces.items()
+            if one.blind
+        )
+    )
     for relay in now.inventory:
         waits = "".join(f"; not {name}: {reason}" for name, reason in relay.waits.items())
         served = ", ".join(relay.sinks) or "nothing"
@@ -121,6 +129,9 @@ def _document(now: Status) -> dict[str, Any]:
     for one in now.unavailable:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
+    for sink in now.sinks:
+        if sink.name in now.paces:
+            sinks[sink.name]["pace"] = {"waits": now.paced(sink), **now.paces[sink.name].facts()}
     relays = [_facts(relay) if relay.adoptions else _facts(relay, "adoptions") for relay in now.inventory]
     return {"sinks": sinks, "unrouted": now.unrouted, "relays": relays}
 

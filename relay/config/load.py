@@ -17,6 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption, usable_adoption
 from relay.config.check import build, check_sections
 from relay.config.env import ROUTES_FORM
+from relay.config.pace import window_problems
 from relay.config.registry import PlugInError, UnknownPlugIn, load_sink
 from relay.config.settings import (
     UNROUTED,
@@ -196,7 +197,8 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
         options = sink_class.Options.model_construct(**{key: table[key] for key in _FOR_DATABASE & table.keys()})
     sink = SinkSettings(**values, name=name, sink_class=sink_class, options=options)
     if brokers:
-        for where, expected in find_problems(sink_class, sink.config):
+        problems = list(find_problems(sink_class, sink.config))
+        for where, expected in problems or window_problems(sink.window, sink_class, sink.config):
             sources.problem(path + where, expected)
     return sink
 

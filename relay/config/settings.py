@@ -15,6 +15,7 @@ from pydantic import BaseModel, ConfigDict, Field, SerializeAsAny, ValidationInf
 
 from relay.config.adoptions import AdoptionSettings
 from relay.config.interpolation import BadReference
+from relay.config.pace import Rate, Window
 from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Lower, Seconds, Shards, Size, Url
 from relay.errors import DatabaseUnavailable
@@ -91,6 +92,19 @@ class SinkKeys(_Frozen):
     """Counts only where `order` is `"key"`."""
     strict: bool = False
     """Ordered sinks: writers of one key wait for each other."""
+    rate: Rate | None = None
+    """Messages a second, of all relays together."""
+    burst: Count | None = None
+    """None: the messages of one second."""
+    slow_start: Seconds = 30.0
+    window: Window = Field(default_factory=Window)
+
+    @field_validator("burst", "slow_start")
+    @classmethod
+    def _only_with_rate(cls, value: Any, info: ValidationInfo) -> Any:
+        if info.data.get("rate", 0) is None and value != SinkKeys.model_fields[str(info.field_name)].default:
+            raise ValueError("this key only with rate: add that, or remove this")
+        return value
 
     @field_validator("after_dead", "shards", "strict")
     @classmethod

@@ -2,7 +2,7 @@
 
 Duties of an `Engine`, which one thread runs:
 
-1. claim no more than the circuit, the batch limits and the last batch's size allow;
+1. claim no more than the circuit, the pace, the batch limits and the last batch's size allow;
 2. send, and ask again where the answer was unknown and the sink can tell;
 3. settle what the sink said; if the database refuses, settle again, never send again, and claim nothing meanwhile;
 4. give back uncounted what could not be tried.
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from uuid import UUID
 
 import structlog
@@ -21,6 +22,7 @@ from relay.claims.outcomes import batch_of, describe_error, error_location, not_
 from relay.claims.queue import Queue
 from relay.database.steps import Steps
 from relay.errors import DatabaseUnavailable, RelayError
+from relay.pace.pacer import Pacer
 from relay.process.leases import Lease, Leases
 from relay.process.sender import Answer, Sender
 from relay.process.stopping import Stopping
@@ -56,7 +58,9 @@ class Engine:
         self._settings = queue.shared.settings
         self.name = self._settings.name
         self._queue = queue
-        self._sender = Sender(queue.shared, sink, stopping, renew)
+        paced = self._settings.rate or self._settings.window
+        self._pacer = Pacer(queue.database, self._settings, metrics) if paced else None
+        self._sender = Sender(queue.shared, sink, stopping, renew, self._pacer)
         queue.shared.destinations.of(sink)
         self._leases = leases
         self._stopping = stopping
@@ -83,6 +87,10 @@ class Engine:
             return self._shared.circuit.wait()
         asked_at = time.monotonic()
         try:
+            if self._pacer is not None:
+                allowance = self._steps.take(partial(self._pacer.allowance, limit), "pace")
+                if not (limit := allowance.messages):
+                    return self._sender.paced(allowance)
             claim = self._steps.take(lambda: self._claim(limit), "claim")
         except RelayError:
             return self._steps.wait()
@@ -128,6 +136,9 @@ class Engine:
             return
         decided = not_sent(claim, self._shared.destinations.hold_back(claim), fenced=self._sender.sink.fenced)
         batch = batch_of(claim, decided, settled=self._settled, lost=lease.lost, stopping=self._stopping.is_set)
+        if not self._may_send(len(batch.messages)):
+            self._release(claim, unknown=False, reason="not sent: another worker used up the rate or window")
+            return
         started = time.monotonic()
         try:
             answer = self._sender.send(batch, lease) if batch.messages else Answer(())
@@ -151,6 +162,13 @@ class Engine:
         if batch.messages:
             self._settled.clear()
         self._settle(claim, whole(claim, answer.outcomes, decided), answer.certain, asked=bool(batch.messages))
+
+    def _may_send(self, messages: int) -> bool:
+        try:
+            return self._pacer is None or not messages or self._steps.take(partial(self._pacer.take, messages), "pace")
+        except RelayError:
+            self._stopping.wait(self._steps.wait())
+            return False
 
     def _read(self, claim: Claim) -> bool:
         """Read the data of a message that is claimed without it; False where that failed, and the claim is over."""

@@ -15,6 +15,7 @@ from relay.claims.shards import ShardQueue
 from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
+from relay.pace.watch import WindowWatch
 from relay.process.engine import Engine
 from relay.process.handovers import follow_consumers
 from relay.process.leases import Leases
@@ -138,6 +139,10 @@ class Parts:
         if sink.awaits_consumers:
             name = f"consumers {sink.name}"
             loops.add(name, partial(follow_consumers, self.database(name), sink, stopping.wait))
+        if sink.window:
+            name = f"window {sink.name}"
+            watch = WindowWatch(self.database(name), sink, self.metrics, polls[0].wake, Renewal(settings, sink))
+            loops.add(name, partial(watch.run, stopping.wait))
         return loops
 
     def _poll(self, settings: Settings, shared: Shared, number: int, stopping: Stopping) -> Poll:

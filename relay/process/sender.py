@@ -12,6 +12,7 @@ from relay.backoff import Backoff
 from relay.claims.outcomes import describe_error, error_location, sanitize, validate
 from relay.claims.queue import Shared
 from relay.errors import RelayError
+from relay.pace.pacer import Allowance, Pacer
 from relay.process.leases import Lease
 from relay.process.stopping import Stopping
 from sinks.base import Batch, Outcome, Sink, SinkUnavailable
@@ -33,11 +34,18 @@ class Sender:
     Args:
         sink: its own; no other thread uses it.
         renew: gives the sink to go on with before it is opened: another where its secrets have changed.
+        pacer: is told of failures too.
     """
 
     def __init__(
-        self, shared: Shared, sink: Sink, stopping: Stopping, renew: Callable[[Sink], Sink] = lambda sink: sink
+        self,
+        shared: Shared,
+        sink: Sink,
+        stopping: Stopping,
+        renew: Callable[[Sink], Sink] = lambda sink: sink,
+        pacer: Pacer | None = None,
     ) -> None:
+        self._pacer = pacer
         self.sink = sink
         self._renew = renew
         self._settings = shared.settings
@@ -99,6 +107,12 @@ class Sender:
             if answered:
                 self.worked()
 
+    def paced(self, allowance: Allowance) -> float:
+        """Seconds to wait. A window can stay closed for long, and then no send shows that the broker is back."""
+        if allowance.key == "window":
+            self.nothing_to_send()
+        return allowance.wait
+
     def worked(self) -> None:
         """The broker answered."""
         if self._circuit.worked(self._settings.batch_messages):
@@ -106,6 +120,8 @@ class Sender:
 
     def broken(self, reason: str, delivered: int = 0) -> None:
         """The sink is unavailable. `delivered`: as `Circuit.failed`."""
+        if self._pacer is not None:
+            self._pacer.failed(throttled=delivered > 0)
         # At a stop a sink may hold back what it did not begin; nobody will probe it any more.
         if self._circuit.failed(sanitize(reason), delivered) and not self._stopping.is_set():
             log.warning(

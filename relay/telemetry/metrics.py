@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from functools import partial
 from importlib.metadata import version
 
@@ -43,6 +43,14 @@ class Metrics:
             [*destination, "reason"],
         )
         self._held_for = gauge("relay_destination_unavailable_seconds", "Since when it is unavailable.", destination)
+        self.paced = counter("relay_paced_seconds", "Time that workers waited for a rate or window.", ["sink", "by"])
+        self.rate = gauge("relay_rate_limit", "Messages a second that all relays together may send now.", sink)
+        self._window = {
+            "depth": gauge("relay_window_depth_messages", "Messages in the broker that no consumer has taken.", sink),
+            "age": gauge("relay_window_age_seconds", "How long the oldest of them has waited.", sink),
+            "memory": gauge("relay_window_memory_ratio", "Part of its memory that the broker uses.", sink),
+            "blind": gauge("relay_window_blind", "1 while a window is open because it has no signal.", sink),
+        }
 
     def begin(self, sink: str) -> None:
         """A sink has its series from now on, whatever becomes of it."""
@@ -58,6 +66,14 @@ class Metrics:
         for one in destinations:
             self._held.labels(one.sink, one.name, one.reason).set(one.waiting)
             self._held_for.labels(one.sink, one.name).set(one.seconds)
+
+    def window(self, sink: str, figures: Mapping[str, float | None]) -> None:
+        """Replace the figures of a sink's window by these."""
+        for name, metric in self._window.items():
+            if (value := figures.get(name)) is None:
+                metric.remove(sink)
+            else:
+                metric.labels(sink).set(value)
 
     def settled(self, sink: str, settlement: Settlement) -> None:
         """Count what became of a claim's messages."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import Any, Final
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
 
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.kafka.client import SLICE_S
@@ -69,11 +69,8 @@ class Reader:
 
     def _ends(self, consumer: Consumer, topic: str) -> Offsets:
         """Of the partitions that hold records; open transactions count."""
-        found = consumer.list_topics(topic, self._timeout).topics[topic]
-        if found.error is not None and found.error.name() != "UNKNOWN_TOPIC_OR_PART":
-            raise KafkaException(found.error)
         ends: Offsets = {}
-        for partition in found.partitions:
+        for partition in _partitions(consumer, topic, self._timeout):
             low, high = consumer.get_watermark_offsets(TopicPartition(topic, partition), self._timeout)
             if low < high:
                 ends[topic, partition] = high
@@ -108,6 +105,63 @@ class Reader:
                 yield consumer
         except KafkaException as error:
             raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
+
+
+class Lag(Reader):
+    """How far the slowest consumer group is behind. Keeps its connections until `close`."""
+
+    def __init__(self, options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> None:
+        super().__init__(options, config)
+        self._open = ExitStack()
+        self._consumers: dict[str, Consumer] = {}
+        self._last: dict[str, tuple[Offsets, Offsets, bool | None]] = {}
+        """By group: its offsets, the ends, and whether no record lies between them, if that was looked at."""
+
+    def depth(self) -> int:
+        """In offsets, so the markers of transactions count too."""
+        try:
+            return max(map(self._behind, self._config.options.consumer_groups))
+        except KafkaException as error:
+            raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
+
+    def close(self) -> None:
+        self._consumers.clear()
+        with suppress(SinkUnavailable):
+            self._open.close()
+
+    def _behind(self, group: str) -> int:
+        if group not in self._consumers:
+            self._consumers[group] = self._open.enter_context(self._consumer("read_uncommitted", group))
+        consumer, topic = self._consumers[group], self._config.options.topic.constant or ""
+        consumer.poll(0)  # Serves its events, and renews a token.
+        if not (partitions := _partitions(consumer, topic, self._timeout)):
+            return 0
+        committed = _offsets(consumer.committed([TopicPartition(topic, one) for one in partitions], self._timeout))
+        # These two times are Kafka's names for the first and the next offset: one request a broker, not a partition.
+        firsts, ends = (
+            _offsets(consumer.offsets_for_times([TopicPartition(topic, one, at) for one in partitions], self._timeout))
+            for at in (OFFSET_BEGINNING, OFFSET_END)
+        )
+        starts = {where: max(offset, firsts[where]) for where, offset in committed.items()}
+        lag = sum(max(ends[where] - start, 0) for where, start in starts.items())
+        return 0 if lag and self._only_markers(group, starts, ends) else lag
+
+    def _only_markers(self, group: str, starts: Offsets, ends: Offsets) -> bool:
+        """A consumer does not commit past markers and aborted records at the end, and these must not close a window
+        for ever. So once nothing moves, the records are looked at, one time."""
+        last, empty = self._last.get(group), None
+        if last is not None and last[:2] == (starts, ends):
+            empty = next(self._between(starts, ends), None) is None if last[2] is None else last[2]
+        self._last[group] = (starts, ends, empty)
+        return bool(empty)
+
+
+def _partitions(consumer: Consumer, topic: str, timeout: float) -> list[int]:
+    """A topic that does not exist has none. Raises `KafkaException`."""
+    found = consumer.list_topics(topic, timeout).topics[topic]
+    if found.error is not None and found.error.name() != "UNKNOWN_TOPIC_OR_PART":
+        raise KafkaException(found.error)
+    return list(found.partitions)
 
 
 def _is_data(record: Any) -> bool:

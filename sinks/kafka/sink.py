@@ -19,17 +19,18 @@ from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import UNREPORTED, Deadline, KafkaClient, Record, Refused, Report
 from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
-from sinks.kafka.reader import Reader
+from sinks.kafka.reader import Lag, Reader
 from sinks.kafka.records import to_record
 from sinks.kafka.transactions import TransactionalSender
 from sinks.receipts import Consumed, Readable, Receipt, Stored, digest
+from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
 
 PRODUCERS_A_SEND: Final = 4
 """After this number of fatal errors, `send` leaves the rest to the next one."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Consumed):
+class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
     """Produces to Kafka."""
 
     Options = KafkaOptions
@@ -38,6 +39,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed):
     def __init__(self, config: SinkConfig[KafkaOptions]) -> None:
         """Raises `ValueError` if librdkafka does not take an option of `client`, or it would break a promise."""
         super().__init__(config)
+        self._lag: Lag | None = None
         self._envelope = envelope_of(config)
         self.fenced = config.options.exactly_once
         self._topic = config.options.topic
@@ -92,6 +94,8 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed):
     def close(self) -> None:
         self._sender.close()
         self._classifier.close()
+        if self._lag is not None:
+            self._lag.close()
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         if not batch.messages:
@@ -110,6 +114,14 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed):
 
     def checkpoint(self) -> Callable[[], bool]:
         return Reader(self.options, self.config).checkpoint()
+
+    def check_window(self, wanted: Wanted) -> None:
+        if not self.config.options.consumer_groups:
+            raise BadOption("consumer_groups", "the groups whose lag the window limits, and one topic for all messages")
+
+    def load(self, wanted: Wanted) -> Load:
+        self._lag = self._lag or Lag(self.options, self.config)
+        return Load(self._lag.depth())
 
     def _state(self, batch: Batch) -> BatchState:
         # By the database's clock: a wrong one here must not make Kafka refuse a record, or delete it too early.

@@ -12,13 +12,14 @@ from typing import Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
-from sinks.base import SHADOW, Batch, Message, Unsendable
+from sinks.base import SHADOW, BadOption, Batch, Message, Unsendable
 from sinks.redis.connection import bulk
 from sinks.redis.fence import JobSink
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.stream import is_stream_name
 from sinks.redis.url import RedisOptions, parse
 from sinks.template import Template
+from sinks.window import Load, Wanted
 from sinks.wire import destination_of, digits_kept
 
 QUEUE_NAMES: Final = (
@@ -89,6 +90,7 @@ class CelerySink(JobSink[CeleryOptions]):
     """Pushes messages as tasks."""
 
     Options = CeleryOptions
+    measures = frozenset({"depth", "memory", "queues"})
     cluster_refusal = "a node of a Redis Cluster: a sink for Celery needs one server, or Sentinel"
 
     def fingerprint(self) -> str:
@@ -104,6 +106,15 @@ class CelerySink(JobSink[CeleryOptions]):
 
     def job_id(self, message: Message) -> str:
         return _task_id(message)
+
+    def check_window(self, wanted: Wanted) -> None:
+        if wanted.depth and not (wanted.queues or self.config.options.queue.constant):
+            raise BadOption("window.queues", 'the queues to count, such as ["celery"], because messages choose theirs')
+
+    def waiting(self, wanted: Wanted) -> Load:
+        options = self.config.options
+        queues = {*wanted.queues} or {options.queue.constant or ""}
+        return Load(sum(self._read("LLEN", options.prefix + queue) for queue in queues))
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         commands: dict[str, Command] = {}

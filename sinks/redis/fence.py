@@ -22,13 +22,14 @@ import redis
 
 from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
 from sinks.receipts import Counting, Receipt, digest
-from sinks.redis.connection import request
+from sinks.redis.connection import Argument, request
 from sinks.redis.plan import Plan, Push
 from sinks.redis.script import ask, wait_ms
 from sinks.redis.sentinels import SentinelPrimary
 from sinks.redis.server import LARGEST_ARGUMENT, Server, check_server, is_cluster_node
 from sinks.redis.slots import SlotFence
 from sinks.redis.url import Location, RedisOptions, parse
+from sinks.window import Load, Measured, Wanted
 
 RedisOptionsT_co = TypeVar("RedisOptionsT_co", bound=RedisOptions, covariant=True)
 
@@ -71,7 +72,7 @@ class ServerFence:
         self.primary.drop()
 
 
-class RedisSink(Sink[RedisOptionsT_co]):
+class RedisSink(Sink[RedisOptionsT_co], Measured):
     """Everything about a sink in Redis but what is pushed."""
 
     Options: ClassVar[type[SinkOptions]] = RedisOptions
@@ -84,6 +85,7 @@ class RedisSink(Sink[RedisOptionsT_co]):
         super().__init__(config)
         self.place = place = parse(config.options.url)
         self.fence = self._fence(place, config.options.wait_replicas)
+        self._open = False
 
     def _fence(self, place: Location, replicas: int | None) -> ServerFence | SlotFence:
         if place.kind == "cluster":
@@ -110,8 +112,32 @@ class RedisSink(Sink[RedisOptionsT_co]):
     def receipt(self, message: Message, plan: Plan) -> Receipt:
         """Of a message that was delivered."""
 
+    @abstractmethod
+    def waiting(self, wanted: Wanted) -> Load:
+        """Depth and age, as of `load`."""
+
+    def load(self, wanted: Wanted) -> Load:
+        if not self._open:
+            self.open()
+        elif isinstance(self.fence, ServerFence):
+            self.fence.primary.find()
+        load = self.waiting(wanted) if wanted.depth or wanted.age else Load()
+        return load._replace(memory=self._memory()) if wanted.memory else load
+
+    def _memory(self) -> float:
+        lines = self.fence.read(self.sole_destination or "", request("INFO", "memory")).decode().splitlines()
+        info = dict(line.split(":", 1) for line in lines if ":" in line)
+        most = int(info.get("maxmemory", 0)) or int(info.get("total_system_memory", 0))
+        if not most:
+            raise SinkUnavailable("INFO does not say how much memory Redis may use: set maxmemory", unknown=False)
+        return int(info["used_memory"]) / most
+
+    def _read(self, command: str, key: str, *arguments: Argument) -> Any:
+        return self.fence.read(key, request(command, key, *arguments))
+
     def open(self) -> None:
         self.fence.open()
+        self._open = True
 
     def ask(self) -> bool:
         self.fence.close()
@@ -119,6 +145,7 @@ class RedisSink(Sink[RedisOptionsT_co]):
         return True
 
     def close(self) -> None:
+        self._open = False
         self.fence.close()
 
     def send(self, batch: Batch) -> Sequence[Outcome]:

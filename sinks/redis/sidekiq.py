@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import math
 from collections.abc import Callable
 from typing import Annotated, Any, Literal
 
@@ -14,6 +16,7 @@ from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, SidekiqUrl
 from sinks.template import Template
+from sinks.window import Load, Wanted
 from sinks.wire import DUE_AT, destination_of, due_at
 
 
@@ -50,6 +53,7 @@ class SidekiqSink(JobSink[SidekiqOptions]):
     """Pushes messages as jobs."""
 
     Options = SidekiqOptions
+    measures = frozenset({"depth", "age", "memory", "queues"})
     cluster_refusal = "a node of a Redis Cluster, and Sidekiq does not work on one: it needs one server, or Sentinel"
 
     @classmethod
@@ -71,6 +75,19 @@ class SidekiqSink(JobSink[SidekiqOptions]):
 
     def job_id(self, message: Message) -> str:
         return message.message_id.hex[:24]
+
+    def waiting(self, wanted: Wanted) -> Load:
+        """Of the queues together. If messages choose their queue: of all that Sidekiq knows, but those of shadows."""
+        options = self.config.options
+        prefix = f"{options.namespace}:" if options.namespace else ""
+        named = wanted.queues or [name for name in [options.queue.constant] if name]
+        queues = {name.encode() for name in named} or {
+            name for name in self._read("SMEMBERS", f"{prefix}queues") if not name.endswith(b"-shadow")
+        }
+        keys = [f"{prefix}queue:{name.decode(errors='replace')}" for name in queues]
+        lengths = {key: self._read("LLEN", key) for key in keys}
+        times = [_enqueued_at(self._read("LINDEX", key, -1)) for key in keys if wanted.age and lengths[key]]
+        return Load(sum(lengths.values()), min(filter(None, times), default=None))
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
@@ -100,6 +117,16 @@ class SidekiqSink(JobSink[SidekiqOptions]):
             return command, bulk(job), 1
 
         return push
+
+
+def _enqueued_at(job: bytes | None) -> float | None:
+    """Seconds since 1970; Sidekiq 8 writes whole milliseconds. None: no job, or one that does not say."""
+    try:
+        at = json.loads(job or b"")["enqueued_at"]
+        seconds = at / 1000 if isinstance(at, int) else float(at)
+    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+        return None
+    return seconds if math.isfinite(seconds) else None
 
 
 def _lpush(prefix: str, queue: str) -> Command:

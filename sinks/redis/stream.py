@@ -26,9 +26,12 @@ from sinks.redis.fence import RedisSink
 from sinks.redis.plan import AT_ONCE, Command, Plan, Push, check_size
 from sinks.redis.url import RedisOptions
 from sinks.template import Template
+from sinks.window import Load, Wanted
 from sinks.wire import destination_of, header_text, rfc3339
 
 _MESSAGE_ID, _KIND, _KEY, _CREATED_AT, _PAYLOAD = map(bulk, ("message_id", "kind", "key", "created_at", "payload"))
+
+_COUNT: Final = "return #redis.call('XRANGE', KEYS[1], ARGV[1], '+', 'COUNT', ARGV[2])"
 
 PAGE: Final = 200
 """Entries that are read back at once."""
@@ -70,6 +73,7 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
     """Adds messages to streams."""
 
     Options = RedisStreamOptions
+    measures = frozenset({"depth", "age", "memory"})
 
     def __init__(self, config: SinkConfig[RedisStreamOptions]) -> None:
         super().__init__(config)
@@ -150,8 +154,26 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         entries = self._read("XREVRANGE", stream, "+", "-", "COUNT", 1)
         return bytes(entries[0][0]) if entries else b"0-0"
 
-    def _read(self, command: str, stream: str, *arguments: Argument) -> Any:
-        return self.fence.read(stream, request(command, stream, *arguments))
+    def check_window(self, wanted: Wanted) -> None:
+        if self.sole_destination is None and (wanted.depth or wanted.age or self.place.kind == "cluster"):
+            raise BadOption("window", "a window only with one stream for all messages (on one server: or memory alone)")
+
+    def waiting(self, wanted: Wanted) -> Load:
+        """Of the slowest group. For a group that does not exist yet, the whole stream waits."""
+        stream = self.sole_destination or ""
+        if not (length := self._read("XLEN", stream)):
+            return Load(0)
+        found = {one[b"name"]: one for one in map(_fields, self.fence.read(stream, request("XINFO", "GROUPS", stream)))}
+        names = [name.encode() for name in self.config.options.consumer_groups] or [*found] or [b""]
+        groups = [found.get(name, {b"last-delivered-id": b"0-0", b"lag": length}) for name in names]
+        slowest = min(groups, key=lambda group: tuple(map(int, group[b"last-delivered-id"].split(b"-"))))
+        after, lag = b"(" + slowest[b"last-delivered-id"], slowest.get(b"lag")
+        if not (first := self._read("XRANGE", stream, after, "+", "COUNT", 1)):
+            return Load(0)
+        if lag is None and wanted.depth:
+            # Before Redis 7, and after entries were deleted. Counted in the server, so that they do not travel.
+            lag = self.fence.read(stream, request("EVAL", _COUNT, 1, stream, after, wanted.depth))
+        return Load(None if lag is None else min(lag, length), int(first[0][0].split(b"-")[0]) / 1000)
 
 
 def _fields(answer: list[Any] | dict[bytes, Any]) -> dict[bytes, Any]:

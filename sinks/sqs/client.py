@@ -86,6 +86,11 @@ class SqsClient:
         future.set_result(known)
         return future
 
+    def depth(self, name: str) -> int:
+        """About how many messages of this queue wait for a consumer. Raises `SqsError`."""
+        url, count = self.queue(name).result().url, "ApproximateNumberOfMessages"
+        return int(self._ask(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=[count])["Attributes"][count])
+
     def pace(self, name: str) -> Pace:
         """How many calls this queue takes at the same time."""
         return self._paces.setdefault(name, Pace(self._in_flight))

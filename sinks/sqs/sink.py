@@ -10,18 +10,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
-from sinks.base import Batch, Message, Outcome, Sink, SinkConfig, SinkUnavailable
+from sinks.base import BadOption, Batch, Message, Outcome, Sink, SinkConfig, SinkUnavailable
 from sinks.sqs.batch_sender import BatchSender
 from sinks.sqs.client import SqsClient
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
-from sinks.sqs.errors import NotSent
+from sinks.sqs.errors import NotSent, SqsError
 from sinks.sqs.options import LARGEST, SqsOptions, check_options
+from sinks.window import Load, Measured, Wanted
 
 
-class SqsSink(Sink[SqsOptions]):
+class SqsSink(Sink[SqsOptions], Measured):
     """Ten messages a call, several calls in flight. boto3's own retries are off: the relay alone sends again."""
 
     Options = SqsOptions
+    measures = frozenset({"depth", "queues"})
     shadows = True
 
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
@@ -60,6 +62,16 @@ class SqsSink(Sink[SqsOptions]):
             if sender.failures.bad_credentials or sender.abandoned:
                 # A fresh session reads fresh credentials, and has no call in flight whose answer nobody waits for.
                 self.close()
+
+    def check_window(self, wanted: Wanted) -> None:
+        if not (wanted.queues or self.sole_destination):
+            raise BadOption("window.queues", "the queues to count, because messages choose theirs")
+
+    def load(self, wanted: Wanted) -> Load:
+        try:
+            return Load(sum(map(self._open().depth, {*wanted.queues} or {self.sole_destination or ""})))
+        except SqsError as error:
+            raise SinkUnavailable(str(error), unknown=False) from error
 
     def close(self) -> None:
         if self._client is not None:

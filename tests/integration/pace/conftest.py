@@ -1,0 +1,3 @@
+from tests.integration.pace.paced import paced
+
+__all__ = ["paced"]
