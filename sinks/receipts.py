@@ -82,9 +82,9 @@ class Consumed(ABC):
     """A sink whose broker knows how far its consumers are."""
 
     @classmethod
-    @abstractmethod
     def consumer_groups(cls, options: Any) -> Sequence[str]:
-        """The groups that a hand-over waits for, by these options."""
+        """The groups that a hand-over waits for, by these options; by default the option of this name."""
+        return tuple(options.consumer_groups)
 
     @abstractmethod
     def checkpoint(self) -> Callable[[], bool]:

@@ -113,10 +113,9 @@ def _place(source: str) -> Placeholder:
     if name.startswith("header.") and name != "header.":
         header = name.removeprefix("header.")
         return _optional(f'header "{header}"', "{" + source + "}", default, lambda message: message.headers.get(header))
-    fixed = _FIXED.get(source)
-    if fixed is None:
+    if source not in _FIXED:
         raise ValueError(f"a template with {PLACES}; there is no {{{source}}}")
-    return fixed
+    return _FIXED[source]
 
 
 _FIXED: dict[str, Placeholder] = {

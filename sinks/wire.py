@@ -37,6 +37,11 @@ def header_text(value: Any) -> str:
     return value if isinstance(value, str) else digits_kept(value)
 
 
+def is_number(value: Any) -> bool:
+    """Whether a header's value is a number in JSON, where true and false are none."""
+    return isinstance(value, (int, float)) and not isinstance(value, bool)
+
+
 DUE_AT: Final = "relay.at"
 """Header of a message that was handed over early: when it is due, in seconds since 1970. It is for the sink, not for
 consumers."""
@@ -45,7 +50,7 @@ consumers."""
 def due_at(headers: Mapping[str, Any]) -> float | None:
     """When a scheduled message is due; None: now. Raises `Unsendable` if the header is not a number."""
     at = headers.get(DUE_AT)
-    if at is None or (isinstance(at, (int, float)) and not isinstance(at, bool)):
+    if at is None or is_number(at):
         return at
     raise Unsendable(f'header "{DUE_AT}" must be a number of seconds since 1970')
 

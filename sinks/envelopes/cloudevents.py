@@ -1,14 +1,7 @@
-"""Messages as CloudEvents 1.0.
+"""Messages as CloudEvents 1.0; docs/envelopes.md lists the attributes.
 
-| attribute | is |
-| --- | --- |
-| `id`, `type`, `time` | message id, kind, time of writing |
-| `source` | the sink's option; default `urn:outbox-relay:SINK` |
-| `datacontenttype` | header `content-type`; without one `application/json`, of a body `application/octet-stream` |
-| `partitionkey` | the key, where there is one that an attribute can hold |
-| any other | a header whose name and value are legal for an attribute |
-
-Other headers travel beside the event, as do `traceparent` and `tracestate` once more: tracing looks for them there.
+Headers that cannot be attributes travel beside the event, as do `traceparent` and `tracestate` once more: tracing looks
+for them there.
 
 Sources: cloudevents/spec v1.0.2, `spec.md`, `formats/json-format.md`, `bindings/kafka-protocol-binding.md`,
 `extensions/partitioning.md`, `extensions/distributed-tracing.md`.
@@ -95,11 +88,11 @@ class CloudEvents:
         if self._structured and not tombstone:
             return Enveloped(key, _json_event(attributes, message), [(CONTENT_TYPE, JSON_EVENT), *beside])
         content_type = attributes.pop("datacontenttype")
+        headers = [(f"ce_{name}", header_text(content)) for name, content in attributes.items()] + beside
         if tombstone:
             # In binary mode, too: there is no value that could hold a document.
-            return Enveloped(key, None, _as_headers(attributes) + beside)
-        headers: list[tuple[str, str | None]] = [(CONTENT_TYPE, content_type)]
-        return Enveloped(key, message.data, headers + _as_headers(attributes) + beside)
+            return Enveloped(key, None, headers)
+        return Enveloped(key, message.data, [(CONTENT_TYPE, content_type), *headers])
 
     def _attributes(self, message: Message) -> tuple[dict[str, Any], list[tuple[str, str | None]]]:
         """The event's attributes, and the headers beside it."""
@@ -120,10 +113,6 @@ class CloudEvents:
         return attributes | extensions, beside
 
 
-def _as_headers(attributes: Mapping[str, Any]) -> list[tuple[str, str | None]]:
-    return [(f"ce_{name}", header_text(content)) for name, content in attributes.items()]
-
-
 def _json_event(attributes: Mapping[str, Any], message: Message) -> bytes:
     beginning = json_text(attributes)[:-1].encode()
     if message.payload is not None:
@@ -133,13 +122,10 @@ def _json_event(attributes: Mapping[str, Any], message: Message) -> bytes:
 
 def _content_type(message: Message) -> str:
     given = next((content for name, content in message.headers.items() if name.lower() == CONTENT_TYPE), None)
-    if (
-        isinstance(given, str)
-        and _MEDIA_TYPE.fullmatch(given)
-        and (message.body is not None or _JSON_TYPE.fullmatch(given))
-    ):
-        return given
-    return "application/json" if message.body is None else "application/octet-stream"
+    default = "application/json" if message.body is None else "application/octet-stream"
+    if not isinstance(given, str) or not _MEDIA_TYPE.fullmatch(given):
+        return default
+    return given if message.body is not None or _JSON_TYPE.fullmatch(given) else default
 
 
 def _sort(headers: Mapping[str, Any]) -> tuple[dict[str, Any], list[tuple[str, str | None]]]:
@@ -169,9 +155,7 @@ def _is_legal(name: str, text: str) -> bool:
 
 def _typed(content: Any, text: str) -> str | int | bool:
     """As one of the types that attributes have: Boolean, Integer (of 32 bits), String."""
-    if isinstance(content, bool) or (isinstance(content, int) and -(2**31) <= content < 2**31):
-        return content
-    return text
+    return content if isinstance(content, int) and -(2**31) <= content < 2**31 else text
 
 
 def _would_be_misread(name: str) -> bool:

@@ -1,11 +1,5 @@
 """Messages as Debezium's outbox event router sends them to Kafka, so that its consumers need no change.
-
-| of the record | is |
-| --- | --- |
-| topic | by default `outbox.event.` and header `aggregatetype` |
-| key | the message's key (`aggregateid`), by `key_converter` |
-| value | the payload, by `value_converter`; an empty body stands for a payload that is null |
-| headers | `id` = the message id; then those of the option `headers`, as by `table.fields.additional.placement` |
+docs/envelopes.md lists the parts of a record.
 
 The converters are Kafka Connect's: `StringConverter`, and `JsonConverter` without and with schemas. A body goes out as
 it is, as by Debezium's `BinaryDataConverter`, or in base64 inside of JSON.
