@@ -14,7 +14,7 @@ A transaction is all or nothing, so there one wave holds all.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from sinks.base import DELIVERED, Batch, Reject
@@ -51,7 +51,7 @@ class BatchState:
         self.records = records
         self.deadline = deadline
         self.outcomes = BatchOutcomes(batch.messages, ordered=ordered)
-        self._ordered = ordered
+        self.ordered = ordered
         self._suspects: set[int] = set()
         for position, record in enumerate(records):
             if isinstance(record, Reject):
@@ -87,18 +87,20 @@ class BatchState:
         """What goes out next; without positions once all is decided. `limits`: of one record batch; None where a
         transaction keeps the order."""
         undecided = list(self.outcomes.undecided())
-        if self._ordered and limits is not None:
+        if self.ordered and limits is not None:
             return self._ordered_wave(undecided, limits)
         suspects = [position for position in undecided if position in self._suspects]
-        if suspects and self._ordered:
+        if suspects and self.ordered:
             return Wave(undecided, alone=True)
         return Wave(suspects or undecided, alone=bool(suspects))
 
     def _ordered_wave(self, undecided: Sequence[int], limits: Limits) -> Wave:
-        suspects = [position for position in self._first_of_each_key(undecided) if position in self._suspects]
-        if suspects:
-            return Wave(suspects, alone=True)
-        if not self._suspects and self._fits(undecided, limits):
+        if self._suspects:
+            first = {self.messages[position].key: position for position in reversed(undecided)}
+            heads = {*first.values(), *(position for position in undecided if self.messages[position].key is None)}
+            if suspects := sorted(heads & self._suspects):
+                return Wave(suspects, alone=True)
+        elif self._fits(undecided, limits):
             return Wave(list(undecided), alone=False)
         wave: list[int] = []
         size = 0
@@ -124,13 +126,3 @@ class BatchState:
         size = sum(record.size for record in records)
         one_topic = len({record.topic for record in records}) == 1
         return one_topic and len(records) <= limits.messages and size <= limits.bytes
-
-    def _first_of_each_key(self, undecided: Sequence[int]) -> Iterator[int]:
-        """And all that have no key."""
-        seen: set[str] = set()
-        for position in undecided if self._suspects else ():
-            key = self.messages[position].key
-            if key is None or key not in seen:
-                yield position
-            if key is not None:
-                seen.add(key)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -18,7 +18,8 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from sinks.base import SinkUnavailable
 from sinks.kafka.client import Deadline, Record, Refused, Report
 from sinks.kafka.commit_record import PARTITIONS, CommitRecord, LogPosition, log_position, tag_of
-from sinks.kafka.errors import Meaning, describe, error_of, library_log, log, meaning, missing
+from sinks.kafka.errors import Meaning, describe, log, meaning, missing
+from sinks.kafka.reader import consumer_of
 from sinks.kafka.topics import Admin, Topic
 
 NEW_PARTITIONS: Final = 8
@@ -41,14 +42,16 @@ class ClaimLog:
 
     def __init__(self, admin: Admin, options: Mapping[str, Any], topic: str) -> None:
         self._admin = admin
-        self._options = {name: value for name, value in options.items() if name != "enable.idempotence"}
+        self._consumer = partial(consumer_of, options, group=topic, prefix=f"topic {topic}: ")
         self.topic = topic
         self._found: Topic | None = None
+        self._tag: int | None = None
         self._strangers_told = False
 
     def prepare(self, deadline: Deadline) -> None:
         """Make sure that the topic is there. Raises `SinkUnavailable` if it is not, and cannot be made."""
         before, self._found = self._found, self._described(deadline)
+        self._tag = tag_of(self._found.id)
         if before is not None and before.id == self._found.id:
             return
         if before is not None:
@@ -63,18 +66,13 @@ class ClaimLog:
     def place(self, before: LogPosition | None, deadline: Deadline) -> LogPosition:
         """Where a sender is to write its records from now on; `before`: where it does now. Raises `SinkUnavailable`."""
         led = [at for at in self._found.led if at < PARTITIONS] if self._found else []
-        tag = self._tag
-        stays = before is not None and before.tag == tag and before.partition in led
+        stays = before is not None and before.tag == self._tag and before.partition in led
         partition = before.partition if before is not None and stays else random.choice(led or [0])
-        return LogPosition(partition, self._admin.end(self.topic, partition, deadline), tag)
+        return LogPosition(partition, self._admin.end(self.topic, partition, deadline), self._tag)
 
     def forgotten(self, token: UUID) -> bool:
         """Whether its records were in another topic of this name, so that nothing can be found of it."""
         return log_position(token).tag not in {None, self._tag}
-
-    @property
-    def _tag(self) -> int | None:
-        return tag_of(self._found.id) if self._found else None
 
     def record(self, token: UUID, committed: CommitRecord, time_ms: int) -> Record:
         """The Kafka record for a claim. `time_ms`: now, by the database's clock."""
@@ -95,21 +93,17 @@ class ClaimLog:
             if not self.forgotten(token):
                 groups.setdefault(log_position(token).partition, []).append(token)
         found: dict[UUID, CommitRecord] = {}
-        try:
-            for partition, group in groups.items():
-                found |= self._find(TopicPartition(self.topic, partition), group, deadline, wait)
-        except KafkaException as error:
-            raise SinkUnavailable(f"topic {self.topic}: {describe(error_of(error))}", unknown=False) from error
+        for partition, group in groups.items():
+            found |= self._find(partition, group, deadline, wait)
         return found
 
-    def _find(
-        self, where: TopicPartition, tokens: list[UUID], deadline: Deadline, wait: bool
-    ) -> dict[UUID, CommitRecord]:
+    def _find(self, partition: int, tokens: list[UUID], deadline: Deadline, wait: bool) -> dict[UUID, CommitRecord]:
+        where = TopicPartition(self.topic, partition)
         keys = {token.bytes: token for token in tokens}
         with self._consumer("read_uncommitted") as consumer:
             first, end = consumer.get_watermark_offsets(where, timeout=max(0.1, deadline.left))
             start = max(first, min(log_position(token).offset for token in tokens))
-            written = [at for at, _, _ in self._read(consumer, where, start, end, keys, deadline)]
+            written = [at for at, _, _ in self._read(consumer, partition, start, end, keys, deadline)]
         if not written:
             return {}
         with self._consumer("read_committed") as consumer:
@@ -117,25 +111,19 @@ class ClaimLog:
             if not wait:
                 # No further than this consumer may see now.
                 end = min(end, consumer.get_watermark_offsets(where, timeout=max(0.1, deadline.left))[1])
-            found = self._read(consumer, where, written[0], end, keys, deadline)
+            found = self._read(consumer, partition, written[0], end, keys, deadline)
             return {keys[key]: committed for _, key, committed in found}
 
     def _read(
-        self,
-        consumer: Consumer,
-        where: TopicPartition,
-        start: int,
-        end: int,
-        keys: Collection[bytes],
-        deadline: Deadline,
+        self, consumer: Consumer, partition: int, start: int, end: int, keys: Collection[bytes], deadline: Deadline
     ) -> Iterator[tuple[int, bytes, CommitRecord]]:
         """Offset, key and content of the records with these keys from `start` to before `end`."""
         if start < end:
-            consumer.assign([TopicPartition(self.topic, where.partition, start)])
+            consumer.assign([TopicPartition(self.topic, partition, start)])
         position = start
         while position < end:
             if deadline.over:
-                reason = f"a transaction is open in partition {where.partition}, or no answer in time"
+                reason = f"a transaction is open in partition {partition}, or no answer in time"
                 raise SinkUnavailable(f"topic {self.topic}: {reason}", unknown=False)
             for message in consumer.consume(1000, timeout=deadline.slice()):
                 error = message.error()
@@ -150,7 +138,7 @@ class ClaimLog:
                 elif len(key) != _KEY_BYTES:
                     self._tell_of_strangers(message)
             # The end of a transaction takes an offset too, and nobody gets to see it.
-            (reached,) = consumer.position([where])
+            (reached,) = consumer.position([TopicPartition(self.topic, partition)])
             position = max(position, reached.offset)
 
     def _parse(self, message: Any) -> CommitRecord | None:
@@ -171,51 +159,26 @@ class ClaimLog:
         created = False
         while True:
             found = self._admin.describe([self.topic], deadline)[self.topic]
-            # One that was just made may take a moment to turn up, and to get leaders.
-            if isinstance(found, Topic) and (found.led if not created else len(found.led) == found.partitions):
-                return found
-            if not isinstance(found, Topic) and not missing(found):
+            if isinstance(found, Topic):
+                # One that was just made may take a moment to turn up, and to get leaders.
+                if len(found.led) >= (found.partitions if created else 1):
+                    return found
+            elif not missing(found):
                 raise SinkUnavailable(f"topic {self.topic}: {describe(found)}", unknown=False)
-            if not isinstance(found, Topic) and not created:
+            elif not created:
                 self._admin.create(self.topic, NEW_PARTITIONS, CONFIG, deadline)
                 created = True
-            elif deadline.over:
+                continue
+            if deadline.over:
                 raise SinkUnavailable(f"topic {self.topic} has no leader", unknown=False)
-            else:
-                self._admin.wait(deadline)
+            self._admin.wait(deadline)
 
     def _check_options(self) -> None:
         """Say where somebody else made it, and otherwise than it should be."""
         options = self._admin.options(self.topic) or {}
         for option, expected in CONFIG.items():
-            if not _fits(option, found := options.get(option, expected), expected):
-                log.warning(
-                    "topic %s: %s is %s; expected %s",
-                    self.topic,
-                    option,
-                    found,
-                    expected,
-                    code="kafka_claim_log_options",
-                )
-
-    @contextmanager
-    def _consumer(self, isolation: str) -> Iterator[Consumer]:
-        reading = {
-            "group.id": self.topic,  # librdkafka wants one; nothing is committed under it
-            "enable.auto.commit": False,
-            "auto.offset.reset": "earliest",  # what has just been deleted is no reason to read nothing
-            "isolation.level": isolation,
-            "fetch.wait.max.ms": 20,
-            "log_level": 2,  # else it complains of each option that is for producers
-        }
-        consumer = Consumer({**self._options, **reading}, logger=library_log)
-        try:
-            yield consumer
-        finally:
-            consumer.close()
-
-
-def _fits(option: str, found: str, expected: str) -> bool:
-    if option == "retention.ms":
-        return int(found) == -1 or int(found) >= int(expected)
-    return found == expected
+            found = options.get(option, expected)
+            longer = option == "retention.ms" and (int(found) == -1 or int(found) >= RETENTION_MS)
+            if found != expected and not longer:
+                template = "topic %s: %s is %s; expected %s"
+                log.warning(template, self.topic, option, found, expected, code="kafka_claim_log_options")

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 from sinks.base import DELIVERED, Hold, Outcome, SinkUnavailable
 from sinks.kafka.batch_state import BatchState, Limits, Wave
-from sinks.kafka.client import UNREPORTED, KafkaClient, Record, Refused, Report
+from sinks.kafka.client import UNREPORTED, KafkaClient, Refused, Report
 from sinks.kafka.errors import Meaning, describe, hold, log, meaning, outcome_alone, reject, too_large
 from sinks.kafka.topics import Admin, Topics
 from sinks.key_order import AFTER_FAILURE
@@ -43,20 +43,6 @@ class ReportClassifier:
         queue = int(self.options["queue.buffering.max.kbytes"]) * 1024
         return Limits(max(1, min(size, queue) - SLACK_BYTES), messages)
 
-    def hold_unavailable(self, state: BatchState, client: KafkaClient) -> bool:
-        """Decide the messages whose topics cannot be written to. Return whether the client should be replaced, because
-        it would ask for a topic without end. Raises `SinkUnavailable` if no broker answers."""
-        topics = {record.topic for record in state.records if isinstance(record, Record)}
-        errors, replace = self.topics.unavailable(client, topics, state.deadline)
-        _hold(state, errors)
-        return replace
-
-    def hold_denied(self, state: BatchState) -> None:
-        """Decide the messages whose topics must not be written to, when reports do not tell which these are. Raises
-        `SinkUnavailable` if no broker answers."""
-        topics = {state.record(position).topic for position in state.outcomes.undecided()}
-        _hold(state, self.topics.denied(topics, state.deadline))
-
     def classify(self, state: BatchState, wave: Wave, reports: Sequence[Report]) -> list[int]:
         """The positions that Kafka has. Of the others, those that need no further try get their outcomes."""
         if not any(reports) and not wave.alone:
@@ -72,9 +58,9 @@ class ReportClassifier:
         return taken
 
     def conclude(self, state: BatchState, reason: str, *, unknown: bool) -> None:
-        """Decide the messages for which the time was too short. `unknown`: whether they may have been delivered. Raises
-        `SinkUnavailable` if nothing is known of any message."""
-        if not state.outcomes.left():
+        """Decide the messages for which the time was too short, unless the claim was lost. `unknown`: whether they may
+        have been delivered. Raises `SinkUnavailable` if nothing is known of any message."""
+        if not state.outcomes.left() or state.batch.lost():
             return
         if all(outcome in (None, AFTER_FAILURE) or isinstance(outcome, Hold) for outcome in state.outcomes):
             raise SinkUnavailable(reason, unknown=unknown)
@@ -103,8 +89,9 @@ class ReportClassifier:
                 limit = f"{self.options['message.max.bytes']} (message.max.bytes)"
                 return reject(record.size, f"this client takes {limit}")
             case Meaning.SUSPECT if alone:
-                limit, has_key = self._limit(record.topic), record.key is not None
-                return outcome_alone(error, record.topic, record.size, limit, has_key=has_key)
+                largest = self.topics.limit(record.topic)
+                limit = "less" if largest is None else f"{largest} (max.message.bytes)"
+                return outcome_alone(error, record.topic, record.size, limit, has_key=record.key is not None)
             case Meaning.SUSPECT:
                 if too_large(error):
                     self._refused_batches.add(record.topic)
@@ -116,10 +103,6 @@ class ReportClassifier:
                 self.topics.failed(record.topic)
                 return hold(error, record.topic)
 
-    def _limit(self, topic: str) -> str:
-        limit = self.topics.limit(topic)
-        return "less" if limit is None else f"{limit} (max.message.bytes)"
-
     def _shrink_batches(self, topics: set[str]) -> None:
         """These topics took messages alone that they had refused together: make smaller record batches from now on."""
         for topic in topics & self._refused_batches:
@@ -129,10 +112,3 @@ class ReportClassifier:
                 text = "topic %s refuses record batches of %d bytes; from now on %d"
                 log.info(text, topic, now, smaller, code="kafka_batches_smaller")
                 self.options["batch.size"] = smaller
-
-
-def _hold(state: BatchState, errors: Mapping[str, Any]) -> None:
-    for position in state.outcomes.undecided() if errors else ():
-        topic = state.record(position).topic
-        if topic in errors:
-            state.outcomes[position] = hold(errors[topic], topic)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -77,9 +78,11 @@ class Deadline:
 
 
 class KafkaClient:
-    """A producer, from its making to its end. Raises `ValueError` if librdkafka does not take the options."""
+    """A producer, from its making to its end. `alone`: each message is in a record batch of its own. Raises
+    `ValueError` if librdkafka does not take the options."""
 
-    def __init__(self, options: Mapping[str, Any]) -> None:
+    def __init__(self, options: Mapping[str, Any], *, alone: bool = False) -> None:
+        options = {**options, "batch.num.messages": 1} if alone else options
         self.fatal: Any | None = None
         """The `KafkaError` for which this producer will send nothing more."""
         self.trouble: str | None = None
@@ -101,13 +104,6 @@ class KafkaClient:
         """A topic's metadata; its `error` says why it cannot be written to. Brings librdkafka's own knowledge of the
         topic up to date too. Raises `SinkUnavailable` if no broker answers, or none lets us in."""
         return self._ask(lambda seconds: self.producer.list_topics(name, timeout=seconds), deadline).topics[name]
-
-    def poll(self, seconds: float = 0.0) -> None:
-        """Serve what librdkafka has to say."""
-        try:
-            self.producer.poll(seconds)
-        except KafkaException as error:
-            self._gave_up(error_of(error))
 
     def deliver(
         self, records: Sequence[Record], deadline: Deadline, *, ordered: bool = False, together: bool = False
@@ -134,44 +130,39 @@ class KafkaClient:
             report = partial(note, position)
             # By position: keywords would cost another quarter of a microsecond.
             arguments = (topic, value, key, partition, report, None, timestamp, headers)
-            try:
+            while True:
                 try:
                     produce(*arguments)
-                except BufferError:
-                    if not self._produce_later(arguments, deadline):
+                except BufferError:  # A full queue is no failure, but a reason to wait for reports.
+                    if deadline.over:
                         return reports
-            except KafkaException as error:
-                report(self._refused(error_of(error)), None)
-                if ordered and key is not None:
-                    stuck.add(key)
+                    self._serve(self.producer.flush, deadline.slice())
+                    continue
+                except KafkaException as error:
+                    report(self._refused(error_of(error)), None)
+                    if ordered and key is not None:
+                        stuck.add(key)
+                break
         self._await_reports(reports, failures if together else [], deadline)
         return reports
 
-    def _produce_later(self, arguments: tuple[Any, ...], deadline: Deadline) -> bool:
-        """The queue is full. That is no failure, but a reason to wait for reports; False where none came."""
-        while not deadline.over:
-            self._unreported(deadline.slice())
-            try:
-                self.producer.produce(*arguments)
-            except BufferError:
-                continue
-            return True
-        return False
-
     def _await_reports(self, reports: Sequence[Report], failures: Sequence[int], deadline: Deadline) -> None:
         """`failures`: fills up; the first one ends the waiting."""
-        while self._unreported(deadline.slice()) and not deadline.over and not failures:
+        while self._serve(self.producer.flush, deadline.slice()) and not deadline.over and not failures:
             if self.fatal is not None:
-                self._unreported(min(STRAGGLERS_S, deadline.left))
+                self._serve(self.producer.flush, min(STRAGGLERS_S, deadline.left))
                 return
             if self.denied and all(report is UNREPORTED for report in reports):
                 return
 
-    def _unreported(self, seconds: float) -> int:
+    def _serve(self, wait: Callable[[float], int], seconds: float) -> int:
+        """Call the producer's `poll` or `flush`, and note a fatal error. `flush` tells how many reports are missing."""
         try:
-            return self.producer.flush(seconds)
+            return wait(seconds)
         except KafkaException as error:
-            self._gave_up(error_of(error))
+            if not error_of(error).fatal():
+                raise
+            self.fatal = error_of(error)
             return len(self.producer)
 
     def _refused(self, error: Any) -> Refused:
@@ -181,11 +172,9 @@ class KafkaClient:
 
     def discard(self) -> None:
         """End it now. What it still holds is not sent; what is on the way may arrive."""
-        try:
+        with suppress(KafkaException):  # it had given up, and says so once more
             self.producer.purge()
             self.producer.poll(0)
-        except KafkaException:
-            pass  # it had given up, and says so once more
         del self.producer
 
     def _ask(self, question: Callable[[float], Any], deadline: Deadline) -> Any:
@@ -194,7 +183,7 @@ class KafkaClient:
             try:
                 return question(min(ANSWER_S, max(0.01, deadline.left)))
             except KafkaException as error:
-                self.poll()
+                self._serve(self.producer.poll, 0)
                 if self.denied or self.down or deadline.over:
                     raise SinkUnavailable(self.trouble or describe(error_of(error)), unknown=False) from error
 
@@ -202,8 +191,3 @@ class KafkaClient:
         self.trouble = describe(error) if self.trouble is None or error.name() != "_ALL_BROKERS_DOWN" else self.trouble
         self.denied = self.denied or denied(error)
         self.down = self.down or error.name() == "_ALL_BROKERS_DOWN"
-
-    def _gave_up(self, error: Any) -> None:
-        if not error.fatal():
-            raise KafkaException(error)
-        self.fatal = error

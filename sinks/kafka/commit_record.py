@@ -29,9 +29,9 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Final, NamedTuple
 from uuid import UUID, uuid4
 from zlib import crc32
@@ -76,7 +76,8 @@ class CommitRecord:
         if self.complete:
             return "a"
         letter = "o" if self.only else "b"
-        return (letter.upper() if self.closed else letter) + _pack(sorted(self.ids))
+        distances = ".".join(f"{after - before:x}" for before, after in pairwise([0, *sorted(self.ids)]))
+        return (letter.upper() if self.closed else letter) + distances
 
     @classmethod
     def from_text(cls, text: str) -> CommitRecord:
@@ -86,7 +87,8 @@ class CommitRecord:
         letter = text[:1]
         if letter == "a":
             return cls(only=False)
-        return cls(frozenset(_unpack(text[1:])), only=letter in "oO", closed=letter.isupper())
+        ids = accumulate(int(distance, 16) for distance in text[1:].split(".") if distance)
+        return cls(frozenset(ids), only=letter in "oO", closed=letter.isupper())
 
     @classmethod
     def of(cls, sent: Iterable[int], unsent: Iterable[int]) -> CommitRecord:
@@ -96,14 +98,6 @@ class CommitRecord:
 
 
 NOTHING_SENT: Final = CommitRecord()
-
-
-def _pack(ids: Sequence[int]) -> str:
-    return ".".join(f"{after - before:x}" for before, after in zip([0, *ids], ids, strict=False))
-
-
-def _unpack(text: str) -> Iterable[int]:
-    return accumulate(int(part, 16) for part in text.split(".") if part)
 
 
 class LogPosition(NamedTuple):

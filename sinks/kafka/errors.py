@@ -9,10 +9,14 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import Enum, auto
 from typing import Any, Final
 
-from sinks.base import Hold, Outcome, Reject, Retry
+from confluent_kafka import KafkaException
+
+from sinks.base import Hold, Outcome, Reject, Retry, SinkUnavailable
 from sinks.events import Events
 
 log = Events("sinks.kafka")
@@ -54,16 +58,8 @@ _DENIED = (
 )
 _CLUSTER = "_SSL _RESOLVE _ALL_BROKERS_DOWN UNSUPPORTED_VERSION INVALID_TRANSACTION_TIMEOUT " + _DENIED
 
-_MEANINGS = {
-    name: meaning
-    for meaning, names in (
-        (Meaning.SUSPECT, _SUSPECT),
-        (Meaning.AGAIN, _AGAIN),
-        (Meaning.UNKNOWN, _UNKNOWN),
-        (Meaning.CLUSTER, _CLUSTER),
-    )
-    for name in names.split()
-}
+_CODES = {Meaning.SUSPECT: _SUSPECT, Meaning.AGAIN: _AGAIN, Meaning.UNKNOWN: _UNKNOWN, Meaning.CLUSTER: _CLUSTER}
+_MEANINGS = {name: meaning for meaning, names in _CODES.items() for name in names.split()}
 
 _NAMES_OF_DENIED = frozenset(_DENIED.split())
 _MISSING = frozenset({"UNKNOWN_TOPIC_OR_PART", "_UNKNOWN_TOPIC", "_UNKNOWN_PARTITION", "LEADER_NOT_AVAILABLE"})
@@ -80,6 +76,15 @@ NO_KEY: Final = "the message has no key, and a compacted topic (cleanup.policy=c
 def error_of(exception: BaseException) -> Any:
     """The `KafkaError` inside a `KafkaException`."""
     return exception.args[0]
+
+
+@contextmanager
+def as_outage(prefix: str = "") -> Iterator[None]:
+    """Raise a `KafkaException` as `SinkUnavailable`, by which nothing was sent. `prefix` begins its reason."""
+    try:
+        yield
+    except KafkaException as error:
+        raise SinkUnavailable(prefix + describe(error_of(error)), unknown=False) from error
 
 
 def meaning(error: Any) -> Meaning:

@@ -14,7 +14,7 @@ from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 from sinks.base import BadClient, SinkConfig, SinkOptions
 from sinks.envelopes.cloudevents import CloudEvents, Source
 from sinks.envelopes.debezium import TOPIC, Converter, Debezium
-from sinks.kafka.errors import error_of
+from sinks.kafka.errors import error_of, log
 from sinks.kafka.records import topic_problem
 from sinks.template import Template
 
@@ -101,13 +101,11 @@ class KafkaOptions(SinkOptions):
 def envelope_of(config: SinkConfig[KafkaOptions]) -> CloudEvents | Debezium | None:
     """None: the message as it is."""
     options = config.options
-    match options.envelope:
-        case "raw":
-            return None
-        case "debezium":
-            return Debezium(config.name, options.headers, options.key_converter, options.value_converter)
-        case _:
-            return CloudEvents(config.name, options.source, structured=options.envelope == "cloudevents-structured")
+    if options.envelope == "raw":
+        return None
+    if options.envelope == "debezium":
+        return Debezium(config.name, options.headers, options.key_converter, options.value_converter)
+    return CloudEvents(config.name, options.source, structured=options.envelope == "cloudevents-structured")
 
 
 def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
@@ -118,7 +116,10 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
     if expected:
         raise BadClient(expected)
     if isinstance(given.get("oauth_cb"), str):
-        given["oauth_cb"] = _function(given["oauth_cb"])
+        try:  # A configuration file cannot hold a function, only its name.
+            given["oauth_cb"] = pkgutil.resolve_name(given["oauth_cb"])
+        except (ValueError, ImportError, AttributeError) as error:
+            raise BadClient({"oauth_cb": f'"module:function": {error}'}) from error
     options = _defaults(config) | given
     _ask_librdkafka(options)
     return options
@@ -175,20 +176,15 @@ def _fit_into_transaction(options: dict[str, Any]) -> None:
 
 
 def shorten_transactions(options: dict[str, Any], error: Any) -> bool:
-    """Make transactions shorter where Kafka takes none as long (`transaction.max.timeout.ms`).
-
-    Args:
-        options: of a sink's producers.
-        error: for which Kafka refused them.
-
-    Returns:
-        Whether it makes sense to try again.
-    """
+    """Halve the time of transactions in a sink's `options`, if `error` says that Kafka takes none as long
+    (`transaction.max.timeout.ms`). Return whether it makes sense to try again."""
     timeout_ms = int(options["transaction.timeout.ms"])
     if error.name() != "INVALID_TRANSACTION_TIMEOUT" or timeout_ms < 2 * SHORTEST_TRANSACTION_MS:
         return False
     options["transaction.timeout.ms"] = timeout_ms // 2
     _fit_into_transaction(options)
+    text = "transaction.timeout.ms is %d from now on: Kafka takes no more"
+    log.info(text, timeout_ms // 2, code="kafka_transactions_shortened")
     return True
 
 
@@ -214,14 +210,6 @@ def _broken_promises(given: Mapping[str, Any], config: SinkConfig[KafkaOptions])
         if "linger.ms" in given and not config.options.exactly_once:
             expected["linger.ms"] = "nothing: an ordered sink hands over what it has as a whole"
     return expected
-
-
-def _function(name: str) -> Any:
-    """What `"module:function"` names: a configuration file cannot hold a function."""
-    try:
-        return pkgutil.resolve_name(name)
-    except (ValueError, ImportError, AttributeError) as error:
-        raise BadClient({"oauth_cb": f'"module:function": {error}'}) from error
 
 
 def _ask_librdkafka(options: Mapping[str, Any]) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from typing import Any, Final
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
 
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.kafka.client import SLICE_S
-from sinks.kafka.errors import describe, error_of, library_log
+from sinks.kafka.errors import as_outage, describe, library_log
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.records import MESSAGE_ID
 from sinks.receipts import Stored, digest
@@ -24,22 +24,32 @@ RECORDS: Final = 1000
 """At once."""
 ID_HEADERS: Final = {"raw": MESSAGE_ID, "debezium": "id", "cloudevents": "ce_id", "cloudevents-structured": "ce_id"}
 _STRUCTURED_ID: Final = re.compile(rb'\{"specversion":"1.0","id":"([^"]*)"')
-_READING: Final = {
-    "enable.auto.commit": False,
-    "allow.auto.create.topics": False,
-    "auto.offset.reset": "earliest",
-    "fetch.wait.max.ms": 20,
-    "fetch.queue.backoff.ms": 20,
-    "queued.max.messages.kbytes": 8192,
-    "log_level": 2,  # else it complains of each option that is for producers
-}
+
+
+@contextmanager
+def consumer_of(options: Mapping[str, Any], isolation: str, group: str, prefix: str = "") -> Iterator[Consumer]:
+    """A consumer that commits nothing. `options`: of the sink's producers. Its errors are raised by `as_outage`."""
+    reading = {
+        "group.id": group,  # librdkafka wants one
+        "isolation.level": isolation,
+        "enable.auto.commit": False,
+        "allow.auto.create.topics": False,
+        "auto.offset.reset": "earliest",  # what has just been deleted is no reason to read nothing
+        "fetch.wait.max.ms": 20,
+        "fetch.queue.backoff.ms": 20,
+        "queued.max.messages.kbytes": 8192,
+        "log_level": 2,  # else it complains of each option that is for producers
+    }
+    with as_outage(prefix), closing(Consumer({**options, **reading}, logger=library_log)) as consumer:
+        consumer.poll(0)  # With OAUTHBEARER this fetches the token.
+        yield consumer
 
 
 class Reader:
     """`options`: those of the sink's producers. Every method raises `SinkUnavailable` if Kafka does not answer."""
 
     def __init__(self, options: Mapping[str, Any], config: SinkConfig[KafkaOptions]) -> None:
-        self._options = {**options, **_READING}
+        self._options = options
         self._config = config
         self._timeout = config.send_timeout
 
@@ -96,15 +106,8 @@ class Reader:
                     reason = "topic {}, partition {}: no answer, or an open transaction hides its last records"
                     raise SinkUnavailable(reason.format(*min(left)), unknown=False)
 
-    @contextmanager
-    def _consumer(self, isolation: str, group: str | None = None) -> Iterator[Consumer]:
-        own = {"isolation.level": isolation, "group.id": group or f"outbox-relay.{self._config.name}"}
-        try:
-            with closing(Consumer({**self._options, **own}, logger=library_log)) as consumer:
-                consumer.poll(0)  # With OAUTHBEARER this fetches the token.
-                yield consumer
-        except KafkaException as error:
-            raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
+    def _consumer(self, isolation: str, group: str | None = None) -> AbstractContextManager[Consumer]:
+        return consumer_of(self._options, isolation, group or f"outbox-relay.{self._config.name}")
 
 
 class Lag(Reader):
@@ -119,10 +122,8 @@ class Lag(Reader):
 
     def depth(self) -> int:
         """In offsets, so the markers of transactions count too."""
-        try:
+        with as_outage():
             return max(map(self._behind, self._config.options.consumer_groups))
-        except KafkaException as error:
-            raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
 
     def close(self) -> None:
         self._consumers.clear()

@@ -1,13 +1,4 @@
-"""From a message to a Kafka record.
-
-| part | is |
-| --- | --- |
-| key | the message's key, UTF-8; null where it has none |
-| value | the payload or the body, byte for byte; null where the message is a tombstone |
-| timestamp | when the message was claimed to be sent, by the database's clock; or, on request, when it was written |
-| headers | `message_id`, `kind`, `created_at`, then the message's own: a string as it is, anything else as JSON text |
-
-Headers of the message's own that are called so are left out. In an envelope, key, value and headers are the envelope's.
+"""From a message to a Kafka record, as docs/kafka.md describes it.
 
 A *tombstone* makes a compacted topic forget a key: a message with an empty body and header `kafka.tombstone` = true.
 """
@@ -41,11 +32,7 @@ _HEADER_OVERHEAD = 10
 
 
 def to_record(
-    message: Message,
-    template: Template,
-    sink: str,
-    time_ms: int | None = None,
-    envelope: CloudEvents | Debezium | None = None,
+    message: Message, template: Template, sink: str, time_ms: int | None, envelope: CloudEvents | Debezium | None
 ) -> Record:
     """`time_ms`: the record's timestamp; None: when the message was written. Raises `Unsendable` if the topic's name is
     not legal or cannot be made, the envelope cannot hold the message, or it asks to be a tombstone and cannot be one.

@@ -4,7 +4,7 @@ under it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from typing import Any, Final
 from uuid import UUID
 
@@ -15,7 +15,7 @@ from sinks.kafka.batch_state import BatchState
 from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.client import Deadline, KafkaClient
 from sinks.kafka.commit_record import NOTHING_SENT, CommitRecord, identity_of
-from sinks.kafka.errors import describe, error_of, log
+from sinks.kafka.errors import as_outage, describe, error_of, log
 from sinks.kafka.options import shorten_transactions
 from sinks.kafka.topics import Admin
 
@@ -30,29 +30,36 @@ class CommitInDoubt(SinkUnavailable):
 
 
 class Session:
-    """A transactional producer under a name that nobody else sends under from now on: whatever was open under it is
-    ended, and its earlier sender is refused.
+    """A transactional producer under an identity that nobody else sends under from now on: whatever was open under it
+    is ended, and its earlier sender is refused.
 
     Nothing here calls `send_offsets_to_transaction`: it may block for ever (librdkafka issues 5456 and 5511).
 
     Args:
-        name: transactional id.
+        options: of the sink's producers. If Kafka takes no transactions that long, they are made shorter.
+        alone: whether each message is to be in a record batch of its own.
 
     Raises:
         SinkUnavailable: no broker answers.
-        KafkaException: Kafka does not hand the name over.
+        KafkaException: Kafka does not hand the identity over.
     """
 
-    def __init__(self, name: str, options: Mapping[str, Any], deadline: Deadline) -> None:
-        self.client = KafkaClient({**options, "transactional.id": name})
+    def __init__(
+        self, sink: str, options: dict[str, Any], identity: bytes, deadline: Deadline, *, alone: bool = False
+    ) -> None:
         self._finish: Callable[[float], None] | None = None
         """Ends the open transaction; None: there is none."""
-        try:
-            self.client.connect(deadline)
-            self.client.producer.init_transactions(deadline.left)
-        except BaseException:
-            self.client.discard()
-            raise
+        name = f"outbox-relay.{sink}.{identity.hex()}"
+        while True:
+            self.client = KafkaClient({**options, "transactional.id": name}, alone=alone)
+            try:
+                self.client.connect(deadline)
+                self.client.producer.init_transactions(deadline.left)
+                return
+            except BaseException as error:
+                self.client.discard()
+                if not (isinstance(error, KafkaException) and shorten_transactions(options, error_of(error))):
+                    raise
 
     def begin(self) -> None:
         self.client.producer.begin_transaction()
@@ -82,32 +89,6 @@ class Session:
                 # Kafka ends it when the name is taken over, or after transaction.timeout.ms.
                 log.info("transaction was not ended: %s", describe(error_of(error)), code="kafka_transaction_open")
         self.client.discard()
-
-
-def take_over(sink: str, identity: bytes, options: dict[str, Any], deadline: Deadline, *, alone: bool) -> Session:
-    """Become the sender with this identity.
-
-    Args:
-        options: of the sink's producers. If Kafka takes no transactions that long, they are made shorter.
-        alone: whether each message is to be in a record batch of its own.
-
-    Raises:
-        SinkUnavailable: no broker answers.
-        KafkaException: Kafka does not hand the identity over.
-    """
-    while True:
-        changed = {"batch.num.messages": 1} if alone else {}
-        try:
-            return Session(f"outbox-relay.{sink}.{identity.hex()}", {**options, **changed}, deadline)
-        except KafkaException as error:
-            if not shorten_transactions(options, error_of(error)):
-                raise
-        timeout_ms = options["transaction.timeout.ms"]
-        log.info(
-            "transaction.timeout.ms is %d from now on: Kafka takes no more",
-            timeout_ms,
-            code="kafka_transactions_shortened",
-        )
 
 
 class ClaimHistory:
@@ -149,8 +130,12 @@ class ClaimHistory:
         if not tokens:
             return
         found = {token: self._known[token] for token in tokens if token in self._known}
-        trouble = self._learn(found, tokens - found.keys(), state)
-        if trouble is not None:
+        trouble = None
+        try:
+            if unknown := tokens - found.keys():
+                self._learn(found, unknown, state)
+        except SinkUnavailable as error:
+            trouble = error.reason
             self._admin.ask(state.deadline)
         for position in unsent:
             message = state.messages[position]
@@ -160,12 +145,10 @@ class ClaimHistory:
                 reason = f"it is not known whether an earlier attempt arrived: {trouble}"
                 state.outcomes[position] = Hold(reason, self._claim_log.topic)
 
-    def _learn(self, found: dict[UUID, CommitRecord], tokens: Collection[UUID], state: BatchState) -> str | None:
-        """Add the records of these tokens to `found`. Return why some are missing, or None if none is."""
-        if not tokens:
-            return None
+    def _learn(self, found: dict[UUID, CommitRecord], tokens: Collection[UUID], state: BatchState) -> None:
+        """Add the records of these tokens to `found`. Raises `SinkUnavailable` if some are missing."""
         deadline = state.deadline.part(SHARE)
-        try:
+        with as_outage():
             self._claim_log.prepare(deadline)
             # Without waiting: an open transaction may belong to one of these claims, and is ended only below.
             records = self._claim_log.find(tokens, deadline, wait=False)
@@ -178,11 +161,6 @@ class ClaimHistory:
                     record = self._close(token, state.now_ms, deadline)
                 found[token] = record
                 self.remember(token, record)
-        except SinkUnavailable as error:
-            return error.reason
-        except KafkaException as error:
-            return describe(error_of(error))
-        return None
 
     def _find(self, token: UUID, deadline: Deadline) -> CommitRecord:
         return self._claim_log.find([token], deadline).get(token, NOTHING_SENT)

@@ -9,8 +9,8 @@ Delivery is at least once: a message whose report never came is sent again, unde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
 from uuid import UUID, uuid4
 
 from sinks.base import BadOption, Batch, Message, Outcome, Reject, Sink, SinkConfig, Unsendable, never
@@ -42,23 +42,14 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
         self._lag: Lag | None = None
         self._envelope = envelope_of(config)
         self.fenced = config.options.exactly_once
-        self._topic = config.options.topic
         if config.options.consumer_groups and self.sole_destination is None:
             raise BadOption("consumer_groups", "this key only with one topic for all messages")
-        self._classifier = ReportClassifier(producer_options(config))
-        self.largest = int(self._classifier.options["message.max.bytes"])
-        self._sender: PlainSender | TransactionalSender = (
-            TransactionalSender(
-                self._classifier, config.name, config.options.claims_topic.replace("{sink}", config.name)
-            )
-            if config.options.exactly_once
-            else PlainSender(self._classifier, ordered=config.ordered)
-        )
-
-    @property
-    def options(self) -> Mapping[str, Any]:
+        self.options = producer_options(config)
         """librdkafka's options as they are now: the relay's own and the user's over them."""
-        return self._classifier.options
+        self.largest = int(self.options["message.max.bytes"])
+        self._classifier = classifier = ReportClassifier(self.options)
+        claims = config.options.claims_topic.replace("{sink}", config.name)
+        self._sender = TransactionalSender(classifier, config.name, claims) if self.fenced else PlainSender(classifier)
 
     @property
     def clients_replaced(self) -> int:
@@ -72,11 +63,11 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
 
     @property
     def sole_destination(self) -> str | None:
-        return self._topic.constant
+        return self.config.options.topic.constant
 
     def destination(self, message: Message) -> str | None:
         try:
-            return destination_of(message, self._topic.render(message, self.config.name))
+            return destination_of(message, self.config.options.topic.render(message, self.config.name))
         except Unsendable:
             return None
 
@@ -108,10 +99,6 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
         return Reader(self.options, self.config).read_back(destination, since_ms)
 
-    @classmethod
-    def consumer_groups(cls, options: KafkaOptions) -> Sequence[str]:
-        return options.consumer_groups
-
     def checkpoint(self) -> Callable[[], bool]:
         return Reader(self.options, self.config).checkpoint()
 
@@ -127,9 +114,10 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
         # By the database's clock: a wrong one here must not make Kafka refuse a record, or delete it too early.
         time_ms = batch.claimed_us // 1000 if self.config.options.timestamp == "sent" else None
         records: list[Record | Reject] = []
+        topic = self.config.options.topic
         for message in batch.messages:
             try:
-                record = to_record(message, self._topic, self.config.name, time_ms, self._envelope)
+                record = to_record(message, topic, self.config.name, time_ms, self._envelope)
             except Unsendable as error:
                 records.append(Reject(str(error)))
                 continue
@@ -143,9 +131,8 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
 class PlainSender:
     """At least once: an idempotent producer, and a second one for messages that must travel alone."""
 
-    def __init__(self, classifier: ReportClassifier, *, ordered: bool) -> None:
+    def __init__(self, classifier: ReportClassifier) -> None:
         self._classifier = classifier
-        self._ordered = ordered
         self._clients: dict[bool, KafkaClient] = {}
         """By whether messages travel alone."""
         self._batch_bytes = 0
@@ -162,17 +149,15 @@ class PlainSender:
 
     def send(self, state: BatchState) -> None:
         """Give every message its outcome, unless the claim was lost. Raises `SinkUnavailable` if none was delivered."""
-        if self._classifier.hold_unavailable(state, self._client(alone=False)):
+        if self._classifier.topics.hold_unavailable(state, self._client(alone=False)):
             self.close()
         reason = "no answer in time"
         lost_producers = 0
-        while lost_producers < PRODUCERS_A_SEND and not state.deadline.over:
+        while lost_producers < PRODUCERS_A_SEND and not state.deadline.over and state.outcomes.left():
             wave = state.wave(self._classifier.limits)
-            if not wave.positions:
-                break
             client = self._client(wave.alone)
             before = state.progress()
-            reports = client.deliver([state.record(p) for p in wave.positions], state.deadline, ordered=self._ordered)
+            reports = client.deliver([state.record(p) for p in wave.positions], state.deadline, ordered=state.ordered)
             _note_doubts(state, wave.positions, reports)
             state.outcomes.delivered(self._classifier.classify(state, wave, reports))
             reason = client.trouble or reason
@@ -184,8 +169,7 @@ class PlainSender:
                 break
         if state.outcomes.left():
             self.close()  # else they might leave later, on their own
-            if not state.batch.lost():
-                self._classifier.conclude(state, reason, unknown=True)
+            self._classifier.conclude(state, reason, unknown=True)
 
     def _client(self, alone: bool) -> KafkaClient:
         options = self._classifier.options
@@ -193,7 +177,7 @@ class PlainSender:
             self.close()
             self._batch_bytes = options["batch.size"]
         if alone not in self._clients:
-            self._clients[alone] = KafkaClient({**options, "batch.num.messages": 1} if alone else options)
+            self._clients[alone] = KafkaClient(options, alone=alone)
         return self._clients[alone]
 
 

@@ -10,7 +10,7 @@ logs each request. So that client is replaced, and the admin client asks for den
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future
 from typing import Any, Final, NamedTuple
 
@@ -18,8 +18,9 @@ from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPa
 from confluent_kafka.admin import AclOperation, AdminClient, ConfigResource, NewTopic, OffsetSpec, ResourceType
 
 from sinks.base import SinkUnavailable
-from sinks.kafka.client import Deadline, KafkaClient
-from sinks.kafka.errors import describe, error_of, library_log, log
+from sinks.kafka.batch_state import BatchState
+from sinks.kafka.client import Deadline, KafkaClient, Record
+from sinks.kafka.errors import as_outage, describe, error_of, hold, library_log, log
 
 ONE_BY_ONE: Final = 20
 """Further topics are asked for in one request, which makes no cluster create them: a thousand missing topics must not
@@ -27,15 +28,8 @@ delay messages for others."""
 REMEMBERED: Final = 10_000
 _PRODUCERS_ONLY: Final = frozenset({"transactional.id", "transaction.timeout.ms", "enable.idempotence"})
 _NO_ANSWER: Final = frozenset({"_TIMED_OUT", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_DESTROY"})
-_MOVES: Final = frozenset(
-    {
-        "NOT_LEADER_FOR_PARTITION",
-        "LEADER_NOT_AVAILABLE",
-        "UNKNOWN_TOPIC_OR_PART",
-        "UNKNOWN_LEADER_EPOCH",
-        "FENCED_LEADER_EPOCH",
-    }
-)
+_NO_LEADER: Final = frozenset({"NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAILABLE", "UNKNOWN_TOPIC_OR_PART"})
+_MOVES: Final = _NO_LEADER | {"UNKNOWN_LEADER_EPOCH", "FENCED_LEADER_EPOCH"}
 """A topic was just made, or another broker leads it from now on."""
 
 
@@ -64,10 +58,8 @@ class Admin:
     def ask(self, deadline: Deadline) -> None:
         """Ask for a sign of life. What librdkafka remembers of a cluster would be none. Raises `SinkUnavailable` if no
         answer."""
-        try:
+        with as_outage():
             _answer(self._admin().describe_cluster(request_timeout=_seconds(deadline)), deadline)
-        except KafkaException as error:
-            raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
 
     def wait(self, deadline: Deadline) -> None:
         """Until it makes sense to ask again."""
@@ -92,11 +84,7 @@ class Admin:
         return found
 
     def create(self, name: str, partitions: int, options: Mapping[str, str], deadline: Deadline) -> None:
-        """Make a topic that is missing, with the cluster's own number of replicas.
-
-        Raises:
-            SinkUnavailable: it cannot be made, or no answer.
-        """
+        """Make a topic with the cluster's own number of replicas. Raises `SinkUnavailable` if that fails."""
         topic = NewTopic(name, num_partitions=partitions, replication_factor=-1, config=dict(options))
         try:
             _answer(self._admin().create_topics([topic])[name], deadline)
@@ -122,13 +110,11 @@ class Admin:
         while True:
             try:
                 futures = self._admin().list_offsets(asked, request_timeout=_seconds(deadline))
-                offset: int = _answer(futures[where], deadline).offset
+                return int(_answer(futures[where], deadline).offset)
             except KafkaException as error:
                 if error_of(error).name() not in _MOVES or deadline.over:
                     raise SinkUnavailable(f"topic {topic}: {describe(error_of(error))}", unknown=False) from error
                 self.wait(deadline)
-            else:
-                return offset
 
     def _admin(self) -> AdminClient:
         if self._client is None:
@@ -146,12 +132,12 @@ class Topics:
         self._denied: set[str] = set()
         self._limits: dict[str, int | None] = {}
 
-    def unavailable(
-        self, client: KafkaClient, topics: Iterable[str], deadline: Deadline
-    ) -> tuple[dict[str, Any], bool]:
-        """The `KafkaError` of each topic that cannot be written to; whether to replace the client."""
+    def hold_unavailable(self, state: BatchState, client: KafkaClient) -> bool:
+        """Decide the messages whose topics cannot be written to. Return whether the client should be replaced, because
+        it would ask for a topic without end. Raises `SinkUnavailable` if no broker answers."""
+        topics, deadline = {record.topic for record in state.records if isinstance(record, Record)}, state.deadline
         # The new ones first: what was missing a moment ago is likely to be missing still.
-        asked = sorted(set(topics) - self._available, key=self._unavailable.__contains__)
+        asked = sorted(topics - self._available, key=self._unavailable.__contains__)
         now = [topic for topic in asked if topic not in self._denied][:ONE_BY_ONE]
         later = [topic for topic in asked if topic not in now]
         errors = self._described(later, deadline) if later else {}
@@ -162,19 +148,25 @@ class Topics:
             self.forget()
         self._available.update(topic for topic in asked if topic not in errors)
         self._unavailable.difference_update(self._available)
-        self._unavailable |= errors.keys()
-        self._denied = {topic for topic in self._unavailable if topic in self._denied or _is_denied(errors.get(topic))}
-        return errors, any(_is_denied(errors.get(topic)) for topic in now)
+        self._hold(state, errors)
+        return any(_is_denied(errors.get(topic)) for topic in now)
 
-    def denied(self, topics: Iterable[str], deadline: Deadline) -> dict[str, Any]:
-        """The `KafkaError` of each topic that we may not write to. It is asked for in this way from now on."""
-        errors = {
-            topic: error for topic, error in self._described(sorted(topics), deadline).items() if _is_denied(error)
-        }
+    def hold_denied(self, state: BatchState) -> None:
+        """Decide the messages whose topics must not be written to, when reports do not tell which these are. Raises
+        `SinkUnavailable` if no broker answers."""
+        topics = sorted({state.record(position).topic for position in state.outcomes.undecided()})
+        errors = self._described(topics, state.deadline)
+        self._hold(state, {topic: error for topic, error in errors.items() if _is_denied(error)})
+
+    def _hold(self, state: BatchState, errors: Mapping[str, Any]) -> None:
         self._available.difference_update(errors)
-        self._unavailable |= errors.keys()
-        self._denied |= errors.keys()
-        return errors
+        self._unavailable.update(errors)
+        self._denied &= self._unavailable
+        self._denied.update(topic for topic, error in errors.items() if _is_denied(error))
+        for position in state.outcomes.undecided() if errors else ():
+            topic = state.record(position).topic
+            if topic in errors:
+                state.outcomes[position] = hold(errors[topic], topic)
 
     def failed(self, topic: str) -> None:
         """A message for it failed: ask before the next one."""

@@ -16,6 +16,7 @@ is sent under it, and the commit record tells.
 from __future__ import annotations
 
 import time
+from functools import partial
 from typing import Final
 from uuid import UUID
 
@@ -27,8 +28,8 @@ from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import Deadline
 from sinks.kafka.commit_record import NOTHING_SENT, TokenMaker, identity_of
-from sinks.kafka.errors import Meaning, describe, error_of, meaning
-from sinks.kafka.session import ClaimHistory, CommitInDoubt, Session, take_over
+from sinks.kafka.errors import Meaning, as_outage, describe, error_of, meaning
+from sinks.kafka.session import ClaimHistory, CommitInDoubt, Session
 
 FRUITLESS_A_SEND: Final = 3
 """After this number of transactions in a row without progress, `send` leaves the rest to the next one."""
@@ -42,7 +43,7 @@ class TransactionalSender:
 
     def __init__(self, classifier: ReportClassifier, sink: str, topic: str) -> None:
         self._classifier = classifier
-        self._sink = sink
+        self._take_over = partial(Session, sink, classifier.options)
         self._tokens = TokenMaker()
         self._claim_log = ClaimLog(classifier.admin, classifier.options, topic)
         self._history = ClaimHistory(classifier.admin, self._claim_log, self._take_over)
@@ -59,10 +60,8 @@ class TransactionalSender:
 
     def open(self, deadline: Deadline) -> None:
         """Raises `SinkUnavailable` if no broker answers, or Kafka does not hand the identity over."""
-        try:
+        with as_outage():
             self._take(self._tokens.identity, alone=False, deadline=deadline)
-        except KafkaException as error:
-            raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
         self._find_place(deadline)
 
     def close(self) -> None:
@@ -77,19 +76,16 @@ class TransactionalSender:
         anything may be committed; `ClaimRevoked` if another sender has closed the claim and sends its messages.
         """
         try:
-            reason = self._send(state)
-        except KafkaException as error:
-            self.close()
-            raise SinkUnavailable(describe(error_of(error)), unknown=DELIVERED in state.outcomes) from error
+            with as_outage():
+                reason = self._send(state)
         except SinkUnavailable as error:
             self.close()
             raise SinkUnavailable(error.reason, unknown=error.unknown or DELIVERED in state.outcomes) from error
-        if not state.batch.lost():
-            self._classifier.conclude(state, reason, unknown=False)
+        self._classifier.conclude(state, reason, unknown=False)
 
     def _send(self, state: BatchState) -> str:
         """Why some messages are not decided, if there are any."""
-        if self._classifier.hold_unavailable(state, self._begin(state).client):
+        if self._classifier.topics.hold_unavailable(state, self._begin(state).client):
             self.close()
         self._history.decide_earlier(state)
         for position in state.outcomes.undecided() if state.batch.withdrawn else ():
@@ -115,7 +111,7 @@ class TransactionalSender:
                 raise doubt or error from error
             if state.progress() == before and doubt is None:
                 # One denied topic ends the transaction, and librdkafka does not say which.
-                self._classifier.hold_denied(state)
+                self._classifier.topics.hold_denied(state)
             fruitless = fruitless + 1 if state.progress() == before else 0
         if doubt is not None:
             raise doubt
@@ -170,6 +166,3 @@ class TransactionalSender:
             self._session = self._take_over(identity, deadline, alone=alone)
             self._session_kind = kind
         return self._session
-
-    def _take_over(self, identity: bytes, deadline: Deadline, *, alone: bool = False) -> Session:
-        return take_over(self._sink, identity, self._classifier.options, deadline, alone=alone)

@@ -137,5 +137,5 @@ def test_kafka_gives_no_outcomes_before_it_has_read_its_own_record(
         sink.open()
         sink.send(claim)
         sink.close()
-        with patch("sinks.kafka.transactions.take_over", side_effect=refusal), pytest.raises(SinkUnavailable):
+        with patch.object(Session, "__init__", side_effect=refusal), pytest.raises(SinkUnavailable):
             sink.send(claim)

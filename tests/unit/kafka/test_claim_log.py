@@ -10,7 +10,7 @@ import pytest
 from confluent_kafka import KafkaError
 
 from sinks.base import SinkUnavailable
-from sinks.kafka import claim_log
+from sinks.kafka import reader
 from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.client import Deadline
 from sinks.kafka.commit_record import CommitRecord
@@ -28,7 +28,7 @@ def log_that_reports(code: int, monkeypatch: pytest.MonkeyPatch) -> ClaimLog:
     consumer.get_watermark_offsets.return_value = (0, 1)
     consumer.consume.return_value = [error, record]
     consumer.position.return_value = [Mock(offset=1)]
-    monkeypatch.setattr(claim_log, "Consumer", Mock(return_value=consumer))
+    monkeypatch.setattr(reader, "Consumer", Mock(return_value=consumer))
     return ClaimLog(Mock(), {}, "claims")
 
 

@@ -18,6 +18,7 @@ from sinks.kafka.client import UNREPORTED, Deadline, Record
 from sinks.kafka.commit_record import ANYWHERE
 from sinks.kafka.options import KafkaOptions, producer_options
 from sinks.kafka.session import CommitInDoubt
+from sinks.kafka.topics import Topics
 from sinks.testing import batch, message
 
 
@@ -27,11 +28,11 @@ def session(monkeypatch: pytest.MonkeyPatch) -> Mock:
     session = Mock()
     session.client.fatal = session.client.topic.return_value.error = None
     session.client.deliver.return_value = [None, None]
-    monkeypatch.setattr(transactions, "take_over", Mock(return_value=session))
+    monkeypatch.setattr(transactions, "Session", Mock(return_value=session))
     monkeypatch.setattr(ClaimLog, "prepare", Mock())
     monkeypatch.setattr(ClaimLog, "place", Mock(return_value=ANYWHERE))
     monkeypatch.setattr(ClaimLog, "find", Mock(return_value={}))
-    monkeypatch.setattr(ReportClassifier, "hold_denied", Mock())
+    monkeypatch.setattr(Topics, "hold_denied", Mock())
     return session
 
 
