@@ -8,7 +8,8 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Literal
+from functools import cache
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
@@ -17,7 +18,7 @@ from sinks.redis.connection import bulk
 from sinks.redis.fence import JobSink
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.stream import is_stream_name
-from sinks.redis.url import RedisOptions, parse
+from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, digits_kept
@@ -66,17 +67,11 @@ class Asked(BaseModel):
 class CeleryOptions(RedisOptions):
     """Configuration keys of `type = "celery"`."""
 
+    url: Annotated[RedisUrl, no_cluster("this sink")]
     queue: Template = Template("{header.queue:celery}")
     """The queue's name."""
     prefix: str = ""
     """Of every queue's key, as Celery's transport option `global_keyprefix`."""
-
-    @field_validator("url")
-    @classmethod
-    def _no_cluster(cls, url: str) -> str:
-        if parse(url).kind == "cluster":
-            raise ValueError("one server or sentinels: this sink does not work on a Redis Cluster")
-        return url
 
     @field_validator("queue")
     @classmethod
@@ -105,7 +100,12 @@ class CelerySink(JobSink[CeleryOptions]):
         return options.prefix + destination_of(message, queue)
 
     def job_id(self, message: Message) -> str:
-        return _task_id(message)
+        """A shadow copy has its own, or its result would take the place of the real task's."""
+        match message.headers:
+            case {"celery": {"headers": {"id": str(given)}}} if SHADOW not in message.headers:
+                return given
+            case _:
+                return str(message.message_id)
 
     def check_window(self, wanted: Wanted) -> None:
         if wanted.depth and not (wanted.queues or self.config.options.queue.constant):
@@ -117,23 +117,20 @@ class CelerySink(JobSink[CeleryOptions]):
         return Load(sum(self._read("LLEN", options.prefix + queue) for queue in queues))
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
-        commands: dict[str, Command] = {}
+        lpush = cache(lambda key: Command(key, "LPUSH", key, many=True))
 
         def push(message: Message) -> Push:
             key = self.key_of(message)
-            task = _task(message, key.removeprefix(self.config.options.prefix))
+            task = _task(message, self.job_id(message), key.removeprefix(self.config.options.prefix))
             check_size(task, self.fence.largest_argument)
-            if key not in commands:
-                commands[key] = Command(key, "LPUSH", key, many=True)
-            return commands[key], bulk(task), 1
+            return lpush(key), bulk(task), 1
 
         return push
 
 
-def _task(message: Message, queue: str) -> bytes:
+def _task(message: Message, task_id: str, queue: str) -> bytes:
     asked = _asked(message)
     given = asked.get("headers", {})
-    task_id = _task_id(message)
     ours = {"id": task_id, "task": message.kind}
     if SHADOW in message.headers:
         ours[SHADOW] = message.headers[SHADOW]
@@ -155,15 +152,6 @@ def _task(message: Message, queue: str) -> bytes:
         },
     }
     return digits_kept(task).encode()
-
-
-def _task_id(message: Message) -> str:
-    """A shadow copy has its own, or its result would take the place of the real task's."""
-    match message.headers:
-        case {"celery": {"headers": {"id": str(given)}}} if SHADOW not in message.headers:
-            return given
-        case _:
-            return str(message.message_id)
 
 
 def _asked(message: Message) -> Mapping[str, Any]:

@@ -14,13 +14,11 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
-import redis
 from redis.crc import key_slot
 
 from sinks.base import Message, SinkConfig, SinkUnavailable
 from sinks.redis.connection import RedisConnection, pool_at, request
 from sinks.redis.errors import moved_to
-from sinks.redis.server import LARGEST_ARGUMENT, check_server
 from sinks.redis.url import Address, Location
 
 REDIRECTS: Final = 3
@@ -52,21 +50,12 @@ def one_slot(name: Callable[[Message], str], *, of_key: bool) -> bool:
 
     Tried out, with messages that have nothing in common, or nothing but their key.
     """
-    probes = [
-        Message(
-            id=number,
-            kind=f"{{{number}}}",
-            key="key" if of_key else f"key-{number}",
-            payload=b"",
-            body=None,
-            headers=_AnyHeaders(str(number)),
-            message_id=UUID(int=number),
-            attempts=1,
-            created_us=number,
-        )
-        for number in range(1, 5)
-    ]
-    return len({slot_of(name(probe)) for probe in probes}) == 1
+    slots = set()
+    for number in range(1, 5):
+        kind, key, headers = f"{{{number}}}", "key" if of_key else f"key-{number}", _AnyHeaders(str(number))
+        probe = Message(number, kind, key, b"", None, headers, UUID(int=number), attempts=1, created_us=number)
+        slots.add(slot_of(name(probe)))
+    return len(slots) == 1
 
 
 class Tags(dict[int, str]):
@@ -123,24 +112,17 @@ class Cluster:
         self._moved: dict[int, Address] = {}
         """Owners of slots that refusals named since the ranges were read."""
         self._learnt_at = 0.0
-        self.largest_argument = LARGEST_ARGUMENT
-        """Bytes; as the node said that was asked last."""
         for address in place.addresses:
             self._connection(address)
-
-    def open(self) -> None:
-        """Learn who serves what, and what such a server takes. Raises `SinkUnavailable` if no node can say."""
-        client = redis.Redis(connection_pool=self._learn().pool)
-        self.largest_argument = check_server(client)
 
     def refresh(self, *, at_once: bool) -> None:
         """Learn again who serves what, and who could take over; `at_once`: however new that is. Raises
         `SinkUnavailable` if no node can say."""
         if at_once or time.monotonic() - self._learnt_at >= FRESH_S:
-            self._learn()
+            self.learn()
 
-    def _learn(self) -> RedisConnection:
-        """Ask the nodes until one says that its cluster works; the connection to it."""
+    def learn(self) -> RedisConnection:
+        """Ask the nodes until one says that its cluster works; the connection to it. Raises as `refresh`."""
         reason = "no node of the cluster answers"
         now = time.monotonic()
         for address, connection in list(self._connections.items()):

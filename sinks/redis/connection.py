@@ -93,6 +93,11 @@ def _answer(connection: Any) -> Any:
         return error
 
 
+def pairs(answer: list[Any] | dict[Any, Any]) -> dict[Any, Any]:
+    """Names and values, which protocol 2 sends as one list."""
+    return answer if isinstance(answer, dict) else dict(zip(answer[::2], answer[1::2], strict=True))
+
+
 def request(*arguments: Argument) -> bytes:
     """A packed request."""
     return b"*%d\r\n%b" % (len(arguments), bulks(arguments))

@@ -18,58 +18,17 @@ from collections.abc import Callable, Sequence
 from itertools import groupby
 from typing import Any, ClassVar, TypeVar
 
-import redis
-
 from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
 from sinks.receipts import Counting, Receipt, digest
 from sinks.redis.connection import Argument, request
 from sinks.redis.plan import Plan, Push
-from sinks.redis.script import ask, wait_ms
-from sinks.redis.sentinels import SentinelPrimary
-from sinks.redis.server import LARGEST_ARGUMENT, Server, check_server, is_cluster_node
+from sinks.redis.sentinels import SentinelFence
+from sinks.redis.server import ServerFence
 from sinks.redis.slots import SlotFence
-from sinks.redis.url import Location, RedisOptions, parse
+from sinks.redis.url import RedisOptions, parse
 from sinks.window import Load, Measured, Wanted
 
 RedisOptionsT_co = TypeVar("RedisOptionsT_co", bound=RedisOptions, covariant=True)
-
-
-class ServerFence:
-    """The whole batch is one call to one server. `wait_ms`: how long to wait for its replicas. `cluster_refusal`: what
-    is said of a node of a cluster."""
-
-    def __init__(self, primary: Server, wait_ms: int, cluster_refusal: str) -> None:
-        self.largest_argument = LARGEST_ARGUMENT
-        self.primary = primary
-        self._wait_ms = wait_ms
-        self._cluster_refusal = cluster_refusal
-
-    def open(self) -> None:
-        self.primary.find()
-        self.primary.connection.open()
-        client = redis.Redis(connection_pool=self.primary.connection.pool)
-        if is_cluster_node(client):
-            raise SinkUnavailable(self._cluster_refusal, unknown=False)
-        self.largest_argument = check_server(client)
-
-    def read(self, key: str, packed: bytes) -> Any:
-        """The answer to a request about one key. Raises `SinkUnavailable` if there is none."""
-        return self.primary.connection.call(packed)[0]
-
-    def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
-        """The outcomes of the messages that are not delivered, by id. Raises as `Sink.send` does."""
-        try:
-            replicas = self.primary.find()
-            call = self.primary.connection.call
-            failures = ask(call, batch, plan.whole(), settled=batch.settled, replicas=replicas, wait_ms=self._wait_ms)
-            self.primary.confirm(replicas)
-        except SinkUnavailable:
-            self.primary.drop()
-            raise
-        return {message_id: plan.outcome(message_id, error) for message_id, error in failures.items()}
-
-    def close(self) -> None:
-        self.primary.drop()
 
 
 class RedisSink(Sink[RedisOptionsT_co], Measured):
@@ -84,14 +43,13 @@ class RedisSink(Sink[RedisOptionsT_co], Measured):
         """Raises `ValueError` if redis-py does not know an option of `client`."""
         super().__init__(config)
         self.place = place = parse(config.options.url)
-        self.fence = self._fence(place, config.options.wait_replicas)
         self._open = False
-
-    def _fence(self, place: Location, replicas: int | None) -> ServerFence | SlotFence:
+        self.fence: ServerFence | SlotFence
         if place.kind == "cluster":
-            return SlotFence(place, self.config, self.key_of)
-        primary = SentinelPrimary if place.kind == "sentinel" else Server
-        return ServerFence(primary(place, self.config, replicas), wait_ms(self.config), self.cluster_refusal)
+            self.fence = SlotFence(place, config, self.key_of)
+        else:
+            fence = SentinelFence if place.kind == "sentinel" else ServerFence
+            self.fence = fence(place, config, self.cluster_refusal)
 
     @abstractmethod
     def key_of(self, message: Message) -> str:
@@ -120,7 +78,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured):
         if not self._open:
             self.open()
         elif isinstance(self.fence, ServerFence):
-            self.fence.primary.find()
+            self.fence.find()
         load = self.waiting(wanted) if wanted.depth or wanted.age else Load()
         return load._replace(memory=self._memory()) if wanted.memory else load
 
@@ -152,9 +110,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured):
         if not batch.messages:
             return []
         ledger = "" if batch.receipts is None else self.ledger_argument(batch.receipts.ledger)
-        plan = Plan(
-            batch.messages, self.pusher(batch), ordered=self.config.ordered, withdrawn=batch.withdrawn, ledger=ledger
-        )
+        plan = Plan(batch, self.pusher(batch), ordered=self.config.ordered, ledger=ledger)
         outcomes = self.fence.push(batch, plan)
         if batch.receipts is not None:
             delivered = (one for one in batch.messages if isinstance(outcomes.get(one.id, DELIVERED), Delivered))

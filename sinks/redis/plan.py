@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
-from sinks.base import ARRIVED, DELIVERED, Message, Outcome, Reject, Retry, Unsendable
+from sinks.base import ARRIVED, DELIVERED, Batch, Message, Outcome, Reject, Retry, Unsendable
 from sinks.key_order import BatchOutcomes
 from sinks.redis.connection import Argument, bulk, bulks
 from sinks.redis.errors import BEFORE, outcome_of
@@ -48,23 +50,14 @@ Push = tuple[Command, bytes, int]
 of a command that takes many."""
 
 
+@dataclass(slots=True)
 class _Group:
     """Messages that one command pushes."""
 
-    __slots__ = ("command", "ids", "packed", "width")
-
-    def __init__(self, command: Command, width: int) -> None:
-        self.command = command
-        self.width = width
-        self.ids: list[int] = []
-        self.packed: list[bytes] = []
-
-
-def _refusal(error: Exception) -> Outcome:
-    if isinstance(error, Unsendable):
-        return Reject(str(error))
-    # Only the class: a foreign text may quote the message's data.
-    return Retry(f"it could not be written: {type(error).__name__}")
+    command: Command
+    width: int
+    ids: list[int]
+    packed: list[bytes]
 
 
 class Part:
@@ -94,15 +87,7 @@ class Plan:
     """The pushes of one batch, grouped by command; for an ordered sink one by one, in id order. `ledger`: what the
     script notes for a ledger, as `fence.lua` says."""
 
-    def __init__(
-        self,
-        messages: Sequence[Message],
-        push: Callable[[Message], Push],
-        *,
-        ordered: bool,
-        withdrawn: frozenset[int] = frozenset(),
-        ledger: str = "",
-    ) -> None:
+    def __init__(self, batch: Batch, push: Callable[[Message], Push], *, ordered: bool, ledger: str) -> None:
         self._ledger = ledger
         self.positions: dict[int, str] = {}
         """Ids of stream entries, by the id of their message, if they were asked for."""
@@ -111,9 +96,10 @@ class Plan:
         self._withdrawn: dict[int, str] = {}
         """Where those were pushed to that are not pushed any more, by id."""
         self._groups: list[_Group] = []
-        if withdrawn:
-            self._withdraw([message for message in messages if message.id in withdrawn], push)
-            messages = [message for message in messages if message.id not in withdrawn]
+        messages = batch.messages
+        if batch.withdrawn:
+            self._withdraw([message for message in messages if message.id in batch.withdrawn], push)
+            messages = [message for message in messages if message.id not in batch.withdrawn]
         self._collect(messages, push, ordered)
         self._key_numbers = _numbers(messages) if ordered else None
 
@@ -122,19 +108,20 @@ class Plan:
 
     def parts(self, slot_of: Callable[[str], int]) -> dict[int, Part]:
         """One for each slot that something is pushed to, or was so before; what else is refused is in none."""
-        groups: dict[int, list[_Group]] = {}
+        groups: defaultdict[int, list[_Group]] = defaultdict(list)
         for group in self._groups:
-            groups.setdefault(slot_of(group.command.key), []).append(group)
-        withdrawn: dict[int, list[int]] = {}
+            groups[slot_of(group.command.key)].append(group)
+        withdrawn: defaultdict[int, list[int]] = defaultdict(list)
         for message_id, key in self._withdrawn.items():
-            withdrawn.setdefault(slot_of(key), []).append(message_id)
-        slots = [*groups, *(slot for slot in withdrawn if slot not in groups)]
-        return {
-            slot: Part(groups.get(slot, []), withdrawn.get(slot, []), self._key_numbers, self._ledger) for slot in slots
-        }
+            withdrawn[slot_of(key)].append(message_id)
+        slots = groups | withdrawn
+        return {slot: Part(groups[slot], withdrawn[slot], self._key_numbers, self._ledger) for slot in slots}
 
-    def outcome(self, message_id: int, error: str) -> Outcome:
-        """The outcome of a message that the script lists with `error`."""
+    def outcomes(self, errors: Mapping[int, str]) -> dict[int, Outcome]:
+        """The outcomes of the messages that the script lists with these errors, by id."""
+        return {message_id: self._outcome(message_id, error) for message_id, error in errors.items()}
+
+    def _outcome(self, message_id: int, error: str) -> Outcome:
         if error == BEFORE:
             return ARRIVED
         if error.startswith("AT "):
@@ -166,12 +153,16 @@ class Plan:
             message = messages[position]
             try:
                 command, packed, width = push(message)
+            except Unsendable as error:
+                outcomes[position] = Reject(str(error))
+                continue
             except Exception as error:  # noqa: BLE001 - what one message raises must not stop its neighbours
-                outcomes[position] = _refusal(error)
+                # Only the class: a foreign text may quote the message's data.
+                outcomes[position] = Retry(f"it could not be written: {type(error).__name__}")
                 continue
             group = groups.get(command)
             if group is None or len(group.ids) == AT_ONCE:
-                group = _Group(command, width)
+                group = _Group(command, width, [], [])
                 self._groups.append(group)
                 if command.many and not ordered:
                     groups[command] = group

@@ -10,7 +10,7 @@ from uuid import UUID
 
 from redis.exceptions import NoScriptError
 
-from sinks.base import Batch, ClaimRevoked, SinkConfig, SinkUnavailable
+from sinks.base import Batch, ClaimRevoked, SinkUnavailable
 from sinks.redis.connection import Argument, bulks, request
 from sinks.redis.errors import describe
 from sinks.redis.plan import Part
@@ -30,27 +30,15 @@ def mark_key(token: UUID, tag: str | None = None) -> str:
     return f"outbox-relay:mark:{token.hex}" if tag is None else f"outbox-relay:mark:{{{tag}}}:{token.hex}"
 
 
-def wait_ms(config: SinkConfig) -> int:
-    """For how many milliseconds replicas are waited for: half of the time that a send has."""
-    return int(config.send_timeout * 500)
-
-
 def ask(
-    call: Call,
-    batch: Batch,
-    part: Part,
-    *,
-    settled: Sequence[UUID],
-    replicas: int,
-    wait_ms: int,
-    tag: str | None = None,
+    call: Call, batch: Batch, part: Part, settled: Sequence[UUID], replicas: int, timeout: float, tag: str | None = None
 ) -> dict[int, str]:
     """Push a part of a batch; the errors of the messages that are not delivered, by id.
 
     Args:
         settled: earlier tokens whose marks may go.
         replicas: how many must have it before it counts.
-        wait_ms: for how long to wait for them.
+        timeout: of a send, in seconds; replicas are waited for half of it.
         tag: hash tag of the slot, in a cluster; None: the part is the whole batch.
 
     Raises:
@@ -58,7 +46,7 @@ def ask(
         ClaimRevoked: a later claim holds these messages.
     """
     arguments = _arguments(batch, part, settled, tag)
-    wait = [request("WAIT", replicas, wait_ms)] if replicas else []
+    wait = [request("WAIT", replicas, int(timeout * 500))] if replicas else []
     try:
         answer, *confirmed = call(_packed(["EVALSHA", SHA, *arguments], part), *wait)
     except NoScriptError:

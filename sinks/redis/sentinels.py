@@ -14,13 +14,10 @@ from typing import Final
 import redis
 
 from sinks.base import SinkConfig, SinkUnavailable
-from sinks.events import Events
-from sinks.redis.connection import RedisConnection, pool_at, request, sentinel_pools
+from sinks.redis.connection import RedisConnection, pairs, pool_at, request, sentinel_pools
 from sinks.redis.errors import describe
-from sinks.redis.server import Server
-from sinks.redis.url import Address, Location
-
-log = Events("sinks.redis")
+from sinks.redis.server import ServerFence, log
+from sinks.redis.url import Address, Location, RedisOptions
 
 FRESH_S: Final = 1.0
 SILENT_S: Final = 30.0
@@ -45,18 +42,49 @@ class _Doubt(Exception):
     """A sentinel answers, but does not confirm a primary."""
 
 
-class Sentinels:
-    """All sentinels of a URL, for one sender."""
+class SentinelFence(ServerFence):
+    """The server is the primary that the sentinels of a URL name. Without `wait_replicas`, each replica that could be
+    promoted must confirm a batch, so that whoever is has it."""
 
-    def __init__(self, place: Location, config: SinkConfig) -> None:
+    def __init__(self, place: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
+        super().__init__(place, config, cluster_refusal)
+        self._place = place
         self._service = place.service
-        self._connections = [RedisConnection(pool) for pool in sentinel_pools(place, config)]
+        self._replicas = config.options.wait_replicas
+        self._address: Address | None = None
+        self._sentinels = [RedisConnection(pool) for pool in sentinel_pools(place, config)]
         self._silent_until: dict[RedisConnection, float] = {}
         self._view: View | None = None
         self._asked_at = 0.0
 
-    def view(self) -> View:
-        """What they say together, at most `FRESH_S` old.
+    def close(self) -> None:
+        self._view = None
+        for connection in (self.connection, *self._sentinels):
+            connection.drop()
+
+    def find(self) -> int:
+        view = self._fresh_view()
+        if view.primary != self._address:
+            if self._address is not None:
+                text = "redis_primary service=%s from=%s:%d to=%s:%d"
+                log.warning(text, self._service, *self._address, *view.primary, code="redis_primary_changed")
+            self.connection.drop()
+            self.connection = RedisConnection(pool_at(self._place, self._config, view.primary))
+            self._address = view.primary
+        return view.candidates if self._replicas is None else self._replicas
+
+    def confirm(self, replicas: int) -> None:
+        try:
+            view = self._fresh_view()
+        except SinkUnavailable as error:
+            raise SinkUnavailable(error.reason, unknown=True) from error
+        if view.primary != self._address:
+            raise SinkUnavailable("the sentinels name another primary now", unknown=True)
+        if self._replicas is None and view.candidates > replicas:
+            raise SinkUnavailable("another replica could be promoted now", unknown=True)
+
+    def _fresh_view(self) -> View:
+        """What the sentinels say together, at most `FRESH_S` old.
 
         At least half of them must answer: no majority, without which nothing is promoted, is then without one of those
         that answered. Of several answers the one of the newest configuration counts.
@@ -71,17 +99,11 @@ class Sentinels:
             self._asked_at = now
         return self._view
 
-    def drop(self) -> None:
-        """Close the connections, and ask anew the next time."""
-        self._view = None
-        for connection in self._connections:
-            connection.drop()
-
     def _ask(self, now: float) -> View:
-        needed = (len(self._connections) + 1) // 2
+        needed = (len(self._sentinels) + 1) // 2
         views: list[View] = []
         reason = ""
-        for connection in sorted(self._connections, key=lambda each: self._silent_until.get(each, 0.0)):
+        for connection in sorted(self._sentinels, key=lambda each: self._silent_until.get(each, 0.0)):
             if len(views) >= needed and self._silent_until.get(connection, 0.0) > now:
                 break
             try:
@@ -94,7 +116,7 @@ class Sentinels:
             else:
                 self._silent_until.pop(connection, None)
         if len(views) < needed:
-            says = f"{len(views)} of {len(self._connections)} sentinels confirm a primary of {self._service!r}"
+            says = f"{len(views)} of {len(self._sentinels)} sentinels confirm a primary of {self._service!r}"
             raise SinkUnavailable(f"{says}, {needed} must: {reason}", unknown=False)
         if any(view.replacing for view in views):
             raise SinkUnavailable(f"the sentinels are replacing the primary of {self._service!r}", unknown=False)
@@ -122,8 +144,7 @@ class Sentinels:
 
 
 def _fields(flat: list[bytes]) -> dict[str, str]:
-    texts = [each.decode(errors="replace") for each in flat]
-    return dict(zip(texts[::2], texts[1::2], strict=True))
+    return pairs([each.decode(errors="replace") for each in flat])
 
 
 def _promotable(replica: Mapping[str, str], primary: Address) -> bool:
@@ -134,50 +155,3 @@ def _promotable(replica: Mapping[str, str], primary: Address) -> bool:
     if (replica["ip"], int(replica["port"])) == primary:
         return False
     return not DOWN & set(replica["flags"].split(",")) and replica.get("slave-priority") != "0"
-
-
-class SentinelPrimary(Server):
-    """The primary that the sentinels name. `replicas`: how many must confirm; None: each one that could be promoted, so
-    that whoever is has the batch."""
-
-    def __init__(self, place: Location, config: SinkConfig, replicas: int | None) -> None:
-        super().__init__(place, config, replicas)
-        self._place = place
-        self._config = config
-        self._sentinels = Sentinels(place, config)
-        self._address: Address | None = None
-
-    def find(self) -> int:
-        """Look for the primary; how many replicas must confirm a batch. Raises `SinkUnavailable` if the sentinels do
-        not name one."""
-        view = self._sentinels.view()
-        if view.primary != self._address:
-            if self._address is not None:
-                moved = (*self._address, *view.primary)
-                log.warning(
-                    "redis_primary service=%s from=%s:%d to=%s:%d",
-                    self._place.service,
-                    *moved,
-                    code="redis_primary_changed",
-                )
-            self.connection.drop()
-            self.connection = RedisConnection(pool_at(self._place, self._config, view.primary))
-            self._address = view.primary
-        return view.candidates if self._replicas is None else self._replicas
-
-    def confirm(self, replicas: int) -> None:
-        """Check that so many confirmations of what was sent there still suffice. Raises `SinkUnavailable` if they may
-        not."""
-        try:
-            view = self._sentinels.view()
-        except SinkUnavailable as error:
-            raise SinkUnavailable(error.reason, unknown=True) from error
-        if view.primary != self._address:
-            raise SinkUnavailable("the sentinels name another primary now", unknown=True)
-        if self._replicas is None and view.candidates > replicas:
-            raise SinkUnavailable("another replica could be promoted now", unknown=True)
-
-    def drop(self) -> None:
-        """Close all connections; the next call makes new ones."""
-        self.connection.drop()
-        self._sentinels.drop()

@@ -1,4 +1,4 @@
-"""The one server of a URL, and what any server says of itself when a sink is opened."""
+"""The fence on one server, and what any server says of itself when a sink is opened."""
 
 from __future__ import annotations
 
@@ -6,14 +6,16 @@ import socket
 import threading
 import time
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
 import redis
 
-from sinks.base import SinkConfig
+from sinks.base import Batch, Outcome, SinkConfig, SinkUnavailable
 from sinks.events import Events
 from sinks.redis.connection import RedisConnection, pool_at
-from sinks.redis.url import Location
+from sinks.redis.plan import Plan
+from sinks.redis.script import ask
+from sinks.redis.url import Location, RedisOptions
 
 log = Events("sinks.redis")
 
@@ -52,49 +54,71 @@ class ResolvedName:
         self._addresses = frozenset(str(address[0]) for *_, address in found)
 
 
-class Server:
-    """The one server of a URL, or another primary that batches go to. `replicas`: how many must confirm a batch; None
-    where that is not configured."""
+class ServerFence:
+    """The whole batch is one call to one server. `cluster_refusal`: what is said of a node of a cluster."""
 
-    def __init__(self, place: Location, config: SinkConfig, replicas: int | None) -> None:
+    def __init__(self, place: Location, config: SinkConfig[RedisOptions], cluster_refusal: str) -> None:
         self.connection = RedisConnection(pool_at(place, config))
         """To the primary as it was found last."""
-        self._replicas = replicas
+        self.largest_argument = LARGEST_ARGUMENT
+        self._config = config
+        self._cluster_refusal = cluster_refusal
         host, port = place.options.get("host"), place.options.get("port", 6379)
         self._name = ResolvedName(host, port) if host else None
 
+    def open(self) -> None:
+        self.find()
+        self.connection.open()
+        if _info(self.connection, "cluster").get("cluster_enabled"):
+            raise SinkUnavailable(self._cluster_refusal, unknown=False)
+        self.largest_argument = check_server(self.connection)
+
+    def close(self) -> None:
+        self.connection.drop()
+
+    def read(self, key: str, packed: bytes) -> Any:
+        """The answer to a request about one key. Raises `SinkUnavailable` if there is none."""
+        return self.connection.call(packed)[0]
+
+    def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
+        """The outcomes of the messages that are not delivered, by id. Raises as `Sink.send` does."""
+        timeout = self._config.send_timeout
+        try:
+            replicas = self.find()
+            failures = ask(self.connection.call, batch, plan.whole(), batch.settled, replicas, timeout)
+            self.confirm(replicas)
+        except SinkUnavailable:
+            self.close()
+            raise
+        return plan.outcomes(failures)
+
     def find(self) -> int:
-        """How many replicas must confirm a batch. Raises `SinkUnavailable` if the primary is not known."""
+        """Look for the primary; how many replicas must confirm a batch. Raises `SinkUnavailable` if it is not known."""
         peer = self.connection.peer
         if peer and self._name and self._name.left(peer):
             log.info("redis_server moved from=%s: its name has another address now", peer, code="redis_moved")
             self.connection.drop()
-        return self._replicas or 0
+        return self._config.options.wait_replicas or 0
 
     def confirm(self, replicas: int) -> None:
         """Raises `SinkUnavailable` if this number of confirmations is not enough any more."""
 
-    def drop(self) -> None:
-        self.connection.drop()
 
-
-def is_cluster_node(client: redis.Redis) -> bool:
-    """False, too, where a managed server hides it."""
+def _info(connection: RedisConnection, section: str) -> dict[str, Any]:
+    """Empty where a managed server hides it."""
     try:
-        return bool(client.info("cluster").get("cluster_enabled"))
+        return redis.Redis(connection_pool=connection.pool).info(section)
     except redis.RedisError:
-        return False
+        return {}
 
 
-def check_server(client: redis.Redis) -> int:
+def check_server(connection: RedisConnection) -> int:
     """Warn of a server that may evict what it acknowledged; how many bytes one argument may have there, or by default
     where a managed server hides it."""
+    warn_of_eviction(str(_info(connection, "memory").get("maxmemory_policy", "unknown")))
     try:
-        warn_of_eviction(str(client.info("memory").get("maxmemory_policy", "unknown")))
-    except redis.RedisError:
-        warn_of_eviction("unknown")
-    try:
-        return int(client.config_get("proto-max-bulk-len")["proto-max-bulk-len"] or LARGEST_ARGUMENT)
+        found = redis.Redis(connection_pool=connection.pool).config_get("proto-max-bulk-len")
+        return int(found["proto-max-bulk-len"] or LARGEST_ARGUMENT)
     except (redis.RedisError, KeyError):
         return LARGEST_ARGUMENT
 
@@ -103,21 +127,11 @@ def check_server(client: redis.Redis) -> int:
 def warn_of_eviction(policy: str) -> None:
     """Log, once in this process for each policy, what it means for messages that were acknowledged. `policy`:
     `maxmemory-policy`, or `"unknown"` where a managed server hides it."""
+    text = "redis_eviction policy=%s: %s"
     if policy == "unknown":
-        log.info(
-            "redis_eviction policy=unknown: it should be noeviction, or Redis may drop what it acknowledged",
-            code="redis_eviction",
-        )
-    elif policy.startswith("volatile-"):
-        log.warning(
-            "redis_eviction policy=%s: under memory pressure marks of unsettled batches may go, and with them "
-            "the protection against duplicates; use noeviction",
-            policy,
-            code="redis_eviction",
-        )
+        log.info(text, policy, "it should be noeviction, or Redis may drop what it acknowledged", code="redis_eviction")
     elif policy != "noeviction":
-        log.warning(
-            "redis_eviction policy=%s: under memory pressure delivered messages may be dropped; use noeviction",
-            policy,
-            code="redis_eviction",
-        )
+        risk = "delivered messages may be dropped"
+        if policy.startswith("volatile-"):
+            risk = "marks of unsettled batches may go, and with them the protection against duplicates"
+        log.warning(text, policy, f"under memory pressure {risk}; use noeviction", code="redis_eviction")

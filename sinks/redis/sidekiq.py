@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable
+from functools import cache
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
@@ -14,7 +15,7 @@ from sinks.redis.connection import bulk
 from sinks.redis.fence import JobSink
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue_name
-from sinks.redis.url import RedisOptions, SidekiqUrl
+from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import DUE_AT, destination_of, due_at
@@ -27,7 +28,7 @@ def _possible(queue: Template) -> Template:
 
 
 def _not_below_zero(retry: Any) -> Any:
-    if not isinstance(retry, bool) and isinstance(retry, int) and retry < 0:
+    if isinstance(retry, int) and retry < 0:
         raise ValueError("true, false or a number of retries")
     return retry
 
@@ -35,7 +36,7 @@ def _not_below_zero(retry: Any) -> Any:
 class SidekiqOptions(RedisOptions):
     """Configuration keys of `type = "sidekiq"`."""
 
-    url: SidekiqUrl
+    url: Annotated[RedisUrl, no_cluster("Sidekiq")]
     """One server or Sentinel: Sidekiq's keys are in different slots, so it does not work on a cluster."""
     queue: Annotated[Template, AfterValidator(_possible)] = Template("{header.queue:default}")
     """The queue's name; a `queue` in the message's header `sidekiq` comes first."""
@@ -68,23 +69,19 @@ class SidekiqSink(JobSink[SidekiqOptions]):
         return None if DUE_AT in message.headers else self.key_of(message)
 
     def key_of(self, message: Message) -> str:
-        options = self.config.options
-        prefix = f"{options.namespace}:" if options.namespace else ""
-        queue = attributes(message.headers).get("queue") or options.queue.render(message, self.config.name)
-        return f"{prefix}queue:{destination_of(message, queue)}"
+        queue = attributes(message.headers).get("queue") or self.config.options.queue.render(message, self.config.name)
+        return self._key(f"queue:{destination_of(message, queue)}")
 
     def job_id(self, message: Message) -> str:
         return message.message_id.hex[:24]
 
     def waiting(self, wanted: Wanted) -> Load:
         """Of the queues together. If messages choose their queue: of all that Sidekiq knows, but those of shadows."""
-        options = self.config.options
-        prefix = f"{options.namespace}:" if options.namespace else ""
-        named = wanted.queues or [name for name in [options.queue.constant] if name]
+        named = wanted.queues or [name for name in [self.config.options.queue.constant] if name]
         queues = {name.encode() for name in named} or {
-            name for name in self._read("SMEMBERS", f"{prefix}queues") if not name.endswith(b"-shadow")
+            name for name in self._read("SMEMBERS", self._key("queues")) if not name.endswith(b"-shadow")
         }
-        keys = [f"{prefix}queue:{name.decode(errors='replace')}" for name in queues]
+        keys = [self._key(f"queue:{name.decode(errors='replace')}") for name in queues]
         lengths = {key: self._read("LLEN", key) for key in keys}
         times = [_enqueued_at(self._read("LINDEX", key, -1)) for key in keys if wanted.age and lengths[key]]
         return Load(sum(lengths.values()), min(filter(None, times), default=None))
@@ -92,10 +89,9 @@ class SidekiqSink(JobSink[SidekiqOptions]):
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
         sink, largest, claimed_us = self.config.name, self.fence.largest_argument, batch.claimed_us
-        prefix = f"{options.namespace}:" if options.namespace else ""
         jobs = JobWriter(claimed_us, options.retry, active_job=options.active_job)
-        schedule = Command(f"{prefix}schedule", "ZADD", f"{prefix}schedule", many=True)
-        queues: dict[str, Command] = {}
+        schedule = Command(self._key("schedule"), "ZADD", self._key("schedule"), many=True)
+        lpush = cache(self._lpush)
 
         def push(message: Message) -> Push:
             asked = attributes(message.headers)
@@ -105,18 +101,24 @@ class SidekiqSink(JobSink[SidekiqOptions]):
             queue = asked.get("queue") or options.queue.render(message, sink)
             if SHADOW in message.headers:
                 queue, asked = destination_of(message, queue), {**asked, "shadow": True}
-            if queue not in queues and not is_queue_name(queue):
-                raise Unsendable(f'"{options.queue}" gives a name that is refused; expected {QUEUE_NAMES}')
+            command = lpush(queue)
             job = jobs.write(message, queue, asked, scheduled=at is not None)
             check_size(job, largest)
             if at is not None:
                 return schedule, bulk(repr(at)) + bulk(job), 2
-            command = queues.get(queue)
-            if command is None:
-                command = queues[queue] = _lpush(prefix, queue)
             return command, bulk(job), 1
 
         return push
+
+    def _lpush(self, queue: str) -> Command:
+        if not is_queue_name(queue):
+            raise Unsendable(f'"{self.config.options.queue}" gives a name that is refused; expected {QUEUE_NAMES}')
+        key = self._key(f"queue:{queue}")
+        return Command(key, "LPUSH", key, needs=("SADD", self._key("queues"), queue), many=True)
+
+    def _key(self, name: str) -> str:
+        namespace = self.config.options.namespace
+        return f"{namespace}:{name}" if namespace else name
 
 
 def _enqueued_at(job: bytes | None) -> float | None:
@@ -127,8 +129,3 @@ def _enqueued_at(job: bytes | None) -> float | None:
     except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
         return None
     return seconds if math.isfinite(seconds) else None
-
-
-def _lpush(prefix: str, queue: str) -> Command:
-    key = f"{prefix}queue:{queue}"
-    return Command(key, "LPUSH", key, needs=("SADD", f"{prefix}queues", queue), many=True)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from sinks.base import Message, Unsendable
-from sinks.wire import digits_kept, json_text, rfc3339
+from sinks.wire import digits_kept, is_number, json_text, rfc3339
 
 ACTIVE_JOB_CLASS: Final = "ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper"
 """Rails' own name, which Sidekiq 8's adapter keeps as an alias of its `Sidekiq::ActiveJob::Wrapper`."""
@@ -54,41 +54,26 @@ def seconds(microseconds: int) -> bytes:
     return b"%d.%06d" % divmod(microseconds, 1_000_000)
 
 
-def is_queue_name(name: str) -> bool:
+def is_queue_name(name: Any) -> bool:
     """Whether Sidekiq's Web UI has a page for a queue of this name."""
-    return bool(_QUEUE_NAME.fullmatch(name))
-
-
-def _is_int(value: Any) -> bool:
-    return isinstance(value, int) and not isinstance(value, bool)
-
-
-def _is_number(value: Any) -> bool:
-    return isinstance(value, (int, float)) and not isinstance(value, bool)
+    return isinstance(name, str) and bool(_QUEUE_NAME.fullmatch(name))
 
 
 def _is_text(value: Any) -> bool:
     return isinstance(value, str)
 
 
-def _is_queue(value: Any) -> bool:
-    return isinstance(value, str) and is_queue_name(value)
-
-
 RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
-    "queue": (_is_queue, QUEUE_NAMES),
-    "retry_queue": (_is_queue, QUEUE_NAMES),
-    "retry": (
-        lambda value: isinstance(value, bool) or (_is_int(value) and value >= 0),
-        "true, false or a whole number",
-    ),
-    "retry_for": (lambda value: _is_number(value) and 0 <= value <= 1_000_000_000, "seconds, up to 1000000000"),
+    "queue": (is_queue_name, QUEUE_NAMES),
+    "retry_queue": (is_queue_name, QUEUE_NAMES),
+    "retry": (lambda value: isinstance(value, int) and value >= 0, "true, false or a whole number"),
+    "retry_for": (lambda value: is_number(value) and 0 <= value <= 1_000_000_000, "seconds, up to 1000000000"),
     "tags": (lambda value: isinstance(value, list) and all(map(_is_text, value)), "an array of texts"),
     "log_level": (
-        lambda value: value in _LOG_LEVELS if isinstance(value, str) else _is_int(value) and 0 <= value <= 4,
+        lambda value: value in _LOG_LEVELS if isinstance(value, str) else type(value) is int and 0 <= value <= 4,
         "debug, info, warn, error, fatal, or a number from 0 to 4",
     ),
-    "backtrace": (lambda value: isinstance(value, bool) or _is_int(value), "true, false or a number of lines"),
+    "backtrace": (lambda value: isinstance(value, int), "true, false or a number of lines"),
     "dead": (lambda value: isinstance(value, bool), "true or false"),
     "display_class": (_is_text, "a text"),
     "locale": (_is_text, "a text"),
@@ -118,7 +103,7 @@ def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
     found = {name: value for name, value in asked.items() if name not in OURS}
     if isinstance(asked.get("class"), str) and asked["class"] in WRAPPERS:
         found["class"] = asked["class"]
-    if _is_number(found.get("retry_for")):
+    if found.get("retry_for") is not None:
         found["retry_for"] = int(found["retry_for"])  # as its client does
     return found
 
@@ -181,6 +166,4 @@ def _arguments(message: Message) -> bytes:
     payload = message.payload
     if payload is None:
         raise Unsendable("a body of bytes: Sidekiq takes JSON only")
-    if payload.startswith(b"[") or payload.lstrip().startswith(b"["):
-        return payload
-    return b"[%b]" % payload
+    return payload if payload.lstrip().startswith(b"[") else b"[%b]" % payload

@@ -15,6 +15,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -25,7 +26,8 @@ from sinks.redis.cluster import Cluster, Tags, one_slot, slot_of
 from sinks.redis.connection import request
 from sinks.redis.errors import client_refused
 from sinks.redis.plan import Part, Plan
-from sinks.redis.script import ask, mark_key, wait_ms
+from sinks.redis.script import ask, mark_key
+from sinks.redis.server import LARGEST_ARGUMENT, check_server
 from sinks.redis.url import Address, Location, RedisOptions
 
 TAGS: Final = Tags()
@@ -45,9 +47,8 @@ class SlotFence:
             )
         self._only_one_slot = one_slot(name, of_key=False)
         self._cluster = Cluster(place, config)
-        self._timeout = config.send_timeout
-        self._wait_replicas = config.options.wait_replicas
-        self._wait_ms = wait_ms(config)
+        self._config = config
+        self.largest_argument = LARGEST_ARGUMENT
         self._token: UUID | None = None
         self._answers: dict[int, dict[int, str]] = {}
         """The answers under this token, by slot. An answered slot is not asked again: if that was refused, the messages
@@ -59,12 +60,8 @@ class SlotFence:
         self._slots: dict[UUID, list[int]] = {}
         """Where the marks are of the tokens that may be settled."""
 
-    @property
-    def largest_argument(self) -> int:
-        return self._cluster.largest_argument
-
     def open(self) -> None:
-        self._cluster.open()
+        self.largest_argument = check_server(self._cluster.learn())
 
     def close(self) -> None:
         self._cluster.drop()
@@ -84,12 +81,11 @@ class SlotFence:
             if isinstance(answer, SinkUnavailable):
                 refusals[slot] = answer
             else:
-                outcomes |= {message_id: plan.outcome(message_id, error) for message_id, error in answer.items()}
+                outcomes |= plan.outcomes(answer)
         self._raise_what_concerns_all(refusals, len(parts))
         for slot, refusal in refusals.items():
-            outcomes |= {
-                each: Hold(refusal.reason, plan.destination(each)) for each in [*parts[slot].ids, *parts[slot].refused]
-            }
+            for message_id in (*parts[slot].ids, *parts[slot].refused):
+                outcomes[message_id] = Hold(refusal.reason, plan.destination(message_id))
         self._slots = {batch.token: list(parts)}
         return outcomes
 
@@ -97,9 +93,12 @@ class SlotFence:
         """For each slot the errors of its messages that are not delivered, or why there is no answer."""
         self._cluster.refresh(at_once=bool(self._silent))  # another node may serve their slots by now
         answers: dict[int, dict[int, str] | SinkUnavailable] = {}
-        settled = self._settled(batch)
+        settled: dict[int, list[UUID]] = {}
+        for token in batch.settled:
+            for slot in self._slots.get(token, ()):
+                settled.setdefault(slot, []).append(token)
         silent: dict[Address | None, SinkUnavailable] = {}
-        deadline = time.monotonic() + self._timeout
+        deadline = time.monotonic() + self._config.send_timeout
         # Nodes that do not answer come last: they must not use up the time of the others.
         for slot in sorted(parts, key=lambda slot: self._cluster.owner(slot) in self._silent):
             node = self._cluster.owner(slot)
@@ -119,12 +118,11 @@ class SlotFence:
         return answers
 
     def _ask(self, batch: Batch, slot: int, part: Part, settled: Sequence[UUID]) -> dict[int, str] | SinkUnavailable:
-        def call(*requests: bytes) -> list[Any]:
-            return self._cluster.call(slot, *requests)
-
-        replicas = self._cluster.replicas(slot) if self._wait_replicas is None else self._wait_replicas
+        wanted = self._config.options.wait_replicas
+        replicas = self._cluster.replicas(slot) if wanted is None else wanted
+        call = partial(self._cluster.call, slot)
         try:
-            answer = ask(call, batch, part, settled=settled, replicas=replicas, wait_ms=self._wait_ms, tag=TAGS[slot])
+            answer = ask(call, batch, part, settled, replicas, self._config.send_timeout, TAGS[slot])
         except SinkUnavailable as error:
             self._cluster.drop(slot)
             if error.unknown:
@@ -145,14 +143,6 @@ class SlotFence:
         everywhere = {self._cluster.owner(slot) for slot in refusals} >= self._cluster.nodes
         if self._only_one_slot or everywhere or client_refused(first.reason):
             raise SinkUnavailable(first.reason, unknown=False) from first
-
-    def _settled(self, batch: Batch) -> dict[int, list[UUID]]:
-        """The tokens whose marks may go, by slot."""
-        found: dict[int, list[UUID]] = {}
-        for token in batch.settled:
-            for slot in self._slots.get(token, ()):
-                found.setdefault(slot, []).append(token)
-        return found
 
     def _forget(self, settled: Mapping[int, Sequence[UUID]]) -> None:
         """Delete marks in slots that this batch does not push to."""

@@ -1,27 +1,17 @@
-"""Redis Streams: one entry a message.
-
-| field | value |
-| --- | --- |
-| `message_id`, `kind` | as text |
-| `key` | absent where the message has none |
-| `created_at` | RFC 3339, UTC |
-| `payload` | the payload or the body, byte for byte |
-| `header:NAME` | a header: a string as it is, anything else as JSON text |
-
-With an envelope, payload and headers are the envelope's.
-"""
+"""Redis Streams: one entry a message. docs/sinks.md lists its fields."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Final
 
 from pydantic import Field, field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, Unsendable
 from sinks.envelopes.cloudevents import StructuredOptions, structured
 from sinks.receipts import Consumed, Readable, Receipt, Stored, digest
-from sinks.redis.connection import Argument, bulk, request
+from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import AT_ONCE, Command, Plan, Push, check_size
 from sinks.redis.url import RedisOptions
@@ -63,8 +53,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
     @classmethod
     def _possible(cls, stream: Template) -> Template:
         # Of a template only its beginning and its control characters are known before there is a message.
-        known = stream.constant or stream.text
-        if not is_stream_name(known):
+        if not is_stream_name(stream.constant or stream.text):
             raise ValueError(NAMES)
         return stream
 
@@ -95,26 +84,22 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         return destination_of(message, self.config.options.stream.render(message, self.config.name))
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
-        options = self.config.options
-        largest = self.fence.largest_argument
-        envelope = self._envelope
-        commands: dict[str, Command] = {}
+        largest, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)
 
         def push(message: Message) -> Push:
             stream = self.key_of(message)
             if envelope is not None:
                 message = envelope.wrap(message).as_message(message)
-            command = commands.get(stream)
-            if command is None:
-                if not is_stream_name(stream):
-                    raise Unsendable(f'"{options.stream}" gives a name that is refused; expected {NAMES}')
-                command = commands[stream] = _xadd(stream, options.maxlen)
-            headers = [header_text(value).encode() for value in message.headers.values()]
-            for part in (message.data, *headers):
-                check_size(part, largest)
-            return command, *_entry(message, headers)
+            return xadd(stream), *_entry(message, largest)
 
         return push
+
+    def _xadd(self, stream: str) -> Command:
+        options = self.config.options
+        if not is_stream_name(stream):
+            raise Unsendable(f'"{options.stream}" gives a name that is refused; expected {NAMES}')
+        trim: list[Argument] = [] if options.maxlen is None else ["MAXLEN", "~", options.maxlen]
+        return Command(stream, "XADD", stream, *trim, "*")
 
     def ledger_argument(self, ledger: str) -> str:
         return "positions"
@@ -128,13 +113,9 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         start, last = str(max(since_ms, 0)), self._last_id(destination)
         while entries := self._read("XRANGE", destination, start, last, "COUNT", PAGE):
             for position, flat in entries:
-                fields = _fields(flat)
+                fields = pairs(flat)
                 yield Stored(fields.get(b"message_id", b""), digest(fields.get(b"payload")), 0, position.decode())
             start = f"({entries[-1][0].decode()}"
-
-    @classmethod
-    def consumer_groups(cls, options: RedisStreamOptions) -> Sequence[str]:
-        return options.consumer_groups
 
     def checkpoint(self) -> Callable[[], bool]:
         self.open()
@@ -143,7 +124,7 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         return lambda: all(self._has_passed(stream, group, last) for group in self.config.options.consumer_groups)
 
     def _has_passed(self, stream: str, group: str, last: bytes) -> bool:
-        groups = map(_fields, self.fence.read(stream, request("XINFO", "GROUPS", stream)))
+        groups = map(pairs, self.fence.read(stream, request("XINFO", "GROUPS", stream)))
         read = next((one[b"last-delivered-id"] for one in groups if one[b"name"] == group.encode()), None)
         if read is None:
             raise SinkUnavailable(f"stream {stream} has no consumer group {group}", unknown=False)
@@ -163,7 +144,7 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         stream = self.sole_destination or ""
         if not (length := self._read("XLEN", stream)):
             return Load(0)
-        found = {one[b"name"]: one for one in map(_fields, self.fence.read(stream, request("XINFO", "GROUPS", stream)))}
+        found = {one[b"name"]: one for one in map(pairs, self.fence.read(stream, request("XINFO", "GROUPS", stream)))}
         names = [name.encode() for name in self.config.options.consumer_groups] or [*found] or [b""]
         groups = [found.get(name, {b"last-delivered-id": b"0-0", b"lag": length}) for name in names]
         slowest = min(groups, key=lambda group: tuple(map(int, group[b"last-delivered-id"].split(b"-"))))
@@ -176,18 +157,11 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         return Load(None if lag is None else min(lag, length), int(first[0][0].split(b"-")[0]) / 1000)
 
 
-def _fields(answer: list[Any] | dict[bytes, Any]) -> dict[bytes, Any]:
-    """Names and values, which protocol 2 sends as one list."""
-    return answer if isinstance(answer, dict) else dict(zip(answer[::2], answer[1::2], strict=True))
-
-
-def _xadd(stream: str, maxlen: int | None) -> Command:
-    trim: list[Argument] = [] if maxlen is None else ["MAXLEN", "~", maxlen]
-    return Command(stream, "XADD", stream, *trim, "*")
-
-
-def _entry(message: Message, headers: list[bytes]) -> tuple[bytes, int]:
-    """The packed fields of an entry, names and values, and how many arguments they are."""
+def _entry(message: Message, largest: int) -> tuple[bytes, int]:
+    """The packed fields of an entry, names and values, and how many arguments they are. `largest`: bytes of one."""
+    headers = [header_text(value).encode() for value in message.headers.values()]
+    for part in (message.data, *headers):
+        check_size(part, largest)
     if len(headers) > AT_ONCE:
         raise Unsendable(f"{len(headers)} headers; an entry takes at most {AT_ONCE}")
     packed = [

@@ -53,9 +53,8 @@ class Location:
 
 def parse(url: str) -> Location:
     """The parts of a URL. Raises `ValueError` if it is none of those above."""
-    scheme = urlsplit(url).scheme
-    transport, _, kind = scheme.partition("+")
     parts = urlsplit(url)
+    transport, _, kind = parts.scheme.partition("+")
     if not kind:
         _check_server(parts)
         return Location("server", parse_url(url))
@@ -69,7 +68,7 @@ def parse(url: str) -> Location:
         case "cluster", [] | [""] | ["0"]:
             return _place("cluster", f"{transport}://{login}@/0?{parts.query}", hosts)
         case _:
-            raise ValueError(scheme)
+            raise ValueError(parts.scheme)
 
 
 def _check_server(parts: SplitResult) -> None:
@@ -107,14 +106,18 @@ def _redis_url(url: str) -> str:
     return url
 
 
-def _no_cluster(url: str) -> str:
-    if parse(url).kind == "cluster":
-        raise ValueError("one server or sentinels: Sidekiq does not work on a Redis Cluster")
-    return url
+def no_cluster(who: str) -> AfterValidator:
+    """The check of a `RedisUrl` for `who`, whose keys are in different slots."""
+
+    def check(url: str) -> str:
+        if parse(url).kind == "cluster":
+            raise ValueError(f"one server or sentinels: {who} does not work on a Redis Cluster")
+        return url
+
+    return AfterValidator(check)
 
 
 RedisUrl = Annotated[str, AfterValidator(_redis_url), Field(repr=False)]
-SidekiqUrl = Annotated[str, AfterValidator(_redis_url), AfterValidator(_no_cluster), Field(repr=False)]
 
 
 class RedisOptions(SinkOptions):

@@ -8,8 +8,8 @@ import pytest
 import redis
 
 from sinks.base import DELIVERED, Batch, ClaimRevoked, Delivered, Hold, Message, SinkUnavailable
-from sinks.redis.fence import ServerFence
 from sinks.redis.script import MARK_SECONDS, mark_key
+from sinks.redis.server import ServerFence
 from sinks.template import Template
 from sinks.testing import batch, message
 from tests.redis_sinks import jobs, marks, names, payloads, sidekiq, streams
@@ -294,7 +294,7 @@ def test_sink_that_is_asked_or_closed_keeps_no_connection(redis_url: str, redis_
 def test_answer_that_is_not_the_script_s_is_no_answer(redis_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with streams(redis_url) as sink:
         assert isinstance(sink.fence, ServerFence)
-        monkeypatch.setattr(sink.fence.primary.connection, "call", lambda *requests: [b"OK"])
+        monkeypatch.setattr(sink.fence.connection, "call", lambda *requests: [b"OK"])
         with pytest.raises(SinkUnavailable) as caught:
             sink.send(batch([message(1)]))
     assert caught.value.unknown

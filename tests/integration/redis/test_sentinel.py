@@ -14,7 +14,7 @@ import redis
 
 from sinks.base import DELIVERED, Batch, Outcome, SinkUnavailable
 from sinks.redis import sentinels
-from sinks.redis.fence import ServerFence
+from sinks.redis.server import ServerFence
 from sinks.redis.stream import RedisStreamSink
 from sinks.testing import batch, message
 from tests.redis_sinks import payloads, streams
@@ -120,7 +120,7 @@ def test_batch_counts_only_if_its_primary_is_not_replaced_meanwhile(
     with streams(group.url, wait_replicas=0) as sink:
         assert sends(sink, 1)
         assert isinstance(sink.fence, ServerFence)
-        connection = sink.fence.primary.connection
+        connection = sink.fence.connection
         call = connection.call
 
         def replaced(*requests: bytes) -> list[Any]:
