@@ -55,6 +55,10 @@ class BatchSender:
         self._queues: dict[str, Queue] = {}
         self._calls: Counter[str] = Counter()
         """In flight, by queue."""
+        self._takers: set[str] = set()
+        """Queues that took a message."""
+        self._failed_inside: dict[int, tuple[str, Hold]] = {}
+        """Messages that the service failed with: queue and what was said, by position."""
         self.failures = Failures()
         self.abandoned = False
         """True where a call is still in flight whose answer nobody waits for."""
@@ -72,8 +76,9 @@ class BatchSender:
         self._send_all()
         for position in list(self._outcomes.undecided()):
             self._outcomes[position] = self.failures.stopped or NO_TIME
-        for position, hold in self.failures.of_messages():
-            self._outcomes[position] = later(hold.reason, self._batch, position)
+        for position, (queue, hold) in self._failed_inside.items():
+            if queue in self._takers:  # so the failure is the message's, not the queue's
+                self._outcomes[position] = later(hold.reason, self._batch, position)
         outcomes = self._outcomes.complete()
         if self.failures.unavailable and not any(map(is_conclusive, outcomes)):
             raise self.failures.unavailable
@@ -82,8 +87,7 @@ class BatchSender:
     def _find_queues(self, names: Iterable[str]) -> None:
         self._found(self._client.credentials(), "")
         for name, future in [(name, self._client.queue(name)) for name in names]:
-            queue = self._found(future, name)
-            if queue is not None:
+            if queue := self._found(future, name):
                 self._queues[name] = queue
 
     def _found(self, future: Future[T], queue: str) -> T | None:
@@ -140,7 +144,7 @@ class BatchSender:
         return []
 
     def _may_be_called(self, queue: str) -> bool:
-        return queue in self.failures.queues or self._calls[queue] < self._client.pace(queue).calls
+        return queue in self.failures.queues or self._calls[queue] < self._client.paces[queue].calls
 
     def _start(self, call: list[Entry]) -> Future[Mapping[str, Any]]:
         # Ids only have to differ within the call; anything of the message's own may have characters that AWS refuses.
@@ -169,12 +173,8 @@ class BatchSender:
         taken, failed = read_answer(answer)
         asked = {str(number) for number in range(len(call))}
         if strange := (taken.keys() | failed.keys()) - asked:
-            log.warning(
-                "queue %s: the answer has %d entries that were not sent",
-                queue,
-                len(strange),
-                code="sqs_unexpected_entries",
-            )
+            text = "queue %s: the answer has %d entries that were not sent"
+            log.warning(text, queue, len(strange), code="sqs_unexpected_entries")
         if not asked & (taken.keys() | failed.keys()):
             self._unanswered(call, Unanswered("the answer contains none of the messages"))
             return
@@ -189,9 +189,9 @@ class BatchSender:
                 self._doubt([entry])
             self._outcomes[entry.position] = outcome
         if asked & taken.keys():
-            self.failures.takes.add(queue)
+            self._takers.add(queue)
         if asked <= taken.keys():
-            self._client.pace(queue).took()
+            self._client.paces[queue].took()
         self._planner.ended(call)
 
     def _of_failed(self, entry: Entry, failure: Refused) -> Outcome:
@@ -200,11 +200,11 @@ class BatchSender:
             return outcome
         if failed_inside(failure):
             self._doubt([entry])
-            self.failures.failed_inside[entry.position] = (entry.queue, outcome)
+            self._failed_inside[entry.position] = (entry.queue, outcome)
         else:
             # As if the whole call had been refused: nothing else goes to this queue now.
             self.failures.queues[entry.queue] = outcome
-            self._client.pace(entry.queue).throttled()
+            self._client.paces[entry.queue].throttled()
         return outcome
 
     def _content_refused(self, call: list[Entry], error: Refused) -> None:
@@ -234,7 +234,7 @@ class BatchSender:
         if error.cause is Cause.MISSING:
             self._client.forget(queue)
         if error.cause in (Cause.THROTTLED, Cause.QUEUE_THROTTLED):
-            self._client.pace(queue).throttled()
+            self._client.paces[queue].throttled()
         return self.failures.refused(error, queue)
 
     def _all(self, call: list[Entry], outcome: Outcome) -> None:

@@ -8,20 +8,21 @@ from __future__ import annotations
 import json
 import logging
 import time
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import cache
 from typing import Any, Final, NamedTuple
 
 from botocore import exceptions as boto
-from botocore.parsers import ResponseParserError, create_parser
+from botocore.parsers import JSONParser, ResponseParserError
 from botocore.session import Session
 
-from sinks.base import SinkConfig
+from sinks.base import SinkConfig, SinkUnavailable
 from sinks.sqs.crt import Answer, CrtSender
 from sinks.sqs.errors import Cause, NotSent, Refused, SqsError, Unanswered, describe, refused_by, sqs_errors
 from sinks.sqs.failures import Pace
-from sinks.sqs.options import LARGEST, SqsOptions, boto_config, location_options, names_of
+from sinks.sqs.options import LARGEST, SqsOptions, boto_config, client_options, names_of
 
 FRESH_S: Final = 300.0
 """How long a queue's URL and size limit are believed."""
@@ -42,14 +43,12 @@ class Queue(NamedTuple):
 
 
 class SqsClient:
-    """Looks queues up and sends, with threads of its own. Raises `NotSent` if botocore finds no region, or no such
-    profile."""
+    """Looks queues up and sends, with threads of its own. Raises `SinkUnavailable` if botocore finds no region, or no
+    such profile."""
 
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
         options = config.options
-        client = {**location_options(options.queue.text), **config.client}
-        if options.region:
-            client["region_name"] = options.region
+        client = client_options(config)
         keys = [client.pop(f"aws_{name}", None) for name in ("access_key_id", "secret_access_key", "session_token")]
         try:
             self.session = Session(profile=client.pop("profile_name", None))
@@ -59,7 +58,7 @@ class SqsClient:
             client["config"] = boto_config(config, client.get("config"))
             self.boto = self.session.create_client("sqs", **client)
         except (boto.BotoCoreError, ValueError) as error:
-            raise NotSent(describe(str(error))) from error
+            raise SinkUnavailable(describe(str(error)), unknown=False) from error
         self._verify: bool | str = client.get("verify", self.session.get_config_variable("ca_bundle") or True)
         """Whose certificates are trusted, as the option of this name of a boto3 client says it."""
         self._crt: CrtSender | None = None
@@ -67,18 +66,13 @@ class SqsClient:
         self._framed = True
         """False once the service was seen to answer without saying where the answer ends: `awscrt` reads no body that
         ends with its connection, as servers of HTTP/1.0 send it."""
-        self._parser = create_parser("json")
-        self._in_flight = options.in_flight
         self._size_limit = options.size_limit
         self._queues: dict[str, Queue] = {}
-        self._paces: dict[str, Pace] = {}
+        self.paces: defaultdict[str, Pace] = defaultdict(lambda: Pace(options.in_flight))
         self._executor = ThreadPoolExecutor(options.in_flight, f"sqs-{config.name}")
 
     def queue(self, name: str) -> Future[Queue]:
-        """What is known of the queue with this name or URL; asks SQS where that is not fresh.
-
-        The future raises `SqsError` where it cannot be said.
-        """
+        """The queue with this name or URL; asks SQS unless what is known is fresh. The future may raise `SqsError`."""
         known = self._queues.get(name)
         if known is None or known.until < time.monotonic():
             return self._executor.submit(self._look_up, name)
@@ -90,10 +84,6 @@ class SqsClient:
         """About how many messages of this queue wait for a consumer. Raises `SqsError`."""
         url, count = self.queue(name).result().url, "ApproximateNumberOfMessages"
         return int(self._ask(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=[count])["Attributes"][count])
-
-    def pace(self, name: str) -> Pace:
-        """How many calls this queue takes at the same time."""
-        return self._paces.setdefault(name, Pace(self._in_flight))
 
     def credentials(self) -> Future[None]:
         """Done once there are credentials that do not expire now: renewing them can take long."""
@@ -142,7 +132,7 @@ class SqsClient:
                 found: Mapping[str, Any] = json.loads(body)
                 return found
             shape = self.boto.meta.service_model.operation_model("SendMessageBatch").output_shape
-            parsed = self._parser.parse({"headers": answer.headers, "status_code": answer.status, "body": body}, shape)
+            parsed = JSONParser().parse({"headers": answer.headers, "status_code": answer.status, "body": body}, shape)
         except (ValueError, ResponseParserError) as error:
             raise Unanswered(f"HTTP status {answer.status}, and an answer that is not JSON") from error
         raise refused_by(parsed)

@@ -1,17 +1,8 @@
 """What one message looks like as an entry of `SendMessageBatch`, within the limits that AWS sets.
-
-| of the message | on the wire |
-| --- | --- |
-| payload | the body, byte for byte |
-| body, or a payload with a character that XML 1.0 lacks | the body, base64; attribute `content-encoding` = `base64` |
-| message id | attribute `message_id`; FIFO: the deduplication id too |
-| kind, time | attributes `kind`, `created_at` (RFC 3339) |
-| headers | an attribute each; those that cannot be one, or are too many: in attribute `headers`, a JSON object |
-| key | through the `group` template: the message group |
+docs/sqs.md lists its parts.
 
 Emulators take much that AWS refuses, so the limits are kept here. What AWS does with an illegal character its
 documentation has told differently over the years (refuse, or replace it in silence); here none leaves.
-With an envelope, payload and headers are the envelope's.
 """
 
 from __future__ import annotations
@@ -45,6 +36,7 @@ _OURS = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
 ILLEGAL: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 """What XML 1.0 does not have, and so SQS neither."""
 _ATTRIBUTE_NAME = re.compile(r"(?!(?i:aws|amazon)\.)(?!.*\.\.)[A-Za-z0-9_-](?:[A-Za-z0-9_.-]{0,254}[A-Za-z0-9_-])?")
+_attribute_name = lru_cache(maxsize=1024)(_ATTRIBUTE_NAME.fullmatch)
 
 OWN_GROUP = Template("{key}")
 
@@ -76,12 +68,8 @@ class EntryMaker:
     """Makes the entries of one sink."""
 
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
-        options = config.options
-        self._sink = config.name
-        self._queue = options.queue
-        self._group = options.group
-        self._ordered = config.ordered
-        self._schedule = options.schedule == "sqs"
+        self._config = config
+        self._schedule = config.options.schedule == "sqs"
         self._envelope = structured(config)
 
     def make(self, message: Message, position: int, claimed_us: int) -> Entry:
@@ -101,7 +89,7 @@ class EntryMaker:
         if self._schedule and (delay := _delay(message, claimed_us, fifo)):
             fields["DelaySeconds"] = delay
         lane: str | int = position
-        if self._ordered:
+        if self._config.ordered:
             lane = position if message.key is None else message.key
         elif fifo:
             lane = f"{queue} {group}"
@@ -122,7 +110,7 @@ class EntryMaker:
     def queue_of(self, message: Message) -> str:
         """Raises `Unsendable` if the template gives no queue."""
         try:
-            queue = destination_of(message, self._queue.render(message, self._sink))
+            queue = destination_of(message, self._config.options.queue.render(message, self._config.name))
         except TemplateError as error:
             raise Unsendable(f"queue: {error}") from None
         if not is_queue(queue):
@@ -130,14 +118,14 @@ class EntryMaker:
         return queue
 
     def _group_of(self, message: Message, fifo: bool) -> str | None:
-        if self._group is None and not fifo:
+        template = self._config.options.group or (OWN_GROUP if fifo else None)
+        if template is None:
             return None
         try:
-            group = (self._group or OWN_GROUP).render(message, self._sink)
+            return legal_group(template.render(message, self._config.name))
         except TemplateError:
             # A message without a key waits for no other: in a group of its own it makes none wait.
             return str(message.message_id) if fifo else None
-        return legal_group(group)
 
     def _attributes(self, message: Message, encoded: bool) -> tuple[dict[str, Any], int]:
         """The attributes and their size in bytes."""
@@ -172,22 +160,17 @@ def _body(message: Message) -> tuple[str, bool]:
     if not message.data:
         raise Unsendable("empty: SQS takes no message without a body")
     if message.payload is not None:
-        try:
-            text = message.payload.decode()
-        except UnicodeDecodeError:
-            pass
-        else:
-            if not ILLEGAL.search(text):
-                return text, False
+        # Bytes that are not UTF-8 become surrogates, which are illegal.
+        text = message.payload.decode(errors="surrogateescape")
+        if not ILLEGAL.search(text):
+            return text, False
     return base64.b64encode(message.data).decode("ascii"), True
 
 
 def _delay(message: Message, claimed_us: int, fifo: bool) -> int:
     """Seconds that SQS is to hold the message back, rounded up; 0: none."""
     at = due_at(message.headers)
-    if at is None:
-        return 0
-    delay = math.ceil(at - claimed_us / 1e6)
+    delay = 0 if at is None else math.ceil(at - claimed_us / 1e6)
     if delay <= 0:
         return 0
     if fifo:
@@ -206,9 +189,7 @@ def add_headers(texts: dict[str, str], headers: Mapping[str, Any], skip: str | N
     """Add an attribute for each header that may be one, and `headers` with the others, if there are any."""
     fitting: dict[str, str] = {}
     packed: dict[str, Any] = {}
-    for name in sorted(headers):
-        if name == skip:
-            continue
+    for name in sorted(name for name in headers if name != skip):
         text = header_text(headers[name])
         if not text or name in _OURS or not _attribute_name(name) or ILLEGAL.search(text):
             packed[name] = headers[name]
@@ -223,8 +204,3 @@ def add_headers(texts: dict[str, str], headers: Mapping[str, Any], skip: str | N
     if packed:
         # Pure ASCII: what XML does not have is escaped, so it can travel here.
         texts[PACKED] = digits_kept(dict(sorted(packed.items())), ascii_only=True)
-
-
-@lru_cache(maxsize=1024)
-def _attribute_name(name: str) -> bool:
-    return _ATTRIBUTE_NAME.fullmatch(name) is not None

@@ -26,12 +26,7 @@ _NO_CREDENTIALS = (
     boto.TokenRetrievalError,
     boto.SSOError,
 )
-_NOT_SENT = (
-    boto.EndpointConnectionError,
-    boto.ConnectTimeoutError,
-    boto.ProxyConnectionError,
-    boto.SSLError,
-)
+_NOT_SENT = (boto.EndpointConnectionError, boto.ConnectTimeoutError, boto.ProxyConnectionError, boto.SSLError)
 _UNANSWERED = (boto.HTTPClientError, boto.ConnectionError, boto.ResponseStreamingError, boto.IncompleteReadError)
 
 NO_TIME: Final = Retry("not sent: no time was left", counted=False)
@@ -152,9 +147,8 @@ def refused_by(response: Mapping[str, Any]) -> Refused:
 
 def cause_of(code: str, status: int) -> Cause:
     """Why SQS refused; `code` without its namespace, `status` only where the code says nothing."""
-    known = _CAUSE.get(code)
-    if known is not None:
-        return known
+    if code in _CAUSE:
+        return _CAUSE[code]
     if code.startswith("Kms"):
         return Cause.KEY
     return _CAUSE_OF_STATUS.get(status, Cause.UNAVAILABLE if status >= 500 else Cause.OTHER)
@@ -185,8 +179,7 @@ def read_answer(answer: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Re
 
 
 def _entry_error(entry: Mapping[str, Any]) -> Refused:
-    fault = bool(entry.get("SenderFault"))
-    return Refused(str(entry.get("Code")), str(entry.get("Message", "")), sender_fault=fault)
+    return Refused(str(entry.get("Code")), str(entry.get("Message", "")), sender_fault=bool(entry.get("SenderFault")))
 
 
 def failed_inside(error: Refused) -> bool:

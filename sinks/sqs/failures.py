@@ -20,14 +20,6 @@ class Failures:
         self.unavailable: SinkUnavailable | None = None
         """What to raise if nothing else is known of the batch."""
         self.bad_credentials = False
-        self.takes: set[str] = set()
-        """Queues that took a message."""
-        self.failed_inside: dict[int, tuple[str, Hold]] = {}
-        """Messages that the service failed with: queue and what was said, by position."""
-
-    def of_messages(self) -> list[tuple[int, Hold]]:
-        """Failures of single messages: those of queues that took others."""
-        return [(position, said) for position, (queue, said) in self.failed_inside.items() if queue in self.takes]
 
     def refused(self, error: Refused, queue: str) -> Hold:
         """SQS refused a call. Return the outcome of its messages."""

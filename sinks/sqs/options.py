@@ -85,20 +85,19 @@ def check_options(config: SinkConfig[SqsOptions]) -> None:
     except (TypeError, boto.BotoCoreError) as error:
         raise BadClient({"config": f"what botocore's Config takes: {error}"}) from error
     check_files(config.client, ["verify"])
-    place = {**location_options(config.options.queue.text), **config.client}
     profile = config.client.get("profile_name")
     try:
-        region = config.options.region or place.get("region_name") or _region_of(profile)
+        region = client_options(config).get("region_name") or Session(profile=profile).get_config_variable("region")
     except boto.BotoCoreError as error:
         raise BadClient({"profile_name": f"a profile of AWS's configuration: {error}"}) from error
     if not region:
         raise BadOption("region", "a region: here, in the URL or ARN of the queue, or as botocore finds it")
 
 
-def _region_of(profile: str | None) -> str | None:
-    """What the environment and AWS's files say."""
-    region: str | None = Session(profile=profile).get_config_variable("region")
-    return region
+def client_options(config: SinkConfig[SqsOptions]) -> dict[str, Any]:
+    """What the queue says, `client` over it, and the key `region` over both."""
+    region = {"region_name": config.options.region} if config.options.region else {}
+    return {**location_options(config.options.queue.text), **config.client, **region}
 
 
 def boto_config(config: SinkConfig[SqsOptions], given: Config | Mapping[str, Any] | None) -> Config:

@@ -14,7 +14,7 @@ from sinks.base import BadOption, Batch, Message, Outcome, Sink, SinkConfig, Sin
 from sinks.sqs.batch_sender import BatchSender
 from sinks.sqs.client import SqsClient
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
-from sinks.sqs.errors import NotSent, SqsError
+from sinks.sqs.errors import SqsError
 from sinks.sqs.options import LARGEST, SqsOptions, check_options
 from sinks.window import Load, Measured, Wanted
 
@@ -80,8 +80,5 @@ class SqsSink(Sink[SqsOptions], Measured):
 
     def _open(self) -> SqsClient:
         if self._client is None:
-            try:
-                self._client = SqsClient(self.config)
-            except NotSent as error:
-                raise SinkUnavailable(str(error), unknown=False) from error
+            self._client = SqsClient(self.config)
         return self._client
