@@ -9,7 +9,6 @@ import sys
 import threading
 from multiprocessing.connection import Connection
 from queue import SimpleQueue
-from types import FrameType
 from typing import Any
 
 from sinks.local.handlers import NotImportable, call, load
@@ -22,7 +21,7 @@ def main(connection: Connection) -> None:
     # A signal for the whole group is the relay's to answer: what runs may finish. Not SIG_IGN: programs that a handler
     # starts would inherit it.
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, _leave_it_to_the_relay)
+        signal.signal(number, lambda number, frame: None)
     inbox: SimpleQueue[Any] = SimpleQueue()
     threading.Thread(target=_listen, args=(connection, inbox), daemon=True).start()
     names, on_error, tracebacks = inbox.get()
@@ -41,10 +40,6 @@ def main(connection: Connection) -> None:
             raised.clear()
             outcome = call(handlers[name], message, lambda work: run_again(loop, work), on_traceback)
             _say(connection, dump_outcome(outcome, raised[0] if raised else None))
-
-
-def _leave_it_to_the_relay(number: int, frame: FrameType | None) -> None:
-    pass
 
 
 def _say(connection: Connection, words: bytes) -> None:

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import importlib
 import os
+import pkgutil
 import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from fnmatch import translate
 from functools import partial
 from inspect import isawaitable
 from pathlib import Path
@@ -87,17 +89,14 @@ class Kinds:
 
     def __init__(self, handlers: Mapping[str, str]) -> None:
         self._exact = dict(handlers)
-        self._patterns = [(_pattern(kind), name) for kind, name in handlers.items() if {"*", "?"} & {*kind}]
+        patterns = {kind: name for kind, name in handlers.items() if {"*", "?"} & {*kind}}
+        # Brackets stand for themselves.
+        self._patterns = [(re.compile(translate(kind.replace("[", "[[]"))), name) for kind, name in patterns.items()]
 
     def handler(self, kind: str) -> str | None:
         """`module:function`; None where nothing matches."""
         exact = self._exact.get(kind)
         return exact or next((name for pattern, name in self._patterns if pattern.fullmatch(kind)), None)
-
-
-def _pattern(kind: str) -> re.Pattern[str]:
-    wild = {"*": ".*", "?": "."}
-    return re.compile("".join(wild.get(character) or re.escape(character) for character in kind), re.DOTALL)
 
 
 def load(names: Iterable[str], on_error: str | None = None) -> dict[str, Handler]:
@@ -112,11 +111,8 @@ def load(names: Iterable[str], on_error: str | None = None) -> dict[str, Handler
 
 
 def _load(name: str) -> Callable[..., Any]:
-    module, _, attributes = name.partition(":")
     try:
-        found: Any = importlib.import_module(module)
-        for attribute in attributes.split("."):
-            found = getattr(found, attribute)
+        found = pkgutil.resolve_name(name)
     except (ImportError, AttributeError) as error:
         raise NotImportable(f"handler {name}: {type(error).__name__}: {error}") from error
     except BaseException as error:
@@ -132,15 +128,14 @@ def call(handler: Handler, message: base.Message, wait: Wait, on_traceback: OnTr
     error = _raised_by(partial(handler.run, Message(message)), wait)
     if error is None:
         return base.DELIVERED
-    outcome = _asked_for(error, message.kind)
-    if outcome is None:
-        if on_traceback is not None:
-            on_traceback(message.kind, "".join(format_exception(error)))
-        reason = described(error)
-        if handler.on_error and (second := _raised_by(partial(handler.on_error, error, Message(message)), wait)):
-            reason += f"; on_error failed too: {described(second)}"
-        outcome = base.Retry(reason)
-    return outcome
+    if asked := _asked_for(error, message.kind):
+        return asked
+    if on_traceback is not None:
+        on_traceback(message.kind, "".join(format_exception(error)))
+    reason = described(error)
+    if handler.on_error and (second := _raised_by(partial(handler.on_error, error, Message(message)), wait)):
+        reason += f"; on_error failed too: {described(second)}"
+    return base.Retry(reason)
 
 
 def _raised_by(function: Callable[[], Any], wait: Wait) -> BaseException | None:
@@ -154,23 +149,16 @@ def _raised_by(function: Callable[[], Any], wait: Wait) -> BaseException | None:
 def _asked_for(error: BaseException, kind: str) -> base.Outcome | None:
     """What the handler asked for by raising this; None where it just failed."""
     try:
-        match error:
-            case Retry():
-                return base.Retry(_text(error.reason), float(error.after))
-            case Reject():
-                return base.Reject(_text(error.reason))
-            case Hold():
-                return base.Hold(_text(error.reason), kind)
-            case _:
-                return None
+        if isinstance(error, Retry):
+            return base.Retry(_text(error.reason), float(error.after))
+        if isinstance(error, Reject):
+            return base.Reject(_text(error.reason))
+        if isinstance(error, Hold):
+            return base.Hold(_text(error.reason), kind)
     except Exception:  # noqa: BLE001 - a subclass of the application's may lack what ours set
-        log.warning(
-            "handler for kind %s raised a %s whose reason cannot be read",
-            kind,
-            type(error).__name__,
-            code="handler_error_unreadable",
-        )
-        return None
+        text = "handler for kind %s raised a %s whose reason cannot be read"
+        log.warning(text, kind, type(error).__name__, code="handler_error_unreadable")
+    return None
 
 
 def _text(reason: object) -> str:
@@ -189,7 +177,7 @@ async def settled(awaitable: Awaitable[Any]) -> BaseException | None:
 
 def described(error: BaseException) -> str:
     """The exception's type and where it came from. Not its text: that may quote a payload."""
-    ours = {__file__, importlib.__file__}
+    ours = {__file__, importlib.__file__, pkgutil.__file__}
     frames = [frame for frame in extract_tb(error.__traceback__) if frame.filename not in ours]
     places = list(dict.fromkeys(_place(frame) for frame in frames if not frame.filename.startswith("<")))
     if not places:

@@ -77,12 +77,16 @@ class InProcess:
         self._on_traceback = on_traceback
         self._child: _Child | None = None
 
-    def prepare(self) -> None:
+    def prepare(self) -> _Child:
         """Have a child that has imported the handlers. Raises `SinkUnavailable` if it could not import them."""
-        self._living()
+        if self._child is not None and self._child.process.poll() is not None:
+            self._discard(self._child)
+        if self._child is None:
+            self._child = self._start()
+        return self._child
 
     def run(self, name: str, message: Message) -> Outcome:
-        child = self._living()
+        child = self.prepare()
         try:
             child.connection.send((name, message))
             if not child.answers(float("inf")):
@@ -107,13 +111,6 @@ class InProcess:
             with suppress(OSError):  # It may be gone already.
                 self._child.connection.send(None)
             self._discard(self._child)
-
-    def _living(self) -> _Child:
-        if self._child is not None and self._child.process.poll() is not None:
-            self._discard(self._child)
-        if self._child is None:
-            self._child = self._start()
-        return self._child
 
     def _start(self) -> _Child:
         ours, theirs = socket.socketpair()
@@ -146,10 +143,8 @@ class InProcess:
         self._child = None
         # It ends by itself when it sees that.
         child.connection.close()
-        try:
-            code = child.process.wait(END_S)
-        except subprocess.TimeoutExpired:
-            child.kill()
-            code = child.process.wait()
+        with suppress(subprocess.TimeoutExpired):
+            child.process.wait(END_S)
         child.kill()
+        code = child.process.wait()
         return f"died of {signal.Signals(-code).name}" if code < 0 else f"ended with exit code {code}"

@@ -1,13 +1,5 @@
 """Python functions of the application, called in this process or in children of it: the table queue by itself.
-
-| what happens | outcome |
-| --- | --- |
-| the function returns | delivered |
-| it raises `Retry` or any other exception, or runs for longer than `timeout` | tried again, the attempt counted |
-| its child process dies | the same, for its message alone |
-| it raises `Reject` | dead |
-| it raises `Hold`, or no handler matches the kind | held, the attempt not counted |
-| a handler cannot be imported | the sink is unavailable |
+docs/local.md lists the outcome of each way in which a function ends.
 
 Nothing is fenced: after a crash a function may be called again for a message that it has handled, under the same
 `message_id`.
@@ -23,13 +15,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sinks import base
-from sinks.events import Events
 from sinks.key_order import BatchOutcomes
-from sinks.local.handlers import Handler, Kinds, LocalOptions, NotImportable, described, load
+from sinks.local.handlers import Handler, Kinds, LocalOptions, NotImportable, described, load, log
 from sinks.local.process import InProcess
 from sinks.local.workers import InThread, Worker
-
-log = Events("sinks.local")
 
 STRAY_S: Final = 2.0
 """How long a handler may take to end once its time is up."""
@@ -70,6 +59,7 @@ class LocalSink(base.Sink[LocalOptions]):
         if config.client:
             raise ValueError("nothing: a local sink has no client library")
         self._options = config.options
+        self._timed_out = base.Retry(f"timed out after {config.options.timeout:g} s")
         self._kinds = Kinds(config.options.handlers)
         self._handlers: Mapping[str, Handler] = {}
         self._idle: list[Worker] = []
@@ -142,7 +132,9 @@ class LocalSink(base.Sink[LocalOptions]):
     def _start(self, position: int, message: base.Message, outcomes: BatchOutcomes) -> list[_Job]:
         name = self._kinds.handler(message.kind)
         if name is None:
-            self._say_missing(message.kind)
+            if message.kind not in self._missing and len(self._missing) < MOST_MISSING:
+                self._missing.add(message.kind)
+                log.warning("no handler for kind %s", message.kind, code="handler_missing")
             outcomes[position] = base.Hold("no handler for this kind", message.kind)
             return []
         try:
@@ -151,11 +143,6 @@ class LocalSink(base.Sink[LocalOptions]):
             outcomes[position] = base.Hold(f"not started: {error}")
             return []
         return [_Job(position, message, worker, worker.start(name, message))]
-
-    def _say_missing(self, kind: str) -> None:
-        if kind not in self._missing and len(self._missing) < MOST_MISSING:
-            self._missing.add(kind)
-            log.warning("no handler for kind %s", kind, code="handler_missing")
 
     def _ended(self, job: _Job, outcomes: BatchOutcomes) -> bool:
         """Whether it has, or is given up. Interrupts it where its time is up."""
@@ -172,7 +159,7 @@ class LocalSink(base.Sink[LocalOptions]):
             log.warning(
                 "handler for kind %s does not end: its thread is left behind", job.message.kind, code="handler_stuck"
             )
-            outcomes[job.position] = self._timed_out()
+            outcomes[job.position] = self._timed_out
         if job.interrupted_at is None:
             self._idle.append(job.worker)
         else:
@@ -186,11 +173,8 @@ class LocalSink(base.Sink[LocalOptions]):
         if error is None and isinstance(job.future.result(), base.Delivered):
             return base.DELIVERED
         if job.interrupted_at is not None:
-            return self._timed_out()
+            return self._timed_out
         return job.future.result() if error is None else base.Retry(described(error))
-
-    def _timed_out(self) -> base.Outcome:
-        return base.Retry(f"timed out after {self._options.timeout:g} s")
 
     def _new_worker(self) -> Worker:
         on_traceback = _say_error if log.isEnabledFor(logging.DEBUG) else None

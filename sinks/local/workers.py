@@ -12,15 +12,12 @@ from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 from sinks.base import Message, Outcome
-from sinks.events import Events
-from sinks.local.handlers import Handler, OnTraceback, call
+from sinks.local.handlers import Handler, OnTraceback, call, log
 from sinks.local.process import InProcess
 
 CLOSE_S: Final = 3.0
 
 T = TypeVar("T")
-
-log = Events("sinks.local")
 
 
 class TimeIsUp(BaseException):
@@ -36,13 +33,13 @@ class Worker:
 
     def __init__(self, executor: InThread | InProcess) -> None:
         self._executor = executor
-        self._inbox: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._inbox: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         self._thread = threading.Thread(target=self._run, name="handler", daemon=True)
         self._thread.start()
         self.began: float | None = None
         """When its message was handed to the handler, by the monotonic clock."""
 
-    def prepare(self) -> Future[None]:
+    def prepare(self) -> Future[object]:
         """Be able to run. The future may raise `SinkUnavailable`."""
         return self._submit(self._executor.prepare)
 
@@ -71,22 +68,18 @@ class Worker:
 
     def _submit(self, work: Callable[[], T]) -> Future[T]:
         future: Future[T] = Future()
-
-        def run() -> None:
-            try:
-                result = work()
-            except BaseException as error:  # noqa: BLE001 - it belongs to whoever waits
-                future.set_exception(error)
-            else:
-                future.set_result(result)
-
-        self._inbox.put(run)
+        self._inbox.put((work, future))
         return future
 
     def _run(self) -> None:
         try:
-            while (work := self._inbox.get()) is not None:
-                work()
+            for work, future in iter(self._inbox.get, None):
+                try:
+                    result = work()
+                except BaseException as error:  # noqa: BLE001 - it belongs to whoever waits
+                    future.set_exception(error)
+                else:
+                    future.set_result(result)
         except TimeIsUp:
             pass  # It came when the handler had ended.
         finally:
@@ -175,11 +168,8 @@ class SharedLoop:
 
 
 def _say(error: BaseException) -> None:
-    log.warning(
-        "a task of a handler ended the event loop with %s: it runs again",
-        type(error).__name__,
-        code="event_loop_restarted",
-    )
+    text = "a task of a handler ended the event loop with %s: it runs again"
+    log.warning(text, type(error).__name__, code="event_loop_restarted")
 
 
 _loop = SharedLoop()
