@@ -30,7 +30,8 @@ def test_nothing_passes_a_message_that_kafka_refuses(kafka: KafkaCluster, bad: i
     messages = [message(number, key="stuck" if number % 2 == bad % 2 else "free") for number in range(1000)]
     messages[bad] = messages[bad]._replace(payload=None, body=TOO_LARGE)
     expected = [str(one.message_id) for one in messages if one.key == "free" or one.id < bad]
-    with opened(kafka.client, topic, ordered=True, exactly_once=exactly_once) as sink:
+    # After the refusal each message travels alone: hundreds of round trips within one send.
+    with opened(kafka.client, topic, ordered=True, exactly_once=exactly_once, timeout=60.0) as sink:
         outcomes = sink.send(batch(messages, token=sink.new_token()))
         assert isinstance(outcomes[bad], Reject)
         assert delivered(messages, outcomes) == expected
