@@ -3,29 +3,25 @@
 from __future__ import annotations
 
 import json
-import re
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, SerializeAsAny
+from pydantic import BaseModel, Field, SerializeAsAny
 
-from relay.config.check import build
-from relay.config.registry import PlugInError, UnknownPlugIn, load_library
+from relay.config.check import build, fields_of, plug_in
+from relay.config.registry import load_library
 from relay.config.sources import Sources
 from relay.config.tree import nearest
-from relay.config.types import Count, Size
-from relay.errors import ConfigError, UsageError
+from relay.config.types import NAME, Count, Frozen, Size
+from relay.errors import UsageError
 from sinks.base import BadOption
 from sinks.quantities import Seconds
 
-_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
 Identifier = Annotated[str, Field(min_length=1, max_length=63)]
 Text = Annotated[str, Field(min_length=1)]
 
 
-class AdoptKeys(BaseModel):
+class AdoptKeys(Frozen):
     """The keys that every `[adopt.NAME]` has."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
 
     library: Annotated[str, Field(description="a library")]
     schema_: Identifier | None = Field(default=None, alias="schema")
@@ -45,10 +41,8 @@ class AdoptKeys(BaseModel):
     message_bytes: Size = 64 * 2**20
 
 
-class Gates(BaseModel):
+class Gates(Frozen):
     """What has to hold before a cut-over is finished. Durations are seconds; 0: not asked."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
 
     verified: Seconds = 86_400.0
     """`relay verify` has found nothing in so long a time at 100 %."""
@@ -62,10 +56,8 @@ class Gates(BaseModel):
     """Whoever used that table has connected again since the last change of share."""
 
 
-class CutoverSettings(BaseModel):
+class CutoverSettings(Frozen):
     """One `[cutover.NAME]`."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
     shadow: Literal["apart", "marked"] = "apart"
     """Whether shadow copies go to destinations of their own, or only have their header."""
@@ -86,23 +78,17 @@ class AdoptionSettings(AdoptKeys):
 def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     """One adoption; what is wrong is noted in `sources`."""
     path = ("adopt", name)
-    if not _NAME.fullmatch(name):
+    if not NAME.fullmatch(name):
         expected = 'a name of 1 to 63 characters from a-z, 0-9, "_" and "-"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
     sources.resolve(path)
-    fields = {field.alias or key for key, field in AdoptKeys.model_fields.items()}
+    fields = fields_of(AdoptKeys)
     keys = build(sources, AdoptKeys, path, only=fields)
     sinks = list(sources.at("sinks") or ())
     if keys is not None and keys.sink is not None and keys.sink not in sinks:
         sources.problem((*path, "sink"), f"a configured sink ({nearest(keys.sink, sinks)})")
-    wanted = sources.at(*path, "library")
-    # Without a library it is not known either which further keys are right.
-    if not isinstance(wanted, str):
-        return None
-    try:
-        library = load_library(wanted)
-    except PlugInError as error:
-        sources.problem((*path, "library"), error.expected, None if isinstance(error, UnknownPlugIn) else error.got)
+    library = plug_in(sources, (*path, "library"), load_library)
+    if library is None:
         return None
     options = build(sources, library.Options, path, besides=fields)
     cutover = build(sources, CutoverSettings, ("cutover", name)) if sources.at("cutover", name) is not None else None
@@ -137,13 +123,5 @@ def default_adoption(library: str) -> AdoptionSettings:
 
 
 def usable_adoption(sources: Sources, name: str) -> AdoptionSettings:
-    """One adoption.
-
-    Raises:
-        ConfigError: with everything that is wrong with it.
-    """
-    adoption = read_adoption(sources, name)
-    problems, sources.problems = sources.problems, []
-    if adoption is None or problems:
-        raise ConfigError(problems)
-    return adoption
+    """One adoption. Raises `ConfigError` with everything that is wrong with it."""
+    return sources.checked(read_adoption(sources, name))

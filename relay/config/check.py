@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeVar
 
 from pydantic import BaseModel, ValidationError
@@ -11,10 +11,12 @@ from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails
 
 from relay.config.env import AS_TEXT
+from relay.config.registry import PlugInError, UnknownPlugIn
 from relay.config.sources import Sources
 from relay.config.tree import MISSING, KeyPath, find, nearest, put
 
 M = TypeVar("M", bound=BaseModel)
+T = TypeVar("T")
 
 # pydantic's error types, by their beginning, where its own words are too technical.
 _EXPECTED: Final = {
@@ -62,6 +64,17 @@ def build(
         return build(sources, model, path, only=only, besides=besides, whole=whole)
     _note(sources, model, path, [error for error in errors if whole or error["type"] != "missing"], besides)
     return _rest(model, chosen, errors)
+
+
+def plug_in(sources: Sources, path: KeyPath, load: Callable[[str], T]) -> T | None:
+    """The class that is named at `path`. Without one it is not known either which further keys are right."""
+    name = sources.at(*path)
+    try:
+        return load(name) if isinstance(name, str) else None
+    except PlugInError as error:
+        # What was written may hide a secret that the error's text shows.
+        sources.problem(path, error.expected, None if isinstance(error, UnknownPlugIn) else error.got)
+        return None
 
 
 def check_sections(sources: Sources, model: type[BaseModel]) -> None:
@@ -127,7 +140,7 @@ def _rest(model: type[M], table: Mapping[str, Any], errors: list[ErrorDetails]) 
     """The model without the keys that are wrong, or else from no more than it needs."""
     wrong = {error["loc"][0] for error in errors if error["loc"]}
     right = {key: value for key, value in table.items() if key not in wrong}
-    fields = _by_key(model)
+    fields = fields_of(model)
     needed = {key: value for key, value in right.items() if key in fields and fields[key].is_required()}
     for keys in (right, needed):
         try:
@@ -156,13 +169,13 @@ def _expected(model: type[BaseModel], error: ErrorDetails) -> str:
 def _fields(model: type[BaseModel], loc: KeyPath) -> Mapping[str, FieldInfo]:
     """The fields of the model at `loc` inside `model`; none where that is no model."""
     for part in loc:
-        field = _by_key(model).get(str(part))
+        field = fields_of(model).get(str(part))
         if field is None or not (isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel)):
             return {}
         model = field.annotation
-    return _by_key(model)
+    return fields_of(model)
 
 
-def _by_key(model: type[BaseModel]) -> Mapping[str, FieldInfo]:
+def fields_of(model: type[BaseModel]) -> Mapping[str, FieldInfo]:
     """Its fields, under the names that they have in the file."""
     return {field.alias or name: field for name, field in model.model_fields.items()}

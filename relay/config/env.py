@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 import tomllib
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from datetime import date, time
 from typing import Any, Final
@@ -52,9 +52,8 @@ def apply_environment(
         elif taken:
             problem = f"one variable for {spell(path)}, got {taken} as well"
         elif _unknown_table(tree, path):
-            problem = (
-                f'a configured {NAMED[str(path[0])]} ({nearest(str(path[1]), _tables(tree, path[0]))}), got "{path[1]}"'
-            )
+            section, table = map(str, path[:2])
+            problem = f'a configured {NAMED[section]} ({nearest(table, _tables(tree, section))}), got "{table}"'
         else:
             try:
                 put(tree, path, parse_value(env[name]))
@@ -79,7 +78,7 @@ def parse_value(text: str) -> Any:
     return text
 
 
-def _names(env: Mapping[str, str]) -> Iterator[str]:
+def _names(env: Mapping[str, str]) -> list[str]:
     """Our variables: whole tables before the keys in them, and a new sink's type before its other keys."""
     ours = [
         name
@@ -87,7 +86,7 @@ def _names(env: Mapping[str, str]) -> Iterator[str]:
         if name.startswith(PREFIX) and name not in _OTHERS
         if not ("KUBERNETES_SERVICE_HOST" in env and _SERVICE_LINK.fullmatch(name))
     ]
-    return iter(sorted(ours, key=lambda name: (name.count("__"), not name.endswith(("__TYPE", "__LIBRARY")), name)))
+    return sorted(ours, key=lambda name: (name.count("__"), not name.endswith(("__TYPE", "__LIBRARY")), name))
 
 
 def _path(tree: dict[str, Any], name: str) -> KeyPath:
@@ -127,8 +126,8 @@ def _unknown_table(tree: dict[str, Any], path: KeyPath) -> bool:
     return find(tree, path[:2]) is MISSING
 
 
-def _tables(tree: dict[str, Any], section: str | int) -> list[str]:
-    tables = tree.get(str(section))
+def _tables(tree: dict[str, Any], section: str) -> list[str]:
+    tables = tree.get(section)
     return list(tables) if isinstance(tables, dict) else []
 
 

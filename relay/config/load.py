@@ -7,18 +7,17 @@ of them stops nobody else; `load_base` looks at no sink, for commands that need 
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption, usable_adoption
-from relay.config.check import build, check_sections
+from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
+from relay.config.check import build, check_sections, fields_of, plug_in
 from relay.config.env import ROUTES_FORM
 from relay.config.pace import window_problems
-from relay.config.registry import PlugInError, UnknownPlugIn, load_sink
+from relay.config.registry import load_sink
 from relay.config.settings import (
     UNROUTED,
     BaseSettings,
@@ -32,12 +31,11 @@ from relay.config.settings import (
 from relay.config.sources import Sources, read_sources
 from relay.config.tree import nearest
 from relay.config.trial import find_problems
+from relay.config.types import NAME
 from relay.errors import ConfigError
 
 _FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
 """What `relay apply` writes into the database comes from these keys of a sink."""
-
-_SINK_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
 
 
 class _Sections(BaseModel):
@@ -72,11 +70,8 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
     parts["adopt"] = {name: read_adoption(sources, name) for name in sources.at("adopt") or ()}
     for name in sources.at("cutover") or ():
         if name not in parts["adopt"]:
-            sources.problem(
-                ("cutover", name), f"a configured adoption ({nearest(name, list(parts['adopt']))})", f'"{name}"'
-            )
-    sources.refuse_problems()
-    return Settings.model_validate(parts)
+            sources.problem(("cutover", name), f"a configured adoption ({nearest(name, parts['adopt'])})", f'"{name}"')
+    return Settings.model_validate(sources.checked(parts))
 
 
 def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
@@ -87,21 +82,10 @@ def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
         ConfigError: something is wrong that is not about one sink.
     """
     sources, parts = _read(config, env)
-    sources.refuse_problems()
-    sinks, broken = {}, {}
-    for name in parts["shards"]:
-        try:
-            sinks[name] = _usable(sources, name)
-        except ConfigError as error:
-            broken[name] = error.problems
-    adopt, broken_adoptions = {}, {}
-    for name in sources.at("adopt") or ():
-        try:
-            adopt[name] = usable_adoption(sources, name)
-        except ConfigError as error:
-            broken_adoptions[name] = error.problems
-    parts |= {"sinks": sinks, "broken": broken, "adopt": adopt, "broken_adoptions": broken_adoptions, "routes": []}
-    return Settings.model_validate(parts)
+    sources.checked(parts)
+    parts["sinks"], parts["broken"] = _each(sources, "sinks", _sink)
+    parts["adopt"], parts["broken_adoptions"] = _each(sources, "adopt", read_adoption)
+    return Settings(**parts, routes=())
 
 
 def load_base(config: Path | None, env: Mapping[str, str]) -> BaseSettings:
@@ -111,8 +95,7 @@ def load_base(config: Path | None, env: Mapping[str, str]) -> BaseSettings:
         ConfigError: something is wrong that is not about one sink.
     """
     sources, parts = _read(config, env)
-    sources.refuse_problems()
-    return BaseSettings.model_validate(parts)
+    return BaseSettings.model_validate(sources.checked(parts))
 
 
 def reload_sink(settings: Settings, name: str) -> SinkSettings:
@@ -121,24 +104,17 @@ def reload_sink(settings: Settings, name: str) -> SinkSettings:
     Raises:
         ConfigError: with everything that is wrong with it.
     """
-    return _usable(settings.sources.copy(), name)
+    sources = settings.sources.copy()
+    return sources.checked(_sink(sources, name))
 
 
 def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:
     """What `BaseSettings` are made of; problems are noted."""
     sections: dict[str, type[BaseModel]] = {"database": DatabaseSettings, "log": LogSettings}
-    known = {section: list(model.model_fields) for section, model in sections.items()}
-    adopt = [field.alias or key for key, field in AdoptKeys.model_fields.items()]
-    sources = read_sources(
-        config,
-        env,
-        {
-            **known,
-            "sinks": [*SinkKeys.model_fields, "url"],
-            "adopt": adopt,
-            "cutover": list(CutoverSettings.model_fields),
-        },
-    )
+    tables: dict[str, type[BaseModel]] = {"sinks": SinkKeys, "adopt": AdoptKeys, "cutover": CutoverSettings}
+    known = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
+    known["sinks"].append("url")
+    sources = read_sources(config, env, known)
     check_sections(sources, _Sections)
     parts: dict[str, Any] = {"sources": sources}
     for section, model in sections.items():
@@ -158,32 +134,27 @@ def _shards(sources: Sources, name: str) -> int:
     return keys.shards if keys is not None and keys.order == "key" else 0
 
 
-def _usable(sources: Sources, name: str) -> SinkSettings:
-    sink = _sink(sources, name)
-    problems, sources.problems = sources.problems, []
-    if sink is None or problems:
-        raise ConfigError(problems)
-    return sink
+def _each(sources: Sources, section: str, read: Callable[[Sources, str], Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """The tables of a section that can be used, and the problems of each that cannot."""
+    usable, broken = {}, {}
+    for name in sources.at(section) or ():
+        try:
+            usable[name] = sources.checked(read(sources, name))
+        except ConfigError as error:
+            broken[name] = error.problems
+    return usable, broken
 
 
 def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings | None:
     path = ("sinks", name)
     for key in list(sources.at(*path) or ()):
         sources.resolve((*path, key), needed=brokers or key in _FOR_DATABASE)
-    if not _SINK_NAME.fullmatch(name) or name == UNROUTED:
+    if not NAME.fullmatch(name) or name == UNROUTED:
         expected = f'a sink name of 1 to 63 characters from a-z, 0-9, "_" and "-", not "{UNROUTED}"'
         sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
     keys = build(sources, SinkKeys, path, only=SinkKeys.model_fields)
-    sink_type = sources.at(*path, "type")
-    # Without a type it is not known either which further keys are right.
-    if not isinstance(sink_type, str):
-        return None
-    try:
-        sink_class = load_sink(sink_type)
-    except PlugInError as error:
-        # What was written may hide a secret that the error's text shows.
-        got = None if isinstance(error, UnknownPlugIn) else error.got
-        sources.problem((*path, "type"), error.expected, got)
+    sink_class = plug_in(sources, (*path, "type"), load_sink)
+    if sink_class is None:
         return None
     options = build(sources, sink_class.Options, path, besides=SinkKeys.model_fields, whole=brokers)
     if keys is None or (options is None and brokers):

@@ -44,10 +44,9 @@ def load_sink(type_name: str) -> type[Sink]:
         UnknownPlugIn: no such type.
         PlugInError: its library is not installed, or its class is no sink.
     """
-    entry_point = _find(GROUP, "sink type", type_name)
-    sink_class = _load(entry_point)
+    sink_class, place = _load(GROUP, "sink type", type_name)
     if not (isinstance(sink_class, type) and issubclass(sink_class, Sink)):
-        raise PlugInError(f"a subclass of sinks.base.Sink at {entry_point.value}", repr(sink_class))
+        raise PlugInError(f"a subclass of sinks.base.Sink at {place}", repr(sink_class))
     return sink_class
 
 
@@ -58,10 +57,9 @@ def load_library(name: str) -> Any:
         UnknownPlugIn: there is none of that name.
         PlugInError: its module cannot be imported, or its class is no library.
     """
-    entry_point = _find(LIBRARIES, "library", name)
-    library = _load(entry_point)
+    library, place = _load(LIBRARIES, "library", name)
     if not (isinstance(library, type) and hasattr(library, "at") and hasattr(library, "Options")):
-        raise PlugInError(f"a subclass of relay.adopt.library.Library at {entry_point.value}", repr(library))
+        raise PlugInError(f"a subclass of relay.adopt.library.Library at {place}", repr(library))
     return library
 
 
@@ -70,20 +68,17 @@ def installed(group: str) -> dict[str, EntryPoint]:
     return {entry_point.name: entry_point for entry_point in entry_points(group=group)}
 
 
-def _find(group: str, what: str, name: str) -> EntryPoint:
+def _load(group: str, what: str, name: str) -> tuple[Any, str]:
     known = installed(group)
     if name not in known:
-        raise UnknownPlugIn(f"an installed {what} ({nearest(name, list(known))})", f'"{name}"')
-    return known[name]
-
-
-def _load(entry_point: EntryPoint) -> Any:
+        raise UnknownPlugIn(f"an installed {what} ({nearest(name, known)})", f'"{name}"')
+    place = known[name].value
     try:
-        return entry_point.load()
+        return known[name].load(), place
     except ModuleNotFoundError as error:
-        extra = EXTRAS.get(entry_point.name)
+        extra = EXTRAS.get(name)
         hint = f": pip install 'outbox-relay[{extra}]'" if extra else ""
-        raise PlugInError(f'the library of "{entry_point.name}" to be installed{hint}', str(error)) from error
+        raise PlugInError(f'the library of "{name}" to be installed{hint}', str(error)) from error
     except Exception as error:
         # A plug-in's module is a stranger's code: whatever it raises is one problem among the others.
-        raise PlugInError(f"{entry_point.value} to be importable", f"{type(error).__name__}: {error}") from error
+        raise PlugInError(f"{place} to be importable", f"{type(error).__name__}: {error}") from error

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import Annotated, Any, Final, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
+from pydantic import ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
 from relay.config.adoptions import AdoptionSettings
 from relay.config.interpolation import BadReference
 from relay.config.pace import Rate, Window
 from relay.config.sources import Sources
-from relay.config.types import Bucket, Count, Lower, Seconds, Shards, Size, Url
+from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
 from relay.errors import DatabaseUnavailable
 from sinks.base import Sink, SinkConfig, SinkOptions
 from sinks.quantities import format_duration
@@ -33,12 +33,7 @@ UNROUTED: Final = "unrouted"
 """The name under which messages without a route are kept; no sink may have it."""
 
 
-class _Frozen(BaseModel):
-    # Defaults are validated too: a default lease may be too short for a configured send time-out.
-    model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
-
-
-class DatabaseSettings(_Frozen):
+class DatabaseSettings(Frozen):
     """`[database]`"""
 
     url: Url
@@ -50,14 +45,14 @@ class DatabaseSettings(_Frozen):
     """What one statement may take, by this side's clock."""
 
 
-class LogSettings(_Frozen):
+class LogSettings(Frozen):
     """`[log]`"""
 
     format: Literal["json", "human"] = Field(default_factory=lambda: "human" if sys.stderr.isatty() else "json")
     level: Annotated[Literal["debug", "info", "warning", "error"], Lower] = "info"
 
 
-class Backoff(_Frozen):
+class Backoff(Frozen):
     """Waiting times between a message's attempts: exponential from `base` to `max`, full jitter."""
 
     base: Seconds = 1.0
@@ -72,7 +67,7 @@ class Backoff(_Frozen):
         return longest
 
 
-class SinkKeys(_Frozen):
+class SinkKeys(Frozen):
     """The keys that every `[sinks.NAME]` has. (`lease` follows `send_timeout`, which its check needs.)"""
 
     type: Annotated[str, Field(description="a sink type")]
@@ -148,7 +143,7 @@ class SinkSettings(SinkKeys):
         return SinkConfig(self.name, self.options, self.send_timeout, self.ordered, self.client)
 
 
-class Route(_Frozen):
+class Route(Frozen):
     """One `[[routes]]`: kinds that match go to the sink, for the buckets `[low, high)` of 100 in `share`."""
 
     kind: Annotated[str, Field(min_length=1)]
@@ -171,7 +166,7 @@ class Route(_Frozen):
         return shadow
 
 
-class BaseSettings(_Frozen):
+class BaseSettings(Frozen):
     """What every command needs. Making it reads no secret of a broker and loads no sink class."""
 
     model_config = ConfigDict(arbitrary_types_allowed=True)
@@ -188,20 +183,20 @@ class BaseSettings(_Frozen):
         Raises:
             DatabaseUnavailable: a file that it refers to cannot be read now.
         """
-        given = self.database
-        direct = listen and given.listen_url is not None
-        key, url = ("listen_url", given.listen_url or given.url) if direct else ("url", given.url)
+        key = self._url_key(listen)
         try:
             found = self.sources.again(("database", key))
         except BadReference as error:
             raise DatabaseUnavailable(f"database.{key}: expected {error.expected}, got {error.got}") from error
-        return found if isinstance(found, str) else url
+        return found if isinstance(found, str) else str(getattr(self.database, key))
 
     def database_origin(self, *, listen: bool = False) -> str:
         """Where that connection string is configured, in words for an error."""
-        key = "listen_url" if listen and self.database.listen_url is not None else "url"
-        variable = self.sources.variable(("database", key))
-        return variable or f"database.{key} in {self.sources.file}"
+        key = self._url_key(listen)
+        return self.sources.variable(("database", key)) or f"database.{key} in {self.sources.file}"
+
+    def _url_key(self, listen: bool) -> str:
+        return "listen_url" if listen and self.database.listen_url is not None else "url"
 
 
 class Settings(BaseSettings):
@@ -228,11 +223,8 @@ def share_gaps(routes: Sequence[Route]) -> list[str]:
 
 def _covers(pattern: str, kind: str) -> bool:
     """Whether every kind that matches one pattern matches the other, too. "?" stands for less than "*" does."""
-    if pattern == kind:
-        return True
-    return (
-        "?" not in pattern and re.fullmatch(".*".join(map(re.escape, pattern.split("*"))), kind, re.DOTALL) is not None
-    )
+    regex = ".*".join(map(re.escape, pattern.split("*")))
+    return pattern == kind or ("?" not in pattern and re.fullmatch(regex, kind, re.DOTALL) is not None)
 
 
 def _gaps(shares: Iterable[tuple[int, int]]) -> list[list[int]]:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, TypeVar
 
 from relay.config.env import NAMED, apply_environment
 from relay.config.interpolation import BadReference, interpolate, look_up, show
@@ -16,7 +16,7 @@ from relay.config.masking import mask_value, mask_wrong
 from relay.config.tree import MISSING, KeyPath, find, put, spell
 from relay.errors import ConfigError
 
-DEFAULT_FILE: Final = Path("relay.toml")
+T = TypeVar("T")
 
 
 class Sources:
@@ -92,19 +92,20 @@ class Sources:
         # A reference that leads nowhere is reported once; what its text would have meant is not known.
         if path in self._failed:
             return
-        line = (
-            f"{self._blamed(path)}: {spell(path)}: expected {expected}, got {self._got(path) if got is None else got}"
-        )
+        got = self._got(path) if got is None else got
+        line = f"{self._blamed(path)}: {spell(path)}: expected {expected}, got {got}"
         self.problems.append(" ".join(line.splitlines()))
 
-    def refuse_problems(self) -> None:
-        """Raise what was noted.
+    def checked(self, made: T | None) -> T:
+        """What was made since the last call, if nothing was wrong with it.
 
         Raises:
-            ConfigError: with every problem.
+            ConfigError: with every problem that was noted since then.
         """
-        if self.problems:
-            raise ConfigError(self.problems)
+        problems, self.problems = self.problems, []
+        if made is None or problems:
+            raise ConfigError(problems)
+        return made
 
     def _blamed(self, path: KeyPath) -> str:
         variable = self.variable(path)
@@ -120,9 +121,9 @@ class Sources:
 
     def _got(self, path: KeyPath) -> str:
         value = find(self._shown, path)
-        if value is not MISSING:
-            value = mask_wrong(setting_names(path), value)
-        text = "nothing" if value is MISSING else json.dumps(value, ensure_ascii=False, default=str)
+        if value is MISSING:
+            return "nothing"
+        text = json.dumps(mask_wrong(setting_names(path), value), ensure_ascii=False, default=str)
         return text if len(text) <= 100 else f"{text[:100]}…"
 
     def _look_up(self, reference: str, path: KeyPath, needed: bool) -> str:
@@ -143,7 +144,7 @@ def setting_names(path: KeyPath) -> list[str]:
 
 def config_file(config: Path | None, env: Mapping[str, str]) -> Path:
     """The file that is read, and that `init` writes: `config`, else `RELAY_CONFIG`, else `./relay.toml`."""
-    return config or Path(env.get("RELAY_CONFIG") or DEFAULT_FILE)
+    return config or Path(env.get("RELAY_CONFIG") or "relay.toml")
 
 
 def read_sources(config: Path | None, env: Mapping[str, str], known: Mapping[str, Iterable[str]]) -> Sources:

@@ -10,9 +10,12 @@ from typing import Annotated, Final
 from psycopg import ProgrammingError
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import Conninfo
-from pydantic import AfterValidator, BeforeValidator, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 
 from sinks import quantities
+
+NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
+"""Of a sink or an adoption."""
 
 _FORMS: Final = "a PostgreSQL connection string, postgresql://user@host/database or key=value"
 _ENCODE: Final = 'percent-encode a password, such as %40 for "@", or write ${NAME}, which is encoded where it stands'
@@ -20,6 +23,13 @@ _QUOTE: Final = r"write values with spaces as 'a b', in these \' for ' and \\ fo
 _OTHER_SCHEME: Final = re.compile(r"(?!postgres(?:ql)?://)\s*[^=\s]*://")
 # The part of libpq's words that it quotes from what it was given. Its own `"="` is none.
 _QUOTED: Final = re.compile(r'(?<![="])"(?!=")(.*)"', re.DOTALL)
+
+
+class Frozen(BaseModel):
+    """A table of the configuration."""
+
+    # Defaults are validated too: a default lease may be too short for a configured send time-out.
+    model_config = ConfigDict(extra="forbid", frozen=True, validate_default=True)
 
 
 def _connection_string(url: str) -> str:
@@ -73,10 +83,6 @@ def _positive(seconds: float) -> float:
     return seconds
 
 
-def _lower(value: object) -> object:
-    return value.lower() if isinstance(value, str) else value
-
-
 Url = Annotated[
     str,
     AfterValidator(_connection_string),
@@ -87,5 +93,5 @@ Size = quantities.Size
 Count = Annotated[int, BeforeValidator(_no_boolean), Field(ge=1, le=quantities.LARGEST)]
 Shards = Annotated[int, BeforeValidator(_no_boolean), Field(ge=1, le=1024)]
 Bucket = Annotated[int, BeforeValidator(_no_boolean), Field(ge=0, le=100)]
-Lower = BeforeValidator(_lower)
+Lower = BeforeValidator(lambda value: value.lower() if isinstance(value, str) else value)
 """Takes a word in any case."""
