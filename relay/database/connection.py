@@ -22,7 +22,7 @@ from psycopg.types.numeric import Int8BinaryLoader
 from psycopg.types.string import ByteaBinaryLoader
 
 from relay.database.failures import Role, TooLate, not_connected, translated
-from relay.database.session import codec_of, conninfo, fit, options_of
+from relay.database.session import codec_of, conninfo, fit
 from relay.statements import statement
 
 EPOCH_2000_US = 946_684_800_000_000
@@ -47,14 +47,11 @@ class _Connection(psycopg.Connection[Any]):
         except TooLate:
             # Nothing more can be said on it, not even "rollback".
             if self.pooled:
-                self._end_statement()
+                # Behind a pooler nothing else ends the statement, and it would keep one of the pooler's connections.
+                with suppress(psycopg.Error):
+                    self.cancel_safe(timeout=CANCEL_S)
             self.close()
             raise
-
-    def _end_statement(self) -> None:
-        """End it on the server too: nothing else does so behind a pooler, and it would keep one of its connections."""
-        with suppress(psycopg.Error):
-            self.cancel_safe(timeout=CANCEL_S)
 
 
 def _until(gen: Generator[Any, Any, Any], deadline: float) -> Generator[Any, Any, Any]:
@@ -144,7 +141,7 @@ class Database:
     @property
     def encoding(self) -> str:
         """The codec of texts as the database keeps them; UTF-8 where it does not care."""
-        return codec_of(self.connection().info.parameter_status("server_encoding") or "UTF8") or "utf-8"
+        return codec_of(self.connection()) or "utf-8"
 
     def connection(self) -> psycopg.Connection[Any]:
         """The live connection, made if there is none. Only for what `query` cannot do, such as LISTEN.
@@ -161,13 +158,13 @@ class Database:
 
     def _connect(self) -> _Connection:
         try:
-            conn = self._connect_as(pooled=self.pooled)
+            conn = self._open()
         except psycopg.OperationalError as error:
             # PgBouncer's own words for options that it does not take.
             if self.pooled or "unsupported startup parameter" not in str(error):
                 raise
             self.pooled = True
-            conn = self._connect_as(pooled=True)
+            conn = self._open()
         conn.deadline_s = self._timeout
         # Said with every BEGIN: a pooler passes no options on, and each statement has to see what was committed before.
         conn.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
@@ -184,10 +181,9 @@ class Database:
         conn.adapters.register_loader("timestamptz", Int8BinaryLoader)
         return conn
 
-    def _connect_as(self, *, pooled: bool) -> _Connection:
+    def _open(self) -> _Connection:
         url = self._url if isinstance(self._url, str) else self._url()
-        options = () if pooled else options_of(brief=self._brief)
-        info = conninfo(url, timeout=self._timeout, name=self._name, options=options)
+        info = conninfo(url, timeout=self._timeout, name=self._name, pooled=self.pooled, brief=self._brief)
         return _Connection.connect(info, autocommit=True)
 
     def _begin_session(self, conn: _Connection) -> bool:

@@ -26,6 +26,7 @@ SHARE = 0.1
 """Part of the time that tries may take: one that got some of its locks before it failed took longer."""
 
 Say = Callable[[str], None]
+"""Is told what a piece of work waits for."""
 T = TypeVar("T")
 R = TypeVar("R")
 
@@ -35,7 +36,6 @@ def with_patience(work: Callable[[], T], database: Database, say: Say, patience:
 
     Args:
         work: a transaction over `database`, all or nothing, with a `lock_timeout` of its own: 200 ms.
-        say: told what it waits for.
         patience: seconds until it gives up.
 
     Raises:
@@ -49,7 +49,7 @@ def with_patience(work: Callable[[], T], database: Database, say: Say, patience:
         except RelayError as error:
             if not _met_a_lock(error):
                 raise
-            pause = pause_after(time.monotonic() - started)
+            pause = max(PAUSE_S, (time.monotonic() - started) / SHARE) * random.uniform(1.0, 1.25)
             held_by = holders(database)
             if time.monotonic() + pause > give_up_at:
                 raise ActionRequired(
@@ -92,11 +92,6 @@ def in_pieces(
                 half = len(piece) // 2
                 pieces += [piece[half:], piece[:half]]
     return done
-
-
-def pause_after(tried: float) -> float:
-    """Seconds to leave the application alone after a try that took so many."""
-    return max(PAUSE_S, tried / SHARE) * random.uniform(1.0, 1.25)
 
 
 def holders(database: Database) -> str:

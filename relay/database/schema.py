@@ -76,8 +76,7 @@ def invalid_indexes(database: Database) -> list[str]:
 
 
 def _apply_pending(database: Database, say: Say) -> list[Migration]:
-    with database.transaction() as conn, _remarks_to(say, conn):
-        conn.execute(statement("database/begin_migration"))
+    with _migrating(database, say) as conn:
 
         def query(sql: LiteralString) -> list[tuple[Any, ...]]:
             return conn.execute(sql).fetchall()
@@ -93,21 +92,24 @@ def _apply_pending(database: Database, say: Say) -> list[Migration]:
 
 
 @contextmanager
-def _remarks_to(say: Say, conn: Connection[Any]) -> Iterator[None]:
+def _migrating(database: Database, say: Say) -> Iterator[Connection[Any]]:
+    """A transaction of which only one runs at a time; `say` is told what the server remarks."""
+
     def pass_on(remark: Diagnostic) -> None:
         say(remark.message_primary or "")
 
-    conn.add_notice_handler(pass_on)
-    try:
-        yield
-    finally:
-        conn.remove_notice_handler(pass_on)
+    with database.transaction() as conn:
+        conn.add_notice_handler(pass_on)
+        try:
+            conn.execute(statement("database/begin_migration"))
+            yield conn
+        finally:
+            conn.remove_notice_handler(pass_on)
 
 
 def _renew(database: Database, say: Say) -> None:
     """Grant what the two roles need, whenever they were made; and give rows the identity that publications need."""
-    with database.transaction() as conn, _remarks_to(say, conn):
-        conn.execute(statement("database/begin_migration"))
+    with _migrating(database, say) as conn:
         conn.execute(statement("database/grants"), prepare=False)
     while (done := database.query(statement("database/set_identities"), {"back": True})[0][0]) is not None:
         if not done:
@@ -116,10 +118,7 @@ def _renew(database: Database, say: Say) -> None:
 
 
 def _refuse_hidden(database: Database) -> None:
-    """
-    Raises:
-        ActionRequired: some rows cannot be seen, so nothing that this role found would be true.
-    """
+    """Where some rows cannot be seen, nothing that this role found would be true."""
     hidden = [f"relay.{name}" for name, is_hidden in database.query(statement("database/row_security")) if is_hidden]
     if hidden:
         raise ActionRequired(

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import codecs
 import json
-from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -36,17 +35,8 @@ PLANNED_ONCE = "-c plan_cache_mode=force_generic_plan"
 """For who runs the same statements again and again: planning one for its values costs as much as running it."""
 
 
-def options_of(*, brief: bool) -> tuple[str, ...]:
-    """Options of a session that does not lead through a pooler.
-
-    Args:
-        brief: its few statements are planned for their values.
-    """
-    return OPTIONS if brief else (*OPTIONS, PLANNED_ONCE)
-
-
-def conninfo(url: str, *, timeout: float, name: str, options: Sequence[str]) -> str:
-    """The connection string for one of ours: what `url` says, and what it leaves open."""
+def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) -> str:
+    """The connection string for one of ours: what `url` says, and what it leaves open. Arguments as of `Database`."""
     given = conninfo_to_dict(url)
     ours: dict[str, Any] = {
         "application_name": name,
@@ -57,9 +47,9 @@ def conninfo(url: str, *, timeout: float, name: str, options: Sequence[str]) -> 
         "keepalives_interval": 5,
         "keepalives_count": 3,
     }
-    if options:
-        theirs = given.pop("options", None)
-        ours["options"] = " ".join([*([str(theirs)] if theirs else []), *options])
+    if not pooled:
+        theirs = str(given.pop("options", ""))
+        ours["options"] = " ".join(filter(None, [theirs, *OPTIONS, "" if brief else PLANNED_ONCE]))
     return make_conninfo("", **{**ours, **given})
 
 
@@ -67,7 +57,7 @@ def fit(conn: psycopg.Connection[Any]) -> None:
     """Let everything that this connection writes fit into its database."""
     # JSON not as "\\u20ac": a database in any other encoding than UTF-8 refuses that.
     set_json_dumps(partial(json.dumps, ensure_ascii=False), conn)
-    codec = codec_of(conn.info.parameter_status("server_encoding") or "UTF8")
+    codec = codec_of(conn)
     if codec is None:
         return
 
@@ -82,12 +72,12 @@ def fit(conn: psycopg.Connection[Any]) -> None:
     set_json_dumps(lambda value: fitting(json.dumps(value, ensure_ascii=False)), conn)
 
 
-def codec_of(encoding: str) -> str | None:
-    """Python's name for an encoding of PostgreSQL's; None where every text fits, or Python does not know it."""
+def codec_of(conn: psycopg.Connection[Any]) -> str | None:
+    """Python's name for the database's encoding; None where every text fits, or Python does not know it."""
+    encoding = conn.info.parameter_status("server_encoding") or "UTF8"
     if encoding in ("UTF8", "SQL_ASCII"):
         return None
-    name = encoding.replace("WIN", "cp").replace("KOI8", "koi8_")
     try:
-        return codecs.lookup(name).name
+        return codecs.lookup(encoding.replace("WIN", "cp").replace("KOI8", "koi8_")).name
     except LookupError:
         return None
