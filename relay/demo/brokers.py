@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import redis
@@ -27,122 +28,75 @@ def short(message_id: UUID | str | None) -> str:
     return str(message_id).replace("-", "")[:24]
 
 
-class Broker(Protocol):
+@dataclass(frozen=True)
+class Broker:
     """One of the four."""
 
     title: str
-
-    def count(self) -> int:
-        """How many messages it holds by its own count."""
-        ...
-
-    def ids(self) -> list[str]:
-        """Short ids of all messages that it holds, every copy."""
-        ...
+    count: Callable[[], int]
+    """How many messages it holds by its own count."""
+    ids: Callable[[], Iterator[str]]
+    """Short ids of all messages that it holds, every copy."""
 
 
-class Stream:
-    title = "Redis stream"
+def _stream(client: Any) -> Broker:
+    def ids() -> Iterator[str]:
+        return (short(fields[b"message_id"].decode()) for _, fields in client.xrange("orders"))
 
-    def __init__(self, client: redis.Redis) -> None:
-        self._client: Any = client
-
-    def count(self) -> int:
-        return int(self._client.xlen("orders"))
-
-    def ids(self) -> list[str]:
-        return [short(fields[b"message_id"].decode()) for _, fields in self._client.xrange("orders")]
+    return Broker("Redis stream", lambda: client.xlen("orders"), ids)
 
 
-class SidekiqQueues:
-    title = "Sidekiq queues"
+def _sidekiq(client: Any) -> Broker:
+    def queues() -> list[bytes]:
+        return [b"queue:" + name for name in client.smembers("queues")]
 
-    def __init__(self, client: redis.Redis) -> None:
-        self._client: Any = client
+    def ids() -> Iterator[str]:
+        return (json.loads(job)["jid"] for queue in queues() for job in client.lrange(queue, 0, -1))
 
-    def count(self) -> int:
-        return sum(self._client.llen(queue) for queue in self._queues())
-
-    def ids(self) -> list[str]:
-        return [json.loads(job)["jid"] for queue in self._queues() for job in self._client.lrange(queue, 0, -1)]
-
-    def _queues(self) -> list[str]:
-        return [f"queue:{name.decode()}" for name in sorted(self._client.smembers("queues"))]
+    return Broker("Sidekiq queues", lambda: sum(map(client.llen, queues())), ids)
 
 
-class KafkaTopic:
-    title = "Kafka topic"
+def _kafka(consumer: Any) -> Broker:
+    def partitions() -> list[TopicPartition]:
+        numbers = consumer.list_topics(TOPIC, timeout=5.0).topics[TOPIC].partitions
+        return [TopicPartition(TOPIC, number, 0) for number in numbers]
 
-    def __init__(self, consumer: Consumer) -> None:
-        self._consumer = consumer
+    def count() -> int:
+        return sum(consumer.get_watermark_offsets(partition, timeout=5.0)[1] for partition in partitions())
 
-    def count(self) -> int:
-        return sum(self._ends().values())
+    def ids() -> Iterator[str]:
+        left = count()
+        consumer.assign(partitions())
+        while left > 0 and (records := consumer.consume(1000, timeout=5.0)):
+            left -= len(records)
+            yield from (short(dict(record.headers())["message_id"].decode()) for record in records)
 
-    def ids(self) -> list[str]:
-        ends = self._ends()
-        self._consumer.assign([TopicPartition(TOPIC, partition, 0) for partition in ends])
-        ids: list[str] = []
-        while len(ids) < sum(ends.values()):
-            records = self._consumer.consume(1000, timeout=5.0)
-            if not records:
-                break
-            headers: list[dict[str, Any]] = [dict(record.headers() or ()) for record in records]
-            ids += [short(each["message_id"].decode()) for each in headers]
-        return ids
-
-    def _ends(self) -> dict[int, int]:
-        partitions = self._consumer.list_topics(TOPIC, timeout=5.0).topics[TOPIC].partitions
-        return {
-            partition: self._consumer.get_watermark_offsets(TopicPartition(TOPIC, partition), timeout=5.0)[1]
-            for partition in partitions
-        }
+    return Broker("Kafka topic", count, ids)
 
 
-class SqsQueue:
-    title = "SQS queue"
+def _sqs(url: str) -> Broker:
+    client = sqs_client(url.partition("//")[0] + "//" + url.split("/")[2])
 
-    def __init__(self, queue_url: str) -> None:
-        self._url = queue_url
-        self._client = sqs_client(queue_url.partition("//")[0] + "//" + queue_url.split("/")[2])
+    def count() -> int:
+        name = "ApproximateNumberOfMessages"
+        return int(client.get_queue_attributes(QueueUrl=url, AttributeNames=[name])["Attributes"][name])
 
-    def count(self) -> int:
-        names = ["ApproximateNumberOfMessages"]
-        found = self._client.get_queue_attributes(QueueUrl=self._url, AttributeNames=names)
-        return int(found["Attributes"][names[0]])
-
-    def ids(self) -> list[str]:
-        ids: list[str] = []
-        while messages := self._receive():
-            ids += [short(one["MessageAttributes"]["message_id"]["StringValue"]) for one in messages]
-        return ids
-
-    def _receive(self) -> Sequence[Any]:
-        """Up to ten messages, which are gone from the queue then."""
-        messages: Sequence[Any] = self._client.receive_message(
-            QueueUrl=self._url, MaxNumberOfMessages=10, MessageAttributeNames=["message_id"]
-        ).get("Messages", ())
-        if messages:
+    def ids() -> Iterator[str]:
+        """The messages are gone from the queue then."""
+        asked = {"MaxNumberOfMessages": 10, "MessageAttributeNames": ["message_id"]}
+        while messages := client.receive_message(QueueUrl=url, **asked).get("Messages"):
             entries = [{"Id": str(at), "ReceiptHandle": one["ReceiptHandle"]} for at, one in enumerate(messages)]
-            self._client.delete_message_batch(QueueUrl=self._url, Entries=entries)
-        return messages
+            client.delete_message_batch(QueueUrl=url, Entries=entries)
+            yield from (short(one["MessageAttributes"]["message_id"]["StringValue"]) for one in messages)
+
+    return Broker("SQS queue", count, ids)
 
 
 @contextmanager
-def connected(servers: Servers) -> Iterator[dict[str, Broker]]:
+def connected(servers: Servers, client: redis.Redis) -> Iterator[dict[str, Broker]]:
     """The brokers, by the name of the sink that sends to each."""
-    consumer = Consumer({"bootstrap.servers": servers.kafka, "group.id": "demo", "log_level": 0})
-    client = redis.Redis.from_url(servers.redis)
-    try:
-        yield {
-            "stream": Stream(client),
-            "jobs": SidekiqQueues(client),
-            "kafka": KafkaTopic(consumer),
-            "sqs": SqsQueue(servers.sqs),
-        }
-    finally:
-        consumer.close()
-        client.close()
+    with closing(Consumer({"bootstrap.servers": servers.kafka, "group.id": "demo", "log_level": 0})) as consumer:
+        yield {"stream": _stream(client), "jobs": _sidekiq(client), "kafka": _kafka(consumer), "sqs": _sqs(servers.sqs)}
 
 
 class Sum(NamedTuple):
@@ -160,11 +114,6 @@ class Sum(NamedTuple):
     """Messages that it holds and that no committed transaction wrote."""
 
     @property
-    def shown(self) -> tuple[int, ...]:
-        """The columns of the table: a stranger shows as more delivered than written."""
-        return self[:5]
-
-    @property
     def adds_up(self) -> bool:
         return self.delivered == self.written and not (self.duplicates or self.lost or self.strangers)
 
@@ -180,9 +129,9 @@ def messages_for(sink: str, transactions: Sequence[Transaction], routes: Sequenc
     ]
 
 
-def add_up(broker: Broker, written: Sequence[str], rolled_back: Sequence[str]) -> Sum:
+def add_up(held: Iterable[str], written: Sequence[str], rolled_back: Sequence[str]) -> Sum:
     """Compare what a broker holds with what was written for it."""
-    copies = Counter(broker.ids())
+    copies = Counter(held)
     return Sum(
         written=len(written),
         rolled_back=len(rolled_back),
@@ -194,15 +143,9 @@ def add_up(broker: Broker, written: Sequence[str], rolled_back: Sequence[str]) -
 
 
 def report(sums: Mapping[str, Sum]) -> None:
-    """Print the table.
-
-    Args:
-        sums: by the broker's title.
-
-    Raises:
-        RelayError: something does not add up.
-    """
-    print_table(TITLES, [(title, *(f"{number:,}" for number in line.shown)) for title, line in sums.items()])
+    """Print the table of the sums, given by the brokers' titles. Raises `RelayError` where one does not add up."""
+    # Strangers have no column: they show as more delivered than written.
+    print_table(TITLES, [(title, *(f"{number:,}" for number in line[:-1])) for title, line in sums.items()])
     wrong = [title for title, line in sums.items() if not line.adds_up]
     if wrong:
         raise RelayError(f"it does not add up: {', '.join(wrong)}")

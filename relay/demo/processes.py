@@ -7,9 +7,11 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
@@ -20,6 +22,7 @@ from relay.errors import RelayError
 from relay.statements import statement
 
 LOCALHOST = "127.0.0.1"
+WAIT_S = 30.0
 STOP_S = 10.0
 CAUGHT_S = 5.0
 LOG_LINES = 15
@@ -70,30 +73,51 @@ def end(process: subprocess.Popen[bytes], ended_by: signal.Signals = signal.SIGT
         return process.wait()
 
 
-def wait_for(true: Callable[[], object], what: str, *, timeout: float = 30.0, interval: float = 0.02) -> None:
+@contextmanager
+def threads(what: str, number: int, work: Callable[[threading.Event], None]) -> Iterator[Callable[[], bool]]:
+    """Run `work` in so many threads; its event is set when the block ends. Gives a function: whether one still runs.
+
+    Raises:
+        RelayError: one failed; from that function, and at the end.
+    """
+    stopping = threading.Event()
+
+    def busy() -> bool:
+        for run in runs:
+            if run.done() and (error := run.exception()):
+                raise RelayError(f"{what} failed: {error}") from error
+        return not all(run.done() for run in runs)
+
+    with ThreadPoolExecutor(number, what) as pool:
+        runs = [pool.submit(work, stopping) for _ in range(number)]
+        try:
+            yield busy
+        finally:
+            stopping.set()
+    busy()
+
+
+def wait_for(true: Callable[[], object], what: str) -> None:
     """Poll; what `true` raises as `OSError` means "not yet".
 
     Raises:
-        RelayError: it took longer than `timeout` seconds.
+        RelayError: it took longer than `WAIT_S` seconds.
     """
-    deadline = time.monotonic() + timeout
+    deadline = time.monotonic() + WAIT_S
     while True:
-        try:
+        with suppress(OSError):
             if true():
                 return
-        except OSError:
-            pass
         if time.monotonic() > deadline:
-            raise RelayError(f"{what} took longer than {timeout:g} s")
-        time.sleep(interval)
+            raise RelayError(f"{what} took longer than {WAIT_S:g} s")
+        time.sleep(0.02)
 
 
 def free_port() -> int:
     """A TCP port that nobody listens on now."""
     with socket.socket() as probe:
         probe.bind((LOCALHOST, 0))
-        port: int = probe.getsockname()[1]
-        return port
+        return int(probe.getsockname()[1])
 
 
 def listens(port: int) -> bool:
@@ -111,10 +135,7 @@ class Relay:
     log: Path
 
     def check(self) -> None:
-        """
-        Raises:
-            RelayError: it is not running any more; with the end of its log.
-        """
+        """Raises `RelayError`, with the end of its log, where it is not running any more."""
         code = self.process.poll()
         if code is not None:
             lines = self.log.read_text(errors="replace").splitlines()[-LOG_LINES:]

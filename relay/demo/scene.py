@@ -9,12 +9,12 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -25,13 +25,12 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 from relay.admin.apply import apply
 from relay.admin.status import read_status
 from relay.config.load import load
-from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.schema import migrate
 from relay.demo import moving, servers
-from relay.demo.brokers import Broker, add_up, connected, messages_for, report
-from relay.demo.processes import Relay, end, relay, wait_for
-from relay.demo.writers import Transaction, plan, writing
+from relay.demo.brokers import add_up, connected, messages_for, report
+from relay.demo.processes import end, relay, wait_for
+from relay.demo.writers import plan, writing
 from relay.errors import RelayError
 from relay.process.store import Store
 from relay.statements import statement
@@ -47,19 +46,31 @@ LOOK_S: Final = 0.1
 SAY_S: Final = 1.0
 
 
-@dataclass(frozen=True)
 class Scene:
-    """Everything that runs."""
+    """Everything that runs, until `stack` ends it; and a plan of so many messages."""
 
-    url: str
-    """Of the database."""
-    database: Database
-    settings: Settings
-    redis: redis.Redis
-    brokers: Mapping[str, Broker]
-    victim: Relay
-    heir: Relay
-    transactions: Sequence[Transaction]
+    def __init__(self, stack: ExitStack, messages: int) -> None:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relay-demo-")))
+        self.servers = stack.enter_context(servers.running(folder))
+        variables = self.servers.environment()
+        config = shutil.copyfile(Path(__file__).with_name("relay.toml"), folder / "relay.toml")
+        self.settings = load(config, variables)
+        self.database = stack.enter_context(closing(Database(self.servers.database)))
+        migrate(self.database)
+        apply(self.database, self.settings)
+        self.database.run(statement("demo/create_jobs"))
+        self.redis = stack.enter_context(closing(redis.Redis.from_url(self.servers.redis)))
+        self.brokers = stack.enter_context(connected(self.servers, self.redis))
+        only = [f"--sink={sink}" for sink in VICTIMS_SINKS]
+        self.victim = stack.enter_context(relay("relay 1", folder, variables, *only))
+        self.heir = stack.enter_context(relay("relay 2", folder, variables))
+        self.transactions = plan(messages)
+        wait_for(self._both_run, "starting two relays")
+
+    def _both_run(self) -> bool:
+        self.victim.check()
+        self.heir.check()
+        return read_status(self.database).relays == 2
 
     def messages(self, sink: str, *, rolled_back: bool = False) -> list[str]:
         """Short ids of what was written for a sink so far."""
@@ -77,13 +88,12 @@ def run(messages: int) -> None:
     click.echo("starting PostgreSQL, Redis, Kafka (librdkafka's mock cluster) and SQS (moto)")
     began = time.monotonic()
     with ExitStack() as stack:
-        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relay-demo-")))
-        scene = _set_up(stack, folder, messages)
+        scene = Scene(stack, messages)
         click.echo(f"ready after {time.monotonic() - began:.1f} s: 2 relays, {len(scene.transactions)} transactions")
         _play(scene)
         _add_up(scene)
         click.echo("\nSecond act: jobs of a table move to a stream, by share and back.")
-        moving.play(scene.database, scene.url, scene.settings, scene.redis)
+        moving.play(scene.database, scene.servers.database, scene.settings, scene.redis)
         code = end(scene.heir.process)
         if code:
             raise RelayError(f"{scene.heir.name} ended with {code} when it was asked to stop")
@@ -92,43 +102,12 @@ def run(messages: int) -> None:
 def _add_up(scene: Scene) -> None:
     click.echo("asking the brokers what they hold")
     sums = {
-        sink: add_up(broker, scene.messages(sink), scene.messages(sink, rolled_back=True))
+        sink: add_up(broker.ids(), scene.messages(sink), scene.messages(sink, rolled_back=True))
         for sink, broker in scene.brokers.items()
     }
     report({scene.brokers[sink].title: line for sink, line in sums.items()})
     everywhere = set.intersection(*(set(scene.messages(sink)) for sink in sums))
     click.echo(f"It adds up: {len(everywhere):,} messages, each inserted once, are in all {len(sums)} of them.")
-
-
-def _set_up(stack: ExitStack, folder: Path, messages: int) -> Scene:
-    running = stack.enter_context(servers.running(folder))
-    variables = running.environment()
-    config = folder / "relay.toml"
-    config.write_text(Path(__file__).with_name("relay.toml").read_text(encoding="utf-8"), encoding="utf-8")
-    settings = load(config, variables)
-    database = stack.enter_context(closing(Database(running.database)))
-    migrate(database)
-    apply(database, settings)
-    database.run(statement("demo/create_jobs"))
-    only = [part for sink in VICTIMS_SINKS for part in ("--sink", sink)]
-    scene = Scene(
-        url=running.database,
-        database=database,
-        settings=settings,
-        redis=stack.enter_context(closing(redis.Redis.from_url(running.redis))),
-        brokers=stack.enter_context(connected(running)),
-        victim=stack.enter_context(relay("relay 1", folder, variables, *only)),
-        heir=stack.enter_context(relay("relay 2", folder, variables)),
-        transactions=plan(messages),
-    )
-    wait_for(lambda: _both_run(scene), "starting two relays")
-    return scene
-
-
-def _both_run(scene: Scene) -> bool:
-    scene.victim.check()
-    scene.heir.check()
-    return read_status(scene.database).relays == 2
 
 
 def _play(scene: Scene) -> None:
@@ -140,74 +119,57 @@ def _play(scene: Scene) -> None:
     }
     store, killed = Store(scene.database), False
     deadline = time.monotonic() + LONGEST_S
-    with display(totals) as shown, writing(scene.url, scene.transactions) as writers:
+    with _display(totals) as show, writing(scene.servers.database, scene.transactions) as busy:
         while time.monotonic() < deadline:
-            writers.check()
             scene.heir.check()
-            drained = killed and not writers.busy() and store.is_drained(list(scene.brokers))
+            drained = not busy() and killed and store.is_drained(list(scene.brokers))
             written = sum(len(one.messages) for one in kept if one.done)
-            shown.show({WRITTEN: written} | {broker.title: broker.count() for broker in scene.brokers.values()})
+            show({WRITTEN: written} | {broker.title: broker.count() for broker in scene.brokers.values()})
             if drained:
                 return
             if not killed and written >= totals[WRITTEN] / 2:
-                _kill(scene, shown)
+                _kill(scene)
                 killed = True
             time.sleep(LOOK_S)
-        shown.say(f"the queue was not empty after {LONGEST_S:g} s")
+        _say(f"the queue was not empty after {LONGEST_S:g} s")
 
 
-def _kill(scene: Scene, shown: Display) -> None:
+def _kill(scene: Scene) -> None:
     scene.victim.check()
     held = scene.victim.kill_while_holding(CAUGHT_IN, scene.database)
     left = ", ".join(f"{number:,} for {scene.brokers[sink].title}" for sink, number in sorted(held.items()))
-    shown.say(f"{scene.victim.name} killed with SIGKILL while it held {left or 'nothing'}")
-    shown.say(f"{scene.heir.name} takes that over once the leases have run out")
+    _say(f"{scene.victim.name} killed with SIGKILL while it held {left or 'nothing'}")
+    _say(f"{scene.heir.name} takes that over once the leases have run out")
 
 
-class Display:
-    """Live progress: bars on a terminal, a line a second in a pipe.
-
-    Args:
-        totals: what is counted, and how far it will go.
-        bars: where these are drawn; None: in lines.
-    """
-
-    def __init__(self, totals: Mapping[str, int], bars: Progress | None) -> None:
-        self._totals = totals
-        self._bars = bars
-        self._tasks = {name: bars.add_task(name, total=total) for name, total in totals.items()} if bars else {}
-        self._began = time.monotonic()
-        self._said_at = -SAY_S
-        self._said: Mapping[str, int] = {}
-
-    def say(self, text: str) -> None:
-        """A line of its own, which stays."""
-        if self._bars:
-            self._bars.console.print(text, highlight=False, markup=False)
-            return
-        click.echo(text)
-        sys.stdout.flush()
-
-    def show(self, numbers: Mapping[str, int]) -> None:
-        """How far each thing is."""
-        if self._bars:
-            for name, number in numbers.items():
-                self._bars.update(self._tasks[name], completed=number)
-            return
-        seconds = time.monotonic() - self._began
-        if numbers == self._said or (seconds - self._said_at < SAY_S and numbers != self._totals):
-            return
-        counts = (f"{name} {number:,}/{self._totals[name]:,}" for name, number in numbers.items())
-        self.say(f"{seconds:5.1f} s  {', '.join(counts)}")
-        self._said, self._said_at = dict(numbers), seconds
+def _say(text: str) -> None:
+    """A line that stays above the bars. They replace `sys.stdout` for that, which click would pass by."""
+    click.echo(text, file=sys.stdout)
 
 
 @contextmanager
-def display(totals: Mapping[str, int]) -> Iterator[Display]:
-    """What shows progress while the block runs; `totals` as of `Display`."""
-    if not sys.stdout.isatty():
-        yield Display(totals, None)
-        return
+def _display(totals: Mapping[str, int]) -> Iterator[Callable[[Mapping[str, int]], None]]:
+    """Gives a function that shows how far each thing of `totals` is: bars on a terminal, a line a second in a pipe."""
     columns = (TextColumn("{task.description:<15}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
-    with Progress(*columns) as bars:
-        yield Display(totals, bars)
+    bars = Progress(*columns)
+    tasks = {name: bars.add_task(name, total=total) for name, total in totals.items()}
+    began, said_at = time.monotonic(), -SAY_S
+    said: Mapping[str, int] = {}
+
+    def draw(numbers: Mapping[str, int]) -> None:
+        for name, number in numbers.items():
+            bars.update(tasks[name], completed=number)
+
+    def say(numbers: Mapping[str, int]) -> None:
+        nonlocal said, said_at
+        seconds = time.monotonic() - began
+        if numbers != said and (seconds - said_at >= SAY_S or numbers == totals):
+            counts = (f"{name} {number:,}/{totals[name]:,}" for name, number in numbers.items())
+            click.echo(f"{seconds:5.1f} s  {', '.join(counts)}")
+            said, said_at = numbers, seconds
+
+    if sys.stdout.isatty():
+        with bars:
+            yield draw
+    else:
+        yield say

@@ -5,16 +5,15 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Iterator, Sequence
-from concurrent.futures import Executor, ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 from uuid import uuid4
 
 import psycopg
 
-from relay.errors import RelayError
+from relay.demo.processes import threads
 from relay.write.messages import Event
 from relay.write.outbox import publish_many
 
@@ -66,51 +65,17 @@ def _message(number: int) -> Event:
     return Event(kind="StockChanged", payload=payload, key=f"article-{article}", message_id=uuid4())
 
 
-class Writers:
-    """The connections, each with a thread of the pool."""
+def writing(url: str, transactions: Sequence[Transaction]) -> AbstractContextManager[Callable[[], bool]]:
+    """Write while the block runs, or until everything is written. Gives and raises as `threads` does."""
+    todo, began = iter(transactions), time.monotonic()
 
-    def __init__(self, url: str, transactions: Sequence[Transaction], pool: Executor) -> None:
-        self._url = url
-        self._todo = iter(transactions)
-        self._began = time.monotonic()
-        self.stopping = threading.Event()
-        """Begin nothing more."""
-        self._runs = [pool.submit(self._run) for _ in range(WRITERS)]
-
-    def busy(self) -> bool:
-        return not all(run.done() for run in self._runs)
-
-    def check(self) -> None:
-        """
-        Raises:
-            RelayError: a transaction failed.
-        """
-        for run in self._runs:
-            if run.done() and (error := run.exception()):
-                raise RelayError(f"writing failed: {error}") from error
-
-    def _run(self) -> None:
-        with psycopg.connect(self._url, autocommit=True) as connection:
-            for transaction in self._todo:
-                if self.stopping.wait(transaction.at - (time.monotonic() - self._began)):
+    def write(stopping: threading.Event) -> None:
+        with psycopg.connect(url, autocommit=True) as connection:
+            for transaction in todo:
+                if stopping.wait(transaction.at - (time.monotonic() - began)):
                     return
-                _write(connection, transaction)
+                with connection.transaction(force_rollback=transaction.rolled_back):
+                    publish_many(connection, transaction.messages)
+                transaction.done = True
 
-
-@contextmanager
-def writing(url: str, transactions: Sequence[Transaction]) -> Iterator[Writers]:
-    """Write while the block runs, or until everything is written."""
-    with ThreadPoolExecutor(WRITERS, "writer") as pool:
-        writers = Writers(url, transactions, pool)
-        try:
-            yield writers
-        finally:
-            writers.stopping.set()
-
-
-def _write(connection: psycopg.Connection[Any], transaction: Transaction) -> None:
-    with connection.transaction() as block:
-        publish_many(connection, transaction.messages)
-        if transaction.rolled_back:
-            raise psycopg.Rollback(block)
-    transaction.done = True
+    return threads("writing", WRITERS, write)

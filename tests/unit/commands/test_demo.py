@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
 from uuid import uuid4
 
 import pytest
@@ -13,22 +12,6 @@ from relay.config.settings import Route
 from relay.demo.brokers import Sum, add_up, messages_for, report, short
 from relay.demo.writers import plan
 from relay.errors import RelayError
-
-
-class Holding:
-    """A broker that holds just these."""
-
-    title = "Broker"
-
-    def __init__(self, ids: Sequence[str]) -> None:
-        self._ids = list(ids)
-
-    def count(self) -> int:
-        return len(self._ids)
-
-    def ids(self) -> list[str]:
-        return self._ids
-
 
 WRITTEN = [short(uuid4()) for _ in range(3)]
 ROLLED_BACK = [short(uuid4()) for _ in range(2)]
@@ -46,7 +29,7 @@ ROLLED_BACK = [short(uuid4()) for _ in range(2)]
     ids=["all", "twice", "lost", "rolled back", "one for another"],
 )
 def test_sum_says_what_is_wrong(held: list[str], expected: Sum) -> None:
-    found = add_up(Holding(held), WRITTEN, ROLLED_BACK)
+    found = add_up(held, WRITTEN, ROLLED_BACK)
     assert found == expected
     assert found.adds_up is (held is WRITTEN)
 
