@@ -56,11 +56,18 @@ def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     """Print to standard output; cells are `shown`. In a pipe: a line a row, two spaces between columns, nothing cut."""
     rows = [[shown(cell) for cell in row] for row in rows]
     if sys.stdout.isatty():
-        _draw(titles, rows)
+        # Imported here because a pipe needs none of it.
+        from rich.console import Console
+        from rich.text import Text
+
+        table = new_table(titles)
+        for row in rows:
+            table.add_row(*(Text(cell, overflow="fold") for cell in row))
+        Console().print(table)
         return
     widths = [max(map(len, column)) for column in zip(titles, *rows, strict=True)]
-    for row in [titles, *rows]:
-        cells = (cell.ljust(width) for cell, width in zip(row, widths, strict=True))
+    for line in [titles, *rows]:
+        cells = (cell.ljust(width) for cell, width in zip(line, widths, strict=True))
         click.echo("  ".join(cells).rstrip())
 
 
@@ -70,17 +77,6 @@ def new_table(titles: Sequence[str]) -> Table:
     from rich.table import Table
 
     return Table(*titles, box=box.SIMPLE_HEAD, show_edge=False, padding=(0, 1, 0, 0))
-
-
-def _draw(titles: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    # Imported here because a pipe needs none of it.
-    from rich.console import Console
-    from rich.text import Text
-
-    table = new_table(titles)
-    for row in rows:
-        table.add_row(*(Text(cell, overflow="fold") for cell in row))
-    Console().print(table)
 
 
 @contextmanager

@@ -41,7 +41,6 @@ def apply(
 
     Args:
         may_remove: of `Difference.removed` what may go; None: anything.
-        say: told what it waits for.
 
     Raises:
         UsageError: the file has a route twice, or no sink at all.
@@ -128,22 +127,16 @@ def refuse(query: Query, changes: Difference) -> None:
 
 def _write(conn: Connection[Any], changes: Difference) -> None:
     """Only statements that change something, as each compiles the routes anew."""
-    sinks = [new for _, new in changes.sinks if new]
-    routes = [new for _, new in changes.routes if new]
-    gone_sinks = [old for old, new in changes.sinks if old and not new]
-    gone_routes = [old for old, new in changes.routes if old and not new]
-    if sinks:
-        conn.execute(statement("admin/apply/write_sinks"), _columns(sinks))
-    if gone_routes:
-        conn.execute(statement("admin/apply/delete_routes"), _columns(gone_routes))
-    if routes:
-        conn.execute(statement("admin/apply/write_routes"), _columns(routes))
-    if gone_sinks:
-        conn.execute(statement("admin/apply/delete_sinks"), _columns(gone_sinks))
+    in_order: dict[str, list[Any]] = {
+        "write_sinks": [new for _, new in changes.sinks if new],
+        "delete_routes": [old for old, new in changes.routes if not new],
+        "write_routes": [new for _, new in changes.routes if new],
+        "delete_sinks": [old for old, new in changes.sinks if not new],
+    }
+    for name, rows in in_order.items():
+        if rows:
+            columns = {column: [getattr(row, column) for row in rows] for column in rows[0]._fields}
+            conn.execute(statement(f"admin/apply/{name}"), columns)
     for one in changes.handovers:
         patterns = {"old_kinds": [*map(like, one.old_kinds)], "new_kinds": [*map(like, one.new_kinds)]}
         conn.execute(statement("handover/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)})
-
-
-def _columns(rows: list[Any]) -> dict[str, list[Any]]:
-    return {name: [getattr(row, name) for row in rows] for name in rows[0]._fields}

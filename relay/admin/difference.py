@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from itertools import product
@@ -112,11 +112,9 @@ def difference(query: Query, settings: Settings) -> Difference:
         for sink in settings.sinks.values()
     ]
     routes = [RouteRow(route.kind, route.sink, *route.share, route.shadow) for route in settings.routes]
-    if len(_by_key(routes)) < len(routes):
-        twice = next(row for row in routes if routes.count(row) > 1 or _by_key(routes)[row.key] != row)
-        raise UsageError(
-            f"expected one route for kind {twice.kind}, sink {twice.sink} and share from {twice.lo}, got several"
-        )
+    for (kind, name, low), count in Counter(route.key for route in routes).items():
+        if count > 1:
+            raise UsageError(f"expected one route for kind {kind}, sink {name} and share from {low}, got several")
     old = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
     # Also from a sink that is removed: it is empty, but its buckets may still wait for a third one.
     ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}

@@ -47,9 +47,7 @@ def begin(database: Database, sink: str, shards: int, *, say: Say, audited: bool
     Args:
         shards: 0: without order.
         audited: False if the caller has recorded its own change.
-        say: told what it waits for.
     """
-
     set_missing(database)
 
     def work() -> int | None:

@@ -160,21 +160,14 @@ def read_status(database: Database) -> Status:
     """Count. Takes a second for a few million waiting messages."""
     rows = [SinkStatus(*row) for row in database.query(statement("admin/status/status"))]
     unrouted = sum(row.due + row.scheduled for row in rows if row.name == UNROUTED)
-    relays = [_relay(*row) for row in database.query(statement("admin/status/relays"))]
+    relays = [_relay(row) for row in database.query(statement("admin/status/relays"))]
     sinks = [row for row in rows if row.name != UNROUTED]
     paces = read_standings(database, [sink.name for sink in sinks])
     return Status(sinks, unrouted, len(relays), count_waiting(database), relays, paces)
 
 
-def _relay(
-    worker: str,
-    host: str | None,
-    version: str | None,
-    up: float,
-    seen: float,
-    sinks: str | None,
-    adoptions: str | None,
-) -> RelayStatus:
+def _relay(row: tuple[Any, ...]) -> RelayStatus:
+    worker, host, version, up, seen, sinks, adoptions = row
     said = {name: one["waits"] for name, one in sorted(json.loads(sinks or "{}").items())}
     waits = {name: reason for name, reason in said.items() if reason is not None}
     served = [name for name in said if name not in waits]

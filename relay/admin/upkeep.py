@@ -2,39 +2,25 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from relay.database.connection import Database
 from relay.database.locks import Say, with_patience
 from relay.statements import statement
 
-
-class Restored(NamedTuple):
-    """What data that came without triggers or sequences leaves undone."""
-
-    is_uncompiled: bool
-    is_behind: bool
-
-    def problems(self) -> list[str]:
-        """In words; none where nothing is to be done."""
-        found = []
-        if self.is_uncompiled:
-            found.append("routes are in the database, but not compiled")
-        if self.is_behind:
-            found.append("the next ids lie below those of messages that are there")
-        return found
+REPAIRS = {
+    "routes are in the database, but not compiled": "admin/upkeep/recompile",
+    "the next ids lie below those of messages that are there": "admin/upkeep/advance_ids",
+}
+"""Each problem with its statement, in the order of the columns of `restored.sql`."""
 
 
-def restored(database: Database) -> Restored:
-    """Look."""
-    return Restored(*(bool(wrong) for wrong in database.query(statement("admin/upkeep/restored"))[0]))
+def restored(database: Database) -> list[str]:
+    """What is to be repaired, in words; none where nothing is."""
+    wrong = database.query(statement("admin/upkeep/restored"))[0]
+    return [problem for problem, is_wrong in zip(REPAIRS, wrong, strict=True) if is_wrong]
 
 
 def repair(database: Database, *, say: Say) -> list[str]:
     """Compile routes and advance ids, where that is to be done; what was done.
-
-    Args:
-        say: told what it waits for.
 
     Raises:
         RelayError: a lock could not be had, or this role may not.
@@ -44,10 +30,8 @@ def repair(database: Database, *, say: Say) -> list[str]:
         found = restored(database)
         with database.transaction() as conn:
             conn.execute(statement("admin/apply/begin_apply"))
-            if found.is_uncompiled:
-                conn.execute(statement("admin/upkeep/recompile"))
-            if found.is_behind:
-                conn.execute(statement("admin/upkeep/advance_ids"))
-        return found.problems()
+            for problem in found:
+                conn.execute(statement(REPAIRS[problem]))
+        return found
 
-    return with_patience(work, database, say) if any(restored(database)) else []
+    return with_patience(work, database, say) if restored(database) else []

@@ -36,7 +36,7 @@ def apply(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
     with database_of(options, "relay apply") as (database, _):
         changes = difference(database.query, settings)
         if dry_run:
-            _show(changes, as_json, dry_run=True, repaired=upkeep.restored(database).problems())
+            _show(changes, as_json, dry_run=True, repaired=upkeep.restored(database))
         work.refuse(database.query, changes)
         if dry_run:
             return

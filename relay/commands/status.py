@@ -19,23 +19,13 @@ if TYPE_CHECKING:
     from relay.admin.status import RelayStatus, SinkStatus, Status
 
 
-@click.command()
+@click.command(context_settings={"show_default": True})
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.option("--watch", is_flag=True, help="Keep showing it, with rates, until Ctrl-C.")
-@click.option(
-    "--interval", type=duration, default="1s", show_default=True, help="With --watch: time between two looks."
-)
+@click.option("--interval", type=duration, default="1s", help="With --watch: time between two looks.")
 @click.option("--check", is_flag=True, help="Exit code 3 when an operator should act: see above.")
-@click.option(
-    "--max-age", type=duration, default="60s", show_default=True, help="With --check: longest a message may be due."
-)
-@click.option(
-    "--max-dead",
-    type=click.IntRange(0),
-    default=0,
-    show_default=True,
-    help="With --check: dead messages a sink may have.",
-)
+@click.option("--max-age", type=duration, default="60s", help="With --check: longest a message may be due.")
+@click.option("--max-dead", type=click.IntRange(0), default=0, help="With --check: dead messages a sink may have.")
 @click.pass_obj
 def status(
     options: Globals, as_json: bool, watch: bool, interval: float, check: bool, max_age: float, max_dead: int

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from relay.config.masking import mask_url
 from relay.config.settings import SinkSettings
+from relay.process.parts import Loops
 from relay.process.store import KnownSink, Rival, Said
-
-if TYPE_CHECKING:
-    from relay.process.parts import Loops
 
 BEGINS = "it begins"
 

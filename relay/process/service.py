@@ -124,12 +124,7 @@ class Service:
             raise _StoppedEarly
 
     def _wait_for_database(self) -> None:
-        """Wait for a database that fits.
-
-        Raises:
-            RelayError: it does not fit.
-            _StoppedEarly: a signal came first.
-        """
+        """Raises `RelayError` where the database does not fit, and `_StoppedEarly` where a signal comes first."""
         self._waiting = True
         database = self._parts.database("start")
         backoff = Backoff(0.2, 5.0)

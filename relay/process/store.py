@@ -134,7 +134,4 @@ class Store:
 
     def known_sinks(self) -> dict[str, KnownSink]:
         """Every applied sink, by name."""
-        return {
-            name: KnownSink(shards, paused)
-            for name, shards, paused in self.database.query(statement("process/known_sinks"))
-        }
+        return {name: KnownSink(*rest) for name, *rest in self.database.query(statement("process/known_sinks"))}
