@@ -19,36 +19,20 @@ from uuid import UUID, uuid4
 
 from typing_extensions import TypeVar
 
-from sinks.options import BadClient, BadOption, SinkOptions
-from sinks.outcomes import (
-    ARRIVED,
-    DELIVERED,
-    ClaimRevoked,
-    Delivered,
-    Hold,
-    Outcome,
-    Reject,
-    Retry,
-    SinkUnavailable,
-    Unsendable,
-)
+from sinks.options import BadClient as BadClient
+from sinks.options import BadOption as BadOption
+from sinks.options import SinkOptions as SinkOptions
+from sinks.outcomes import ARRIVED as ARRIVED
+from sinks.outcomes import DELIVERED as DELIVERED
+from sinks.outcomes import ClaimRevoked as ClaimRevoked
+from sinks.outcomes import Delivered as Delivered
+from sinks.outcomes import Hold as Hold
+from sinks.outcomes import Outcome as Outcome
+from sinks.outcomes import Reject as Reject
+from sinks.outcomes import Retry as Retry
+from sinks.outcomes import SinkUnavailable as SinkUnavailable
+from sinks.outcomes import Unsendable as Unsendable
 from sinks.receipts import Receipts
-
-__all__ = [
-    "ARRIVED",
-    "DELIVERED",
-    "BadClient",
-    "BadOption",
-    "ClaimRevoked",
-    "Delivered",
-    "Hold",
-    "Outcome",
-    "Reject",
-    "Retry",
-    "SinkOptions",
-    "SinkUnavailable",
-    "Unsendable",
-]
 
 SHADOW = "relay.shadow"
 """Header of a copy that nobody may run: "apart" if it goes to a destination of its own, else "marked"."""

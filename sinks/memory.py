@@ -15,7 +15,7 @@ Hook = Callable[[Message], Outcome | None]
 """Gives the outcome of a message; None: delivered. What it raises, `send` raises, and nothing was delivered."""
 
 _delivered: defaultdict[str, list[Message]] = defaultdict(list)
-_hooks: dict[str, Hook] = {}
+_hooks: dict[str, Hook | None] = {}
 
 
 def delivered(sink: str) -> list[Message]:
@@ -25,10 +25,7 @@ def delivered(sink: str) -> list[Message]:
 
 def intercept(sink: str, hook: Hook | None) -> None:
     """Let `hook` decide the outcomes of all sinks of this name from now on; None ends it."""
-    if hook is None:
-        _hooks.pop(sink, None)
-    else:
-        _hooks[sink] = hook
+    _hooks[sink] = hook
 
 
 def forget(sink: str) -> None:

@@ -1,13 +1,7 @@
 """Names of destinations, made from a message: `"{header.queue:default}"`.
 
-| place | becomes |
-| --- | --- |
-| `{kind}` `{sink}` `{message_id}` | always there |
-| `{key}` | the ordering key |
-| `{header.NAME}` | a header's value: a string, a number or a boolean |
-
-`{key:DEFAULT}` and `{header.NAME:DEFAULT}` say what stands there when the message has none. `{{` and `}}`
-are braces.
+`PLACES` lists the places. A header's value must be a string, a number or a boolean. `{key:DEFAULT}` and
+`{header.NAME:DEFAULT}` say what stands there when the message has none. `{{` and `}}` are braces.
 """
 
 from __future__ import annotations
@@ -89,30 +83,25 @@ class Template:
 
 
 def _parse(text: str) -> list[str | Placeholder]:
-    parts: list[str | Placeholder] = []
+    parts: list[str | Placeholder] = [""]
     for piece in _PIECE.finditer(text):
         if piece["stray"]:
             raise ValueError("a template whose braces come in pairs (a brace itself is written twice)")
         if piece["place"] is not None:
-            parts.append(_place(piece["place"]))
-            continue
-        literal = piece["text"] or piece["brace"][0]
-        last = parts[-1] if parts else None
-        if isinstance(last, str):
-            parts[-1] = last + literal
+            parts += [_place(piece["place"]), ""]
         else:
-            parts.append(literal)
-    return parts
+            parts[-1] = f"{parts[-1]}{piece['text'] or piece['brace'][0]}"
+    return [part for part in parts if part]
 
 
 def _place(source: str) -> Placeholder:
     name, colon, after = source.partition(":")
     default = after if colon else None
     if name == "key":
-        return _optional("key", "{" + source + "}", default, lambda message: message.key)
+        return _optional("key", source, default, lambda message: message.key)
     if name.startswith("header.") and name != "header.":
         header = name.removeprefix("header.")
-        return _optional(f'header "{header}"', "{" + source + "}", default, lambda message: message.headers.get(header))
+        return _optional(f'header "{header}"', source, default, lambda message: message.headers.get(header))
     if source not in _FIXED:
         raise ValueError(f"a template with {PLACES}; there is no {{{source}}}")
     return _FIXED[source]
@@ -125,17 +114,17 @@ _FIXED: dict[str, Placeholder] = {
 }
 
 
-def _optional(what: str, place: str, default: str | None, value: Callable[[Message], Any]) -> Placeholder:
+def _optional(what: str, source: str, default: str | None, value: Callable[[Message], Any]) -> Placeholder:
     def text(message: Message, sink: str) -> str:
         found = value(message)
         if isinstance(found, str):
             return found
         if found is None:
             if default is None:
-                raise TemplateError(f"{what} is missing, and {place} has no default")
+                raise TemplateError(f"{what} is missing, and {{{source}}} has no default")
             return default
         if isinstance(found, (int, float)):
             return digits_kept(found)
-        raise TemplateError(f"{what} is not a text, as {place} needs it, but {type(found).__name__}")
+        raise TemplateError(f"{what} is not a text, as {{{source}}} needs it, but {type(found).__name__}")
 
     return text

@@ -76,7 +76,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
         return True
 
     def new_token(self) -> UUID:
-        """A token for the next claim: with `exactly_once` it names the transactional id that will send it."""
+        """With `exactly_once`, a token names the transactional id that will send its claim."""
         return self._sender.new_token() if isinstance(self._sender, TransactionalSender) else uuid4()
 
     def open(self) -> None:

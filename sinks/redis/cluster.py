@@ -30,7 +30,6 @@ DEMOTION_S: Final = 3.0
 
 
 def slot_of(key: str) -> int:
-    """The slot of a key."""
     return key_slot(key.encode())
 
 

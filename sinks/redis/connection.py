@@ -113,7 +113,6 @@ def bulk(argument: Argument) -> bytes:
 
 
 def bulks(arguments: Iterable[Argument]) -> bytes:
-    """Several packed arguments."""
     return b"".join(map(bulk, arguments))
 
 

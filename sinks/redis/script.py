@@ -11,7 +11,7 @@ from uuid import UUID
 from redis.exceptions import NoScriptError
 
 from sinks.base import Batch, ClaimRevoked, SinkUnavailable
-from sinks.redis.connection import Argument, bulks, request
+from sinks.redis.connection import Argument, bulks, pairs, request
 from sinks.redis.errors import describe
 from sinks.redis.plan import Part
 
@@ -60,8 +60,7 @@ def ask(
         case [b"done", *listed]:
             if replicas:
                 _check(replicas, confirmed[0])
-            texts = [part.decode(errors="replace") for part in listed]
-            return dict(zip(map(int, texts[::2]), texts[1::2], strict=True))
+            return {int(message_id): error.decode(errors="replace") for message_id, error in pairs(listed).items()}
         case _:
             raise SinkUnavailable("unexpected answer from the script", unknown=True)
 

@@ -1,12 +1,6 @@
-"""Where Redis is, as a URL says it.
+"""Where Redis is, as a URL says it: one server, sentinels or a cluster. docs/sinks.md lists the forms.
 
-| URL | what is there |
-| --- | --- |
-| `redis://host:6379/0`, `unix:///path` | one server |
-| `redis+sentinel://host:26379,host2:26379/service/0` | the primary that these sentinels name |
-| `redis+cluster://host:6379,host2:6379` | a cluster; any of its nodes are enough |
-
-`rediss` instead of `redis` is TLS. A login before the hosts and a query with options of redis-py go everywhere.
+A login before the hosts and a query with options of redis-py apply to every server.
 """
 
 from __future__ import annotations
@@ -31,8 +25,6 @@ _SERVER_PORT = 6379
 
 @dataclass(frozen=True, slots=True)
 class Location:
-    """A URL's parts."""
-
     kind: Kind
     options: Mapping[str, Any]
     """Options of redis-py for every connection to a server."""
@@ -52,7 +44,7 @@ class Location:
 
 
 def parse(url: str) -> Location:
-    """The parts of a URL. Raises `ValueError` if it is none of those above."""
+    """The parts of a URL. Raises `ValueError` if it has none of the forms."""
     parts = urlsplit(url)
     transport, _, kind = parts.scheme.partition("+")
     if not kind:
@@ -124,7 +116,7 @@ class RedisOptions(SinkOptions):
     """Configuration keys of every sink that writes to Redis."""
 
     url: RedisUrl
-    """One server, Sentinel or a cluster: the forms are above."""
+    """One server, Sentinel or a cluster."""
     wait_replicas: int | None = Field(default=None, ge=0)
     """How many replicas must confirm a batch before it counts as delivered (`WAIT`). None: each one that
     sentinels or the cluster could promote; with one server, whose replicas nobody knows, none."""

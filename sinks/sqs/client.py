@@ -33,8 +33,6 @@ if logging.getLogger("botocore").level == logging.NOTSET:
 
 
 class Queue(NamedTuple):
-    """What is known of a queue."""
-
     url: str
     limit: int
     """Bytes that a message, and all messages of a call together, may have."""

@@ -65,8 +65,6 @@ class Entry(NamedTuple):
 
 
 class EntryMaker:
-    """Makes the entries of one sink."""
-
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
         self._config = config
         self._schedule = config.options.schedule == "sqs"
