@@ -42,6 +42,8 @@ COMMANDS: Final = {
     "resume": Lazy("pause:resume", "Resume deliveries to a sink."),
     "keys": Lazy("keys:keys", "List and release keys whose messages wait for an earlier one."),
     "audit": Lazy("waiting.audit:audit", "List who changed what, and why."),
+    "replay": Lazy("history.replay:replay", "Send delivered messages again, or seed a new sink with them."),
+    "trace": Lazy("history.trace:trace", "Show what became of a message, or of the messages of a key."),
     "adopt": Lazy("adopt:adopt", "Look at other libraries' queues before their jobs are moved."),
     "cutover": Lazy("cutover.steps:cutover", "Move an adopted queue to its sink by share, and back."),
     "verify": Lazy("cutover.verify:verify", "Compare the jobs that a cut-over moved with what the broker holds."),

@@ -37,6 +37,9 @@ from sinks.receipts import Receipts
 SHADOW = "relay.shadow"
 """Header of a copy that nobody may run: "apart" if it goes to a destination of its own, else "marked"."""
 
+REPLAY = "relay.replay"
+"""Header of a message that is sent again from a history, under its old `message_id`: the number of that replay."""
+
 
 class Number(float):
     """A number in a header that keeps the digits it was written with, as `text`: a float alone would lose some."""
@@ -111,7 +114,7 @@ class Batch:
     `Reject` for the rest."""
     cancellation: Cancellation = field(default=NEVER, compare=False)
     receipts: Receipts | None = field(default=None, compare=False)
-    """During a cut-over: where the sink may note more than outcomes say."""
+    """During a cut-over, and for a history: where the sink may note more than outcomes say."""
     withheld: frozenset[int] = frozenset()
     """Ids of the claim's other messages, which wait. If the claim is lost, they too get its token as a prior token: a
     fenced sink must then know that it did not send them."""

@@ -2,7 +2,8 @@
 
 During a cut-over a batch has `Receipts`, and the relay keeps them in its ledger. `relay verify` compares the ledger
 with the broker if the sink is `Readable` or `Counting`. A hand-over can wait for the consumers of a `Consumed` sink.
-The methods of these three are called on an object that was not opened and sends nothing; it is closed afterwards.
+A sink with a history always gets `Receipts`, and `relay trace` asks a `Traceable` one about their positions.
+The methods of these classes are called on an object that was not opened and sends nothing; it is closed afterwards.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 
 def digest(data: bytes | None) -> int:
@@ -35,8 +36,9 @@ class Receipt:
 class Receipts:
     """A sink fills this in while it sends a batch."""
 
-    ledger: str
-    """The name of this database's ledger; no other database has it. Letters, digits and hyphens."""
+    ledger: str | None
+    """The name of this database's ledger; no other database has it. Letters, digits and hyphens. None: the receipts are
+    for a history only, and nothing is counted."""
     by_id: dict[int, Receipt] = field(default_factory=dict)
     """The relay ignores receipts of messages that were not delivered."""
     in_doubt: set[int] = field(default_factory=set)
@@ -93,3 +95,21 @@ class Consumed(ABC):
         Raises:
             SinkUnavailable: also from the result: the broker did not answer, or does not know a group.
         """
+
+
+class Consumption(NamedTuple):
+    """How far one consumer group is with one message."""
+
+    group: str
+    state: Literal["unread", "pending", "consumed"]
+    """Pending: a consumer has got it, and has not acknowledged it."""
+    detail: str
+    """What the broker said, for people."""
+
+
+class Traceable(ABC):
+    """A sink whose broker knows which consumer groups have passed a position."""
+
+    @abstractmethod
+    def consumers(self, destination: str, position: str) -> Sequence[Consumption]:
+        """Of the groups that read the destination. Arguments as in a `Receipt`; raises as `Readable.read_back`."""

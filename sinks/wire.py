@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from sinks.base import SHADOW, Message, Number, Unsendable
+from sinks.base import REPLAY, SHADOW, Message, Number, Unsendable
 
 
 def json_text(value: Any, *, ascii_only: bool = False) -> str:
@@ -73,3 +73,9 @@ def rfc3339(microseconds: int) -> str:
 def _second(second: int) -> str:
     # Messages of a batch were written within few seconds: formatting a date costs more than all else here.
     return datetime.fromtimestamp(second, UTC).isoformat()[:19]
+
+
+def replay_of(message: Message) -> int | None:
+    """The number of the replay that wrote a message; None if its header holds no such number."""
+    number = message.headers.get(REPLAY)
+    return number if type(number) is int and 0 < number < 2**63 else None

@@ -26,6 +26,8 @@ class SinkRow(NamedTuple):
     hand_over: int | None
     strict: bool
     awaits_consumers: bool = False
+    history: float | None = None
+    """Seconds."""
 
     @property
     def key(self) -> tuple[Any, ...]:
@@ -79,10 +81,13 @@ class Difference:
 
     @property
     def removed(self) -> set[tuple[str, ...]]:
-        """What the database has and the file does not: sinks by name, routes by kind and sink."""
+        """What the database has and the file does not: sinks and their histories by name, routes by kind and sink."""
         kept = {(route.kind, route.sink) for route in self.wanted}
         routes = {(old.kind, old.sink) for old, _ in self.routes if old} - kept
-        return {(old.name,) for old, new in self.sinks if old and not new} | routes
+        ended = {
+            (f"{old.name}: its history",) for old, new in self.sinks if old and new and old.history and not new.history
+        }
+        return {(old.name,) for old, new in self.sinks if old and not new} | ended | routes
 
     def __bool__(self) -> bool:
         return bool(self.sinks or self.routes)
@@ -108,6 +113,7 @@ def difference(query: Query, settings: Settings) -> Difference:
             sink.sink_class.hand_over_s(sink.options),
             sink.strict,
             sink.awaits_consumers,
+            sink.history and round(sink.history, 6),
         )
         for sink in settings.sinks.values()
     ]
@@ -115,6 +121,9 @@ def difference(query: Query, settings: Settings) -> Difference:
     for (kind, name, low), count in Counter(route.key for route in routes).items():
         if count > 1:
             raise UsageError(f"expected one route for kind {kind}, sink {name} and share from {low}, got several")
+    # A sink that is being seeded gets its routes when it joins the live stream.
+    seeded = {name for (name,) in query(statement("history/replay/seeded"))}
+    routes = [route for route in routes if route.sink not in seeded]
     old = list(map(RouteRow._make, query(statement("admin/apply/configured_routes"))))
     # Also from a sink that is removed: it is empty, but its buckets may still wait for a third one.
     ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}
@@ -126,7 +135,7 @@ def _handovers(old: list[RouteRow], new: list[RouteRow], ordered: set[str]) -> l
     found: dict[tuple[str, str], Handover] = {}
     for (old_sink, old_kinds), (new_sink, new_kinds) in product(lost, gained):
         buckets = lost[old_sink, old_kinds] & gained[new_sink, new_kinds]
-        if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered and _overlap(old_kinds, new_kinds):
+        if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered and overlap(old_kinds, new_kinds):
             one = found.setdefault((old_sink, new_sink), Handover(old_sink, set(), new_sink, set(), set()))
             one.old_kinds.add(old_kinds)
             one.new_kinds.add(new_kinds)
@@ -144,7 +153,7 @@ def _only_in(these: list[RouteRow], others: list[RouteRow]) -> dict[tuple[str, s
     return buckets
 
 
-def _overlap(one: str, other: str) -> bool:
+def overlap(one: str, other: str) -> bool:
     """Whether a kind may match both patterns, by how they begin and end. A wrong yes only makes keys wait a little."""
     a, b = (re.split(r"[*?]", pattern) for pattern in (one, other))
     return (a[0].startswith(b[0]) or b[0].startswith(a[0])) and (a[-1].endswith(b[-1]) or b[-1].endswith(a[-1]))

@@ -123,7 +123,7 @@ class Claim:
     unsent: dict[int, str] = field(default_factory=dict)
     """Ids of messages that are given up unsent, and why: unreadable, or their last attempt died with its relay."""
     receipts: Receipts | None = None
-    """What its sink notes for the ledger; None outside of a cut-over."""
+    """What its sink notes for the ledger and the history; None where neither is kept."""
     ordered: bool = False
     """Whether shards are claimed as a whole. What follows is of such a claim only."""
     shards: tuple[int, ...] = ()

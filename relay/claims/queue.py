@@ -18,6 +18,7 @@ from relay.claims.circuit import Circuit
 from relay.claims.claim import Claim, LostClaim, Row
 from relay.claims.ctid import Ctids, bits_of, lock_rows
 from relay.claims.destinations import Destinations
+from relay.claims.history import write_history
 from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
 from relay.claims.scan import BatchSizer, StartHint
@@ -74,6 +75,8 @@ class Queue(ABC):
         self._sizer = BatchSizer(settings.batch_messages, settings.batch_bytes)
         self._last_end: tuple[UUID, str] | None = None
         """The token and the transaction of the last try to end a claim."""
+        self._has_history = settings.history is not None
+        """As the database said at the last settle."""
 
     @property
     def database(self) -> Database:
@@ -85,10 +88,12 @@ class Queue(ABC):
         """Claim up to `limit` ready messages; None where there are none. The token must be fresh."""
 
     def ask_for_receipts(self, claim: Claim) -> None:
-        """During a cut-over, give a claim that may have adopted jobs its `receipts`."""
+        """Give a claim `receipts` if its sink has a history, or if it may have adopted jobs during a cut-over."""
         if claim.unread is not None or any("adopted_from" in message.headers for message in claim.messages):
             found = self._database.query(statement("ledger/name"))
             claim.receipts = Receipts(found[0][0]) if found else None
+        if self._has_history and claim.receipts is None:
+            claim.receipts = Receipts(None)
 
     def read(self, claim: Claim, largest: int) -> None:
         """Read the data of a message that was claimed without it. Raises as `unread.read` does."""
@@ -112,6 +117,8 @@ class Queue(ABC):
             self._end(conn, claim.token)
             if claim.receipts is not None:
                 _write_receipts(conn, claim, claim.receipts, settlement.delivered)
+            if settlement.delivered and self._has_history:
+                write_history(conn, claim, settlement.delivered, self._worker)
             if settlement.delivered:
                 _delete(conn, claim.sink, settlement.delivered)
             _write_undelivered(conn, claim, settlement, self._settings)
@@ -148,7 +155,7 @@ class Queue(ABC):
         """
         row = conn.execute(statement("settle/end_claim"), {"token": token}).fetchone()
         if row is not None:
-            self._last_end = (token, row[0])
+            self._last_end, self._has_history = (token, row[0]), bool(row[1])
         elif self._last_end is not None and self._last_end[0] == token and _is_committed(conn, self._last_end[1]):
             raise _AlreadyEnded
         else:
@@ -203,6 +210,8 @@ def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], *
 
 def _write_receipts(conn: psycopg.Connection[Any], claim: Claim, receipts: Receipts, delivered: Sequence[Row]) -> None:
     """Delivered messages enter the ledger. Those that the broker may have keep a token, so no rollback takes them."""
+    if receipts.ledger is None:
+        return
     if delivered:
         found = [receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
         entries = {

@@ -108,7 +108,8 @@ def _facts(row: Any) -> dict[str, Any]:
     order = {"order": "key", "shards": row.shards, "strict": row.strict} if row.shards else {"order": "none"}
     schedule = "relay" if row.hand_over is None else "broker"
     consumers = {"awaits_consumers": True} if row.awaits_consumers else {}
-    return {"sink": row.name, **order, **consumers, "max_attempts": row.max_attempts, "schedule": schedule}
+    history = {"history_seconds": row.history} if row.history else {}
+    return {"sink": row.name, **order, **consumers, **history, "max_attempts": row.max_attempts, "schedule": schedule}
 
 
 def _words(row: Any) -> str:

@@ -93,6 +93,8 @@ class SinkKeys(Frozen):
     """None: the messages of one second."""
     slow_start: Seconds = 30.0
     window: Window = Field(default_factory=Window)
+    history: Seconds | None = None
+    """Delivered messages are kept at least so long."""
 
     @field_validator("burst", "slow_start")
     @classmethod
@@ -100,6 +102,13 @@ class SinkKeys(Frozen):
         if info.data.get("rate", 0) is None and value != SinkKeys.model_fields[str(info.field_name)].default:
             raise ValueError("this key only with rate: add that, or remove this")
         return value
+
+    @field_validator("history")
+    @classmethod
+    def _batch_fits_a_row(cls, history: float | None, info: ValidationInfo) -> float | None:
+        if history and info.data.get("batch_bytes", 0) > 128 * 2**20:
+            raise ValueError("this key only with batch_bytes of at most 128MiB: a batch is kept as one row")
+        return history
 
     @field_validator("after_dead", "shards", "strict")
     @classmethod
@@ -217,11 +226,11 @@ def share_gaps(routes: Sequence[Route]) -> list[str]:
     return [
         f'routes of kind "{kind}" leave buckets out: {", ".join(map(str, gaps))}; these messages would go to no sink'
         for kind in sorted(kinds)
-        if (gaps := _gaps(route.share for route in routes if _covers(route.kind, kind)))
+        if (gaps := _gaps(route.share for route in routes if covers(route.kind, kind)))
     ]
 
 
-def _covers(pattern: str, kind: str) -> bool:
+def covers(pattern: str, kind: str) -> bool:
     """Whether every kind that matches one pattern matches the other, too. "?" stands for less than "*" does."""
     regex = ".*".join(map(re.escape, pattern.split("*")))
     return pattern == kind or ("?" not in pattern and re.fullmatch(regex, kind, re.DOTALL) is not None)

@@ -1,4 +1,4 @@
-"""Upkeep of the ledger: partitions for the coming days are made, and what finished cut-overs left is removed."""
+"""Upkeep of the ledger and the history: partitions for the coming days are made, and old ones are dropped."""
 
 from __future__ import annotations
 
@@ -34,4 +34,8 @@ class LedgerUpkeep:
         except RelayError as error:
             log.warning("upkeep of the ledger failed", code="ledger_upkeep_failed", reason=str(error))
             more = False
+        try:
+            more |= self._database.query(statement("history/keep"))[0][0]
+        except RelayError as error:
+            log.warning("upkeep of the history failed", code="history_upkeep_failed", reason=str(error))
         self._due_at = time.monotonic() + (AGAIN_S if more else EVERY_S)

@@ -9,13 +9,14 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from typing import Any, Final
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
 
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.kafka.client import SLICE_S
 from sinks.kafka.errors import as_outage, describe, library_log
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.records import MESSAGE_ID
-from sinks.receipts import Stored, digest
+from sinks.receipts import Consumption, Stored, digest
 
 Offsets = dict[tuple[str, int], int]
 """By topic and partition."""
@@ -69,6 +70,25 @@ class Reader:
         with self._consumer("read_uncommitted") as consumer:
             ends = self._ends(consumer, self._config.options.topic.constant or "")
         return lambda: all(self._has_passed(group, ends) for group in self._config.options.consumer_groups)
+
+    def consumers(self, topic: str, partition: int, offset: int) -> list[Consumption]:
+        """Of the sink's `consumer_groups`; if it names none, of all groups with an offset in this partition."""
+        named = self._config.options.consumer_groups
+        found = []
+        for group in named or self._groups():
+            with self._consumer("read_committed", group) as consumer:
+                (committed,) = _offsets(consumer.committed([TopicPartition(topic, partition)], self._timeout)).values()
+            if committed >= 0 or named:
+                detail = f"committed offset {committed}" if committed >= 0 else "no committed offset"
+                found.append(Consumption(group, "consumed" if committed > offset else "unread", detail))
+        return found
+
+    def _groups(self) -> list[str]:
+        with as_outage():
+            admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
+            admin.poll(0)
+            listed = admin.list_consumer_groups(request_timeout=self._timeout).result()
+        return sorted(group.group_id for group in listed.valid)
 
     def _has_passed(self, group: str, ends: Offsets) -> bool:
         with self._consumer("read_committed", group) as consumer:

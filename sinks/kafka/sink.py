@@ -22,7 +22,7 @@ from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
 from sinks.kafka.reader import Lag, Reader
 from sinks.kafka.records import to_record
 from sinks.kafka.transactions import TransactionalSender
-from sinks.receipts import Consumed, Readable, Receipt, Stored, digest
+from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, digest
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
 
@@ -30,7 +30,7 @@ PRODUCERS_A_SEND: Final = 4
 """After this number of fatal errors, `send` leaves the rest to the next one."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
+class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured):
     """Produces to Kafka."""
 
     Options = KafkaOptions
@@ -98,6 +98,9 @@ class KafkaSink(Sink[KafkaOptions], Readable, Consumed, Measured):
 
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
         return Reader(self.options, self.config).read_back(destination, since_ms)
+
+    def consumers(self, destination: str, position: str) -> Sequence[Consumption]:
+        return Reader(self.options, self.config).consumers(destination, *map(int, position.split(":")))
 
     def checkpoint(self) -> Callable[[], bool]:
         return Reader(self.options, self.config).checkpoint()

@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, field_validator
 
-from sinks.base import SHADOW, BadOption, Batch, Message, Unsendable
+from sinks.base import REPLAY, SHADOW, BadOption, Batch, Message, Unsendable
 from sinks.redis.connection import bulk
 from sinks.redis.fence import JobSink
 from sinks.redis.plan import Command, Push, check_size
@@ -21,7 +21,7 @@ from sinks.redis.stream import is_stream_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import Load, Wanted
-from sinks.wire import destination_of, digits_kept
+from sinks.wire import destination_of, digits_kept, replay_of
 
 QUEUE_NAMES: Final = (
     "a queue's name without control characters, which is no key of Celery (unacked, _kombu.…, celery-task-meta-…), of "
@@ -134,6 +134,8 @@ def _task(message: Message, task_id: str, queue: str) -> bytes:
     ours = {"id": task_id, "task": message.kind}
     if SHADOW in message.headers:
         ours[SHADOW] = message.headers[SHADOW]
+    if replay := replay_of(message):
+        ours[REPLAY] = str(replay)
     task = {
         "body": b64encode(_body(message, whole=asked.get("protocol") is not None)).decode(),
         "content-encoding": "utf-8",

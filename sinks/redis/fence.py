@@ -63,7 +63,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured):
         """What makes the pushes of this batch; it raises `Unsendable` for a message to reject."""
 
     @abstractmethod
-    def ledger_argument(self, ledger: str) -> str:
+    def ledger_argument(self, ledger: str | None) -> str:
         """What the script notes for this ledger, as `fence.lua` says."""
 
     @abstractmethod
@@ -127,8 +127,8 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
         """What consumers call this job."""
         return str(message.message_id)
 
-    def ledger_argument(self, ledger: str) -> str:
-        return f"outbox-relay:pushes:{ledger}:"
+    def ledger_argument(self, ledger: str | None) -> str:
+        return f"outbox-relay:pushes:{ledger}:" if ledger else ""
 
     def receipt(self, message: Message, plan: Plan) -> Receipt:
         return Receipt(plan.destination(message.id), digest(message.data), self.job_id(message))

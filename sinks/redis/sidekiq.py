@@ -18,7 +18,7 @@ from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import Load, Wanted
-from sinks.wire import DUE_AT, destination_of, due_at
+from sinks.wire import DUE_AT, destination_of, due_at, replay_of
 
 
 def _possible(queue: Template) -> Template:
@@ -101,6 +101,8 @@ class SidekiqSink(JobSink[SidekiqOptions]):
             queue = asked.get("queue") or options.queue.render(message, sink)
             if SHADOW in message.headers:
                 queue, asked = destination_of(message, queue), {**asked, "shadow": True}
+            if message.headers and (replay := replay_of(message)):
+                asked = {**asked, "replay": replay}
             command = lpush(queue)
             job = jobs.write(message, queue, asked, scheduled=at is not None)
             check_size(job, largest)

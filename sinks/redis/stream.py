@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from typing import Final
 
@@ -10,7 +10,7 @@ from pydantic import Field, field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, Unsendable
 from sinks.envelopes.cloudevents import StructuredOptions, structured
-from sinks.receipts import Consumed, Readable, Receipt, Stored, digest
+from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, digest
 from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import AT_ONCE, Command, Plan, Push, check_size
@@ -58,7 +58,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
         return stream
 
 
-class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
+class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consumed):
     """Adds messages to streams."""
 
     Options = RedisStreamOptions
@@ -101,7 +101,7 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
         trim: list[Argument] = [] if options.maxlen is None else ["MAXLEN", "~", options.maxlen]
         return Command(stream, "XADD", stream, *trim, "*")
 
-    def ledger_argument(self, ledger: str) -> str:
+    def ledger_argument(self, ledger: str | None) -> str:
         return "positions"
 
     def receipt(self, message: Message, plan: Plan) -> Receipt:
@@ -130,6 +130,20 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Consumed):
             raise SinkUnavailable(f"stream {stream} has no consumer group {group}", unknown=False)
         unread = self._read("XRANGE", stream, b"(" + read, last, "COUNT", 1)
         return not unread and not self._read("XPENDING", stream, group, "-", last, 1)
+
+    def consumers(self, destination: str, position: str) -> Sequence[Consumption]:
+        self.open()
+        groups = map(pairs, self.fence.read(destination, request("XINFO", "GROUPS", destination)))
+        return [self._consumption(destination, position, one[b"name"], one[b"last-delivered-id"]) for one in groups]
+
+    def _consumption(self, stream: str, position: str, group: bytes, last: bytes) -> Consumption:
+        name, detail = group.decode(errors="replace"), f"last delivered id {last.decode()}"
+        if [*map(int, last.split(b"-"))] < [*map(int, position.split("-"))]:
+            return Consumption(name, "unread", detail)
+        for _, consumer, idle_ms, times in self._read("XPENDING", stream, group, position, position, 1):
+            holder = consumer.decode(errors="replace")
+            return Consumption(name, "pending", f"delivery {times} to {holder}, {idle_ms / 1000:.1f} s ago")
+        return Consumption(name, "consumed", detail)
 
     def _last_id(self, stream: str) -> bytes:
         entries = self._read("XREVRANGE", stream, "+", "-", "COUNT", 1)

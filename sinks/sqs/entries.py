@@ -19,7 +19,7 @@ from sinks.base import Batch, Message, Outcome, Reject, Retry, SinkConfig, Unsen
 from sinks.envelopes.cloudevents import structured
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
 from sinks.template import Template, TemplateError
-from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, header_text, rfc3339
+from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, header_text, replay_of, rfc3339
 
 LONGEST_DELAY_S: Final = 900
 """`DelaySeconds` at most; botocore's service model."""
@@ -80,7 +80,9 @@ class EntryMaker:
         attributes, size = self._attributes(content, encoded)
         fields: dict[str, Any] = {"MessageBody": body, "MessageAttributes": attributes}
         if fifo:
-            fields["MessageDeduplicationId"] = str(message.message_id)
+            # SQS would drop a replay as a copy of the original for five minutes.
+            replay = replay_of(message)
+            fields["MessageDeduplicationId"] = f"{message.message_id}.{replay}" if replay else str(message.message_id)
         group = self._group_of(message, fifo)
         if group is not None:
             fields["MessageGroupId"] = group

@@ -45,7 +45,8 @@ begin
     end loop;
     grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
-                              relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job
+                              relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
+                              relay.keep_history
        to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
   end if;

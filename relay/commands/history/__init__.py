@@ -1,0 +1,1 @@
+"""`relay replay` (`replay.py`) and `relay trace` (`trace.py`)."""

@@ -1,0 +1,178 @@
+"""`relay replay`."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from relay.commands import Globals
+from relay.commands.common import check_sink, confirm, database_of, print_json, say
+from relay.commands.parameters import moment, reason
+from relay.errors import ActionRequired, UsageError
+from relay.statements import statement
+from relay.tables import counted, progress, shown
+
+if TYPE_CHECKING:
+    from relay.admin.difference import RouteRow
+    from relay.database.connection import Database
+    from relay.history.replay import Replay
+
+
+def _rate(text: str) -> float:
+    from relay.config.pace import parse_rate
+
+    try:
+        return parse_rate(text)
+    except ValueError as error:
+        raise click.BadParameter(f'expected {error}, got "{text}"') from error
+
+
+@click.command()
+@click.option("--sink", required=True, metavar="NAME", help="Whose history.")
+@click.option("--kind", metavar="PATTERN", help="Only these kinds: * any run of characters, ? one.")
+@click.option("--key", metavar="KEY", help="Only this key.")
+@click.option(
+    "--from", "since", type=moment, metavar="TIME", help="Delivered since: 2h (ago), or 2026-01-31T12:00:00Z."
+)
+@click.option("--to", "until", type=moment, metavar="TIME", help="Delivered before, written in the same ways.")
+@click.option("--to-sink", metavar="NAME", help="Send them to this sink. Without --to and --key: seed it.")
+@click.option("--rate", type=_rate, metavar="N/s", help="At most so many messages, such as 500/s.")
+@click.option("--abandon", is_flag=True, help="End the unfinished replay instead; what it wrote is still delivered.")
+@reason()
+@click.option("--dry-run", is_flag=True, help="Only say how many.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def replay(
+    options: Globals,
+    /,
+    rate: float | None,
+    abandon: bool,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+    **asked: Any,
+) -> None:
+    """Send messages of a sink's history again, in the order of their delivery.
+
+    They keep their message_id, and get the header relay.replay. If the command is interrupted, run it again: it
+    continues without a gap or a copy.
+
+    With --to-sink it seeds a sink that has no routes yet. It follows the history until it has caught up, and then gives
+    that sink the routes of the first one. From then on both get the live messages.
+    """
+    with database_of(options, "relay replay") as (database, _):
+        if abandon:
+            document, text = _abandon(database, asked["to_sink"] or asked["sink"], dry_run)
+        else:
+            document, text = _replay(database, asked, rate, dry_run=dry_run, yes=yes)
+    if as_json:
+        print_json(document | {"dry_run": dry_run})
+    else:
+        click.echo(text)
+
+
+def _abandon(database: Database, target: str, dry_run: bool) -> tuple[dict[str, Any], str]:
+    from relay.history import replay as work
+
+    found = work.unfinished(database, target)
+    ended = (found.id, found.messages) if found and dry_run else work.abandon(database, target) if found else None
+    if ended is None:
+        raise UsageError(f'expected an unfinished replay into sink "{target}", got none')
+    text = f"{'would abandon' if dry_run else 'abandoned'} replay {ended[0]} after {counted(ended[1], 'message')}"
+    return {"replay": ended[0], "replayed": ended[1]}, text
+
+
+def _replay(
+    database: Database, asked: dict[str, Any], rate: float | None, *, dry_run: bool, yes: bool
+) -> tuple[dict[str, Any], str]:
+    from relay.history import replay as work
+    from relay.history.seeding import routes_for, seed
+
+    one = _chosen(database, **asked)
+    routes = (
+        routes_for(database.query(statement("admin/apply/configured_routes")), one, asked["kind"]) if one.seeds else []
+    )
+    left = work.count(database, one)
+    what = f'{counted(left, "message")} of sink "{one.source}"' + f' into sink "{one.target}"' * bool(asked["to_sink"])
+    what += ", and then give it the live messages too" * one.seeds
+    if not dry_run and (one.id or left or one.seeds):
+        if one.id:
+            say(f"continuing replay {one.id} after {counted(one.messages, 'message')}")
+        else:
+            if not yes:
+                confirm(f"Replay {what}?")
+            work.begin(database, one)
+        with progress("replayed", left) as told:
+            if one.seeds:
+                routes = seed(database, one, asked["kind"], rate, told, say)
+            else:
+                work.run(database, one, rate, told)
+    document = {"replay": one.id, "matched": left, "replayed": one.messages, "routes": list(map(_facts, routes))}
+    return document, f"would replay {what}" if dry_run else _done(one, routes)
+
+
+def _chosen(
+    database: Database,
+    *,
+    sink: str,
+    to_sink: str | None,
+    kind: str | None,
+    key: str | None,
+    since: timedelta | datetime | None,
+    until: timedelta | datetime | None,
+) -> Replay:
+    """The unfinished replay that these options began, or a new one."""
+    from relay.admin.dead import ago_or_at
+    from relay.adopt.moving import like
+    from relay.history.replay import Replay, horizon, unfinished
+
+    target = to_sink or sink
+    check_sink(database, sink)
+    check_sink(database, target)
+    given = {"--sink": sink, "--to-sink": to_sink, "--kind": kind, "--key": key, "--from": since, "--to": until}
+    words = [word for name, value in given.items() if value is not None for word in (name, _spelled(value))]
+    command = shlex.join(["relay", "replay", *words])
+    if found := unfinished(database, target):
+        if found.command != command:
+            raise ActionRequired(
+                f'replay {found.id} into sink "{target}" is not finished. Continue it: {found.command}; or end it '
+                "by that command with --abandon"
+            )
+        return found
+    if not database.query(statement("history/replay/sink"), {"sink": sink})[0][0]:
+        raise UsageError(f'sink "{sink}" keeps no history: give it a key such as history = "7d", and run relay apply')
+    seeds = target != sink and key is None and until is None
+    times = ago_or_at(database, since), ago_or_at(database, until)
+    pattern = None if kind is None else like(kind)
+    return Replay(None, sink, target, command, pattern, key, *times, None if seeds else horizon(database))
+
+
+def _spelled(value: str | timedelta | datetime) -> str:
+    from sinks.quantities import format_duration
+
+    if isinstance(value, timedelta):
+        return format_duration(value.total_seconds())
+    return value if isinstance(value, str) else value.isoformat()
+
+
+def _facts(route: RouteRow) -> dict[str, Any]:
+    share = {"share": [route.lo, route.hi]} if (route.lo, route.hi) != (0, 100) else {}
+    return {"kind": route.kind, "sink": route.sink, **share}
+
+
+def _done(one: Replay, routes: list[RouteRow]) -> str:
+    if one.id is None:
+        return "no message of the history matches"
+    lines = [f'replay {one.id} wrote {counted(one.messages, "message")} for sink "{one.target}"; relays deliver them']
+    if routes:
+        lines.append(
+            'It gets the live messages now. Add its routes to the configuration, or "relay apply" removes them:'
+        )
+    for route in routes:
+        lines += ["", "[[routes]]", *(f"{name} = {json.dumps(value)}" for name, value in _facts(route).items())]
+    return "\n".join(map(shown, lines))

@@ -1,0 +1,101 @@
+"""`relay trace`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+import click
+
+from relay.commands import Globals
+from relay.commands.common import database_of, print_json
+from relay.commands.parameters import moment
+from relay.errors import UsageError
+from relay.tables import counted, one_line, shown, shown_key
+
+if TYPE_CHECKING:
+    from relay.history.trace import Trace
+
+SEARCH_S = 600.0
+"""No index finds a message by its id or key."""
+
+
+@click.command()
+@click.argument("message_id", type=click.UUID, required=False)
+@click.option("--key", metavar="KEY", help="The messages of this key, instead of one message.")
+@click.option("--sink", metavar="NAME", help="Only those for this sink.")
+@click.option("--since", type=moment, metavar="TIME", help="Search the history from: 2h (ago), 2026-01-31T12:00:00Z.")
+@click.option("--limit", type=click.IntRange(1, 1000), default=20, metavar="N", help="The newest so many (20).")
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def trace(
+    options: Globals,
+    message_id: UUID | None,
+    key: str | None,
+    sink: str | None,
+    since: timedelta | datetime | None,
+    limit: int,
+    as_json: bool,
+) -> None:
+    """Show what became of a message in each sink: written, routed, tried, sent, consumed. Never its payload.
+
+    A delivered message is known only if its sink has a history.
+    """
+    from relay.admin.dead import ago_or_at
+    from relay.history import trace as work
+
+    if (message_id is None) == (key is None):
+        raise UsageError(f"expected either a MESSAGE_ID or --key, got {'neither' if key is None else 'both'}")
+    with database_of(options, "relay trace", timeout=SEARCH_S) as (database, _):
+        first = ago_or_at(database, since)
+        traces = work.find(database, message_id=message_id, key=key, sink=sink, since=first, limit=limit)
+        blind = work.without_history(database, sink)
+    if any(one.state == "delivered" for one in traces):
+        work.ask_brokers(traces, options.usable().sinks)
+    if as_json:
+        print_json({"messages": list(map(_document, traces)), "sinks_without_history": blind})
+        return
+    for one in traces:
+        click.echo(f"{one.message_id}  {shown(one.kind or '')}" + (f"  key {shown_key(one.key)}" if one.key else ""))
+        for step, at, text in _steps(one):
+            click.echo(f"  {step:<10} {_time(at) if at else '':<24}  {one_line(text)}".rstrip())
+        click.echo()
+    if not traces:
+        click.echo("no such message waits, is dead, or is in a history")
+    if blind:
+        click.echo(f"delivered messages are not kept, and so not shown, of: {', '.join(blind)} (sink key history)")
+
+
+def _time(at: datetime) -> str:
+    return at.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def _document(one: Trace) -> dict[str, Any]:
+    facts = {name: _time(value) if isinstance(value, datetime) else value for name, value in vars(one).items()}
+    return facts | {"consumers": None if one.consumers is None else [each._asdict() for each in one.consumers]}
+
+
+def _steps(one: Trace) -> Iterator[tuple[str, datetime | None, str]]:
+    transaction = f"transaction {one.transaction}" if one.transaction else ""
+    yield "written", one.written_at, "" if one.replay else transaction
+    if one.replay:
+        yield "replayed", None, f"by replay {one.replay}, {transaction}".removesuffix(", ")
+    yield "routed", None, f"to sink {one.sink}, id {one.id}"
+    if one.failed_attempts:
+        yield "failed", None, counted(one.failed_attempts, "attempt")
+    for error in one.errors:
+        yield "error", None, error
+    for token in one.unknown_claims:
+        yield "claimed", None, f"token {token}; nobody learnt its outcome"
+    if one.worker:
+        yield "claimed", one.claimed_at, f"by {one.worker}"
+    if one.state == "delivered":
+        yield "sent", one.at, " ".join(filter(None, (one.destination, one.position)))
+        for consumer in one.consumers or ():
+            yield consumer.state, None, f"group {consumer.group}: {consumer.detail}"
+        if not one.consumers:
+            yield "consumed?", None, one.consumers_unknown or "no consumer group is known"
+    elif one.state != "claimed":
+        yield one.state, one.at, one.reason or ""

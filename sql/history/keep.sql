@@ -1,0 +1,1 @@
+select relay.keep_history()

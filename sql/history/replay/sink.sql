@@ -1,0 +1,1 @@
+select s.history is not null from relay.sinks s where s.name = %(sink)s

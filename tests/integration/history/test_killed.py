@@ -1,0 +1,20 @@
+"""A small run of what `benchmarks/history.py` does with 200,000 messages."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.crash.seeding import PATIENCE_S, seed_under_kills
+
+
+@pytest.mark.timeout(PATIENCE_S)
+@pytest.mark.usefixtures("redis_client")
+def test_seeding_under_kills_loses_repeats_and_reorders_nothing(
+    relay_database_url: str, redis_url: str, tmp_path: Path
+) -> None:
+    seeded = seed_under_kills(relay_database_url, redis_url, tmp_path, messages=6000, kills=2)
+    assert (seeded.lost, seeded.copies, seeded.out_of_order) == (0, 0, 0)
+    assert seeded.replayed > 6000
+    assert seeded.live >= 90
