@@ -162,7 +162,8 @@ def read_status(database: Database) -> Status:
     unrouted = sum(row.due + row.scheduled for row in rows if row.name == UNROUTED)
     relays = [_relay(row) for row in database.query(statement("admin/status/relays"))]
     sinks = [row for row in rows if row.name != UNROUTED]
-    paces = read_standings(database, [sink.name for sink in sinks])
+    standings = read_standings(database, [sink.name for sink in sinks])
+    paces = {name: standing for name, standing in standings.items() if standing.is_recent}
     return Status(sinks, unrouted, len(relays), count_waiting(database), relays, paces)
 
 

@@ -17,7 +17,7 @@ import structlog
 from relay.config.pace import format_rate
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.pace.standing import Standing, standing_of
+from relay.pace.standing import UNREAD, Standing, standing_of
 from relay.pace.watch import READ_EVERY_S, valid_for
 from relay.statements import statement
 from relay.telemetry.metrics import Metrics
@@ -122,6 +122,7 @@ class Pacer:
         if self._waiting is not None:
             self._metrics.paced.labels(sink, self._waiting[0]).inc(now - self._waiting[1])
         self._waiting = None if allowance.messages else (allowance.key, now)
-        if self._waiting is not None and now >= self._say_at:
+        # Not the wait for the first read: every start has it.
+        if self._waiting is not None and allowance.reason != UNREAD and now >= self._say_at:
             self._say_at = now + SAY_EVERY_S
             log.info("sink is paced", code="sink_paced", sink=sink, reason=allowance.reason)

@@ -9,6 +9,7 @@ from relay.config.pace import format_rate
 from relay.database.connection import Database
 from relay.statements import statement
 
+UNREAD = "its window is closed until the broker has been read"
 RECENT_S = 60.0
 """`relay status` ignores what no relay has touched for so long: the sink may have lost its rate or window."""
 
@@ -50,7 +51,7 @@ class Standing(NamedTuple):
         if self.state == "no memory":
             return f"its window is closed: the broker uses {self.memory:.0%} of its memory"
         if self.state == "unread" or self.filled is None or self.depth_limit is None:
-            return "its window is closed until the broker has been read"
+            return UNREAD
         return (
             f"its window is full: up to {self.filled:,} messages wait in the broker, the limit is {self.depth_limit:,}"
         )
@@ -65,6 +66,11 @@ class Standing(NamedTuple):
     def has_window(self) -> bool:
         """Whether a relay reads the broker."""
         return self.answered_seconds is not None and self.answered_seconds < RECENT_S
+
+    @property
+    def is_recent(self) -> bool:
+        """False: the sink is idle, or has no rate and no window any more."""
+        return self.has_window or self.tokens_seconds < RECENT_S or self.waits is not None
 
     @property
     def blind(self) -> bool:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from relay.admin.status import read_status
 from relay.pace.pacer import Pacer
 from sinks import memory
 from sinks.base import Hold, SinkUnavailable
@@ -32,6 +33,8 @@ def test_relays_share_one_bucket(outbox: Outbox, paced: MakePaced, order: str) -
     sink.age("tokens_at", 1000 * HOUR)
     assert sink.send() == 10
     assert outbox.count("attempts > 0 or last_error is not null") == 0
+    sink.age("tokens_at", 3 * HOUR)
+    assert read_status(sink.database()).paces == {}, "nobody takes its tokens: it may have no rate any more"
 
 
 def test_no_token_is_taken_twice(paced: MakePaced) -> None:
