@@ -18,7 +18,7 @@ from tests.model.writers import SHARED
 
 INVARIANTS = (
     "lost", "ghosts", "out of order", "second copies", "duplicates", "dead without reason", "stranded", "status untrue",
-    "crashed",
+    "crashed", "window exceeded",
 )  # fmt: skip
 SHOWN = 20
 FORGOTTEN_S = 40.0
@@ -48,6 +48,8 @@ def check(world: World, drained: bool) -> Iterator[Violation]:
         yield from _check_sink(world, sink, committed[sink.name])
     if wrong := list(duplicates.wrong(world.url, world.plan.sinks)):
         yield Violation("duplicates", "dedupe_key", tuple(wrong))
+    if too_deep := tuple(world.consumers.wrong()):
+        yield Violation("window exceeded", "consumers", too_deep)
     yield from _status(world)
     if world.untrue:
         yield Violation("status untrue", "operators", tuple(world.untrue))

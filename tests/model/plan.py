@@ -26,9 +26,11 @@ PARTS: Mapping[str, frozenset[str]] = {
     "duplicates": frozenset(),
     "shared keys": frozenset({"stream_strict"}),
     "pooler": frozenset(),
+    "window": frozenset({"jobs", "jobs_keys"}),
 }
 """What a world may have besides: messages with a dedupe_key; keys that all writers write; a pooler in transaction mode
-before the database of some relays. Each with the sinks of which it needs one; none: it fits any."""
+before the database of some relays; a window before slow consumers. Each with the sinks of which it needs one; none: it
+fits any."""
 MOST_DEFAULTS = 3
 MOST_SINKS = 4
 RELAYS = (2, 4)

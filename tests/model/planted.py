@@ -110,6 +110,14 @@ PLANTS: Mapping[str, Plant] = {
         ("look",),
         parts=("duplicates",),
     ),
+    "window forgets claims": Plant(
+        [("sql/pace/begin_read.sql", "coalesce(sum(cardinality(c.ids)), 0)", "0 * count(*)")],
+        frozenset({"window exceeded"}),
+        ("jobs", "jobs_keys"),
+        ("pause writes", "look", "look"),
+        {"lease": "20s", "send_timeout": "10s", "batch_messages": 100, "workers": 2},
+        parts=("window",),
+    ),
 }
 
 

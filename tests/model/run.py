@@ -106,6 +106,7 @@ def heal(world: World) -> None:
     world.wires.heal()
     world.relays.thaw()
     world.writers.stop()
+    world.consumers.hurry.set()
     (world.folder / "down").unlink(missing_ok=True)
     (world.folder / "healed").touch()
 

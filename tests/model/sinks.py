@@ -46,6 +46,9 @@ class Destination(ABC):
     def ordered(self) -> bool:
         return self.shards > 0
 
+    def add_keys(self, keys: Mapping[str, Any]) -> None:
+        self._keys = {**self._keys, **keys}
+
     def keys(self) -> dict[str, Any]:
         """Its keys, as all relays have them."""
         order = {"order": "key", "shards": self.shards} if self.ordered else {}
@@ -69,25 +72,28 @@ class RedisDestination(Destination):
     def __init__(self, name: str, keys: Mapping[str, Any], stage: Stage, wires: Wires) -> None:
         super().__init__(name, {"url": f"redis://{REDIS_HOST}:6379/0", **keys})
         self._redis = stage.redis
-        self._key = keys.get("stream") or f"queue:{keys['queue']}"
+        self.key = keys.get("stream") or f"queue:{keys['queue']}"
+        self.consumed = f"{self.key}:consumed"
+        """Where consumers put the jobs that they take, if there are any (`window.py`)."""
 
     def spoil(self) -> None:
         """Put something in its place that nothing can be pushed to."""
         with self._redis.server.client(timeout=2.0) as client:
-            client.eval(SPOIL, 2, self._key, f"{self._key}:aside")
+            client.eval(SPOIL, 2, self.key, f"{self.key}:aside")
 
     def restore(self) -> None:
         """Unless it is as it should be."""
         with self._redis.server.client(timeout=2.0) as client:
-            client.eval(RESTORE, 2, self._key, f"{self._key}:aside")
+            client.eval(RESTORE, 2, self.key, f"{self.key}:aside")
 
     def held(self) -> Iterator[Copy]:
         with self._redis.server.client() as client:
             if self._keys["type"] == "sidekiq":
-                jobs: Any = client.lrange(self._key, 0, -1)
+                waiting, consumed = client.pipeline().lrange(self.key, 0, -1).lrange(self.consumed, 0, -1).execute()
+                jobs = waiting + consumed
                 yield from (copy_of(json.dumps(json.loads(job)["args"])) for job in reversed(jobs))
             else:
-                entries: Any = client.xrange(self._key)
+                entries: Any = client.xrange(self.key)
                 yield from (copy_of(fields[b"payload"]) for _, fields in entries)
 
 

@@ -27,6 +27,7 @@ from tests.model import audit, jobs
 from tests.model.plan import Plan
 from tests.model.sinks import SINKS, Destination
 from tests.model.stage import Restartable, Stage, Wires
+from tests.model.window import Consumers, consuming
 from tests.model.writers import Writers
 from tests.servers.base import Server, free_port, wait_until
 from tests.servers.pgbouncer import run_pgbouncer
@@ -54,6 +55,7 @@ class World:
     sinks: list[Destination]
     relays: Relays
     writers: Writers
+    consumers: Consumers
     log: list[str] = field(default_factory=list)
     """What was done when."""
     answers: list[subprocess.CompletedProcess[str]] = field(default_factory=list)
@@ -198,6 +200,7 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iter
             servers["redis"] = stage.redis.server.url
         wires = Wires(stack, folder, plan.ways, servers)
         sinks = [SINKS[name](stage, wires) for name in plan.sinks]
+        consumers = stack.enter_context(consuming(url, stage, sinks, there="window" in plan.parts))
         configure(plan, sinks, folder)
         env = {"PYTHONPATH": path, jobs.FOLDER: str(folder)}
         launches = [
@@ -207,7 +210,7 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iter
         relays = stack.enter_context(Relays(url, launches, random.Random(plan.writers + 1)))
         wait_until(lambda: _relays(url) == len(launches), timeout=STARTED_WITHIN_S, what="all relays having started")
         writers = stack.enter_context(Writers(url, plan))
-        yield World(plan, stage, folder, url, wires, pooler, sinks, relays, writers)
+        yield World(plan, stage, folder, url, wires, pooler, sinks, relays, writers, consumers)
 
 
 def _pooler(url: str) -> Restartable[tuple[str, Server]]:

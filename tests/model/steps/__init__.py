@@ -51,6 +51,7 @@ STEPS: Mapping[str, Step] = {
     "kill redis": Step(servers.kill_redis, REDIS),
     "freeze redis": Step(servers.freeze_redis, REDIS),
     "kill clients": Step(servers.kill_clients, REDIS),
+    "pause writes": Step(servers.pause_writes, REDIS),
     "spoil key": Step(servers.spoil_key, REDIS),
     "roll cluster": Step(servers.roll_cluster, SLOTS),
     "freeze node": Step(servers.freeze_node, SLOTS),

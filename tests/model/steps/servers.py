@@ -61,6 +61,18 @@ def kill_clients(world: World, _: random.Random) -> None:
             client.execute_command("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
 
 
+def pause_writes(world: World, chance: random.Random) -> None:
+    """As before a fail-over: Redis lets pushes wait, and answers reads. A window then misses what is on its way."""
+
+    def say(*command: str | int) -> None:
+        with contextlib.suppress(redis.RedisError), world.stage.redis.server.client(timeout=2.0) as client:
+            client.execute_command("CLIENT", *command)
+
+    seconds = chance.uniform(1.5, 3.5)
+    say("PAUSE", int(seconds * 1000), "WRITE")
+    world.later(seconds, lambda: say("UNPAUSE"))
+
+
 def spoil_key(world: World, chance: random.Random) -> None:
     """Somebody writes something else where a stream or a queue was: this destination alone is unavailable."""
     places = [sink for sink in world.sinks if isinstance(sink, RedisDestination)]
