@@ -27,6 +27,8 @@ class Job(NamedTuple):
     """Given up after so many; None: as the sink says."""
     priority: int | None
     headers: Mapping[str, Any]
+    reserved: bool = False
+    """Whether it has a head start, so that native workers do not see it yet."""
 
 
 class Content(NamedTuple):

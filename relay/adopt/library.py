@@ -17,7 +17,7 @@ that mean themselves are doubled. Ids are text on our side, whatever they are in
     hold, and what the mover may not have: `queues` (text[]; null = all), `kinds` (text[] of patterns of LIKE; null =
     all), `staying` (text[] of ids), unless `scheduled` (boolean) what is not due yet, and jobs whose
     `relay.bucket_of(key, id, null)` is not below `share` (100 = all). Answers the columns of `TAKEN`, in the order in
-    which the jobs should run.
+    which the jobs should run. With `Library.run_at`, `{is_due}` is the condition on the time of job `j`.
 `finish`: leaves in the table what the library leaves after a success of the jobs with these `ids` (text[]). It changes,
     or returns, as many rows as there are ids, or the whole batch is rolled back. It may be several statements, such as
     one by which the library's triggers see a job begin: `finishing`. Triggers of the table run in it, with the rights
@@ -27,8 +27,8 @@ that mean themselves are doubled. Ids are text on our side, whatever they are in
     before `finish`; the file may be missing.
 `sample`: reads up to `limit` jobs that the mover would take at some time, due or not, the oldest first, and locks
     nothing. Parameters: `limit`, `queues`, `kinds`. Answers the columns of `TAKEN`, and `age`: seconds since the job
-    was written, null where the table does not tell. For shadow copies `copying` (boolean) is true, and `{jobs}` is a
-    subquery of rows as they were inserted: then locks and other tables must not leave out a job that has run since.
+    was written, null where the table does not tell. For shadow copies and head starts `copying` (boolean) is true, and
+    `{jobs}` is a subquery of rows as they are inserted: then locks and other tables must not leave out a job.
 `inventory`: counts by kind and queue, for `queues` and `kinds`. Answers the columns of `COUNTED`.
 `workers`: the library's own workers that are alive now; the file is missing where that cannot be told. Answers the
     columns of `Worker`.
@@ -44,7 +44,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, ClassVar, Final, LiteralString, NamedTuple, Self, cast
 
-from psycopg.sql import SQL, Composable, Composed, Identifier
+from psycopg.sql import SQL, Composable, Composed, Identifier, Placeholder
 from pydantic import BaseModel, ConfigDict
 
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
@@ -78,6 +78,14 @@ class Place(NamedTuple):
     """Type of the sink that all jobs go to; None where the routes decide."""
 
 
+class TimeColumn(NamedTuple):
+    """The column of the main table that says when a job is due."""
+
+    name: str
+    zone: str | None
+    """What its times are written in; None: it has a time zone."""
+
+
 class LibraryOptions(BaseModel):
     """Keys of `[adopt.NAME]` that only this library has. Unknown keys are refused."""
 
@@ -106,6 +114,9 @@ class Library:
     id_columns: ClassVar[Mapping[str, LiteralString]] = {"id": "bigint"}
     """Columns of the main table that tell jobs apart, with their types. Of one column the text is a job's `id`; with
     several, a statement `save` has to find jobs by their `id`: see `sql/adopt/way_back/save.sql`."""
+    run_at: ClassVar[str | None] = None
+    """The column of the main table whose time alone keeps native workers from a new job; it must keep microseconds. If
+    it has no time zone, `values` has a `time_zone`. None: there is none, and relays get no head start."""
     drain_first: ClassVar[str | None] = None
     """How to end native workers, where they cannot run beside the relay; None: they can."""
     Options: ClassVar[type[LibraryOptions]] = LibraryOptions
@@ -137,11 +148,20 @@ class Library:
         """See `id_columns`."""
         return self.id_columns
 
+    def time_column(self) -> TimeColumn | None:
+        """See `run_at`."""
+        return None if self.run_at is None else TimeColumn(self.run_at, self.values().get("time_zone"))
+
     def names(self) -> Mapping[str, Composable]:
         """What the placeholders of its statements stand for."""
         column, type_name = next(iter(self.identity().items()))
         tables = {name: identifier(*relation) for name, relation in self.relations().items()}
-        return {**tables, "id": identifier(column), "id_type": SQL(type_name)}
+        return {
+            **tables,
+            "id": identifier(column),
+            "id_type": SQL(type_name),
+            "is_due": is_due("j", self.time_column()),
+        }
 
     def values(self) -> Mapping[str, Any]:
         """Parameters of its statements beside those of the table above."""
@@ -192,6 +212,14 @@ class Library:
 def identifier(*parts: str) -> Identifier:
     """A quoted name for a statement that has parameters: a percent sign would begin one."""
     return Identifier(*(part.replace("%", "%%") for part in parts))
+
+
+def is_due(alias: str, column: TimeColumn | None) -> Composable:
+    """The condition that a relay may take a job with this time; without a column, whether it takes scheduled jobs."""
+    if column is None:
+        return Placeholder("scheduled")
+    text = statement("adopt/head_start/is_due" if column.zone is None else "adopt/head_start/is_due_local")
+    return SQL(text).format(column=identifier(alias, column.name), ends=SQL(statement("adopt/head_start/ends")))
 
 
 def unlike(relation: tuple[str, str], columns: Mapping[str, str], found: Mapping[str, str] | None) -> Iterator[str]:

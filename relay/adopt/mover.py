@@ -15,6 +15,7 @@ import psycopg
 import structlog
 
 from relay.adopt import catalog
+from relay.adopt.head_start import LOOK_EVERY_S, HeadStart
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.moving import Batch, move
@@ -37,6 +38,8 @@ FULL_S: Final = 0.25
 """Longest time between two looks while enough of its messages wait."""
 LOOKING: Final = 0.05
 """Part of the time that looks may take which find nothing: where others' jobs wait, they read them all."""
+SMALL_BATCH: Final = 15
+"""Jobs of a batch beside native workers: their claims step over the rows that a batch has locked, or wait for them."""
 SAY_EVERY_S: Final = 60.0
 WATCH_EVERY_S: Final = 2.0
 """So often it is noted who uses the table of a cut-over."""
@@ -78,8 +81,11 @@ class Mover:
         self._limits = SinkLimits(sink)
         self._batch_jobs = adoption.batch_messages
         self._staying = Staying(adoption.name)
+        self._head_start = HeadStart(adoption, database)
+        self._reserved = 0
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
+        self._look_s = 0.0
         self._checked = 0
         self._watch_at = 0.0
         self._say_at = 0.0
@@ -95,6 +101,8 @@ class Mover:
         try:
             waiting, batch = self._batch()
             self._watch()
+            if batch is not None and self._course.share and self._course.may_return:
+                self._head_start.renew()
         except RelayError as error:
             if isinstance(error, DatabaseTooSlow):
                 # A row that is small on disk can be huge as text.
@@ -107,17 +115,18 @@ class Mover:
             self._pause = min(self._pause * 2, FULL_S)
             return self._pause
         self.moved += batch.moved
+        self._reserved = batch.reserved
         self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)
         new = self._staying.note(batch.left)
         self._note(self._too_many() if batch.left and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
         if self.idle:
-            self._pause = min(self._pause * 2, LONGEST_S) * random.uniform(0.8, 1.0)
-            return max(self._pause, min((time.monotonic() - started) / LOOKING, LONGEST_LOOK_S))
+            return self._idle_pause(time.monotonic() - started)
         self._pause = SHORTEST_S
         if batch.moved or batch.copied:
             self._moved()
-        return 0.0
+        rate = self._shared_rate()
+        return 0.0 if rate is None else max(0.0, (batch.moved - batch.reserved) / rate - (time.monotonic() - started))
 
     def shown(self) -> Mapping[str, Any]:
         """What `relay status` says of it."""
@@ -130,6 +139,18 @@ class Mover:
             "staying": self._staying.shown(),
             "waits": self.trouble,
         }
+
+    def _idle_pause(self, look_s: float) -> float:
+        """Seconds after a look that found nothing. One slow look, such as the first, must not cost the head start."""
+        longest = LOOK_EVERY_S if self._head_start.on and self._course.share else LONGEST_S
+        self._pause = min(self._pause * 2, longest) * random.uniform(0.8, 1.0)
+        cost, self._look_s = min(look_s, self._look_s), look_s
+        return max(self._pause, min(cost / LOOKING, LONGEST_LOOK_S))
+
+    def _shared_rate(self) -> int | None:
+        """Jobs a second while native workers run the other part of the jobs; None: as fast as it can."""
+        cutover = self.adoption.cutover
+        return cutover.shared_rate if cutover is not None and 0 < self._course.share < 100 else None
 
     def _batch(self) -> tuple[str | None, Batch | None]:
         """Why nothing may be moved, if so; and the batch, None where there is no room for one."""
@@ -151,6 +172,9 @@ class Mover:
             if paused is not None or waiting >= self.adoption.ahead:
                 return None, None
             limit = min(self._batch_jobs, self.adoption.ahead - waiting)
+            if self._shared_rate() is not None:
+                # Jobs with a head start are in nobody's way.
+                limit = min(limit, max(SMALL_BATCH, 2 * self._reserved))
             if shadow:
                 return None, copy(conn, self.adoption, limit, self._course)
             if library.drain_first is not None:

@@ -41,6 +41,8 @@ class Batch:
     """What became of one transaction."""
 
     moved: int = 0
+    reserved: int = 0
+    """Of those that moved: how many had a head start."""
     copied: int = 0
     """Rows that were looked at for shadow copies."""
     left: list[Left] = field(default_factory=list)
@@ -86,10 +88,11 @@ def move(
             moves.append(Move(job, content, uuid5(NAMESPACE, _native_name(conn, library, job.id))))
     left = dict(write(conn, adoption, moves, course))
     batch.left += [Left(one.job.id, one.job.kind, left[one.message_id]) for one in moves if one.message_id in left]
-    done = [one.job.id for one in moves if one.message_id not in left]
+    done = [one.job for one in moves if one.message_id not in left]
     if done:
-        _finish(conn, library, done)
+        _finish(conn, library, [job.id for job in done])
     batch.moved = len(done)
+    batch.reserved = sum(job.reserved for job in done)
     return batch
 
 
@@ -107,8 +110,9 @@ def read_jobs(
     """Run a statement that answers the columns of `TAKEN`."""
     cursor = conn.cursor(row_factory=dict_row)
     cursor.adapters.register_loader("text", LenientText)
-    values = {**adoption.at.values(), **filters(adoption), "message_bytes": adoption.message_bytes, **asked}
-    cursor.execute(SQL(statement("adopt/take")).format(take=jobs), values)
+    ours = {"adoption": adoption.name, "head_start": adoption.head_start, "message_bytes": adoption.message_bytes}
+    query = SQL(statement("adopt/take")).format(take=jobs, ends=SQL(statement("adopt/head_start/ends")))
+    cursor.execute(query, {**adoption.at.values(), **filters(adoption), **ours, **asked})
     for row in cursor.fetchall():
         size, body = row.pop("size"), row.pop("body")
         if body is not None:

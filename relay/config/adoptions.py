@@ -61,6 +61,10 @@ class CutoverSettings(Frozen):
 
     shadow: Literal["apart", "marked"] = "apart"
     """Whether shadow copies go to destinations of their own, or only have their header."""
+    head_start: Seconds = 3.0
+    """A new job of the share waits at most so long for a relay, before native workers see it; 0: not at all."""
+    shared_rate: Count = 500
+    """Jobs a second that one relay takes from among those that native workers see, while the share is below 100."""
     gates: Gates = Gates()
 
 
@@ -73,6 +77,11 @@ class AdoptionSettings(AdoptKeys):
     """A `relay.adopt.library.Library`, which this floor does not know."""
     cutover: CutoverSettings | None = Field(default=None, exclude=True)
     """Where there is one, no job moves before `relay cutover` says so."""
+
+    @property
+    def head_start(self) -> float:
+        """Seconds; 0 without a cut-over."""
+        return 0.0 if self.cutover is None else self.cutover.head_start
 
 
 def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:

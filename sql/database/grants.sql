@@ -26,6 +26,7 @@ begin
     grant insert (sink, kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key)
        on relay.outbox to relay_writer;
     grant insert on relay.debezium_outbox to relay_writer;
+    grant select on relay.head_starts to relay_writer;
     grant insert (adoption, source, job) on relay.shadow_jobs to relay_writer;
     grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.accept_debezium, relay.read_properties,
                               relay.shadow_job

@@ -91,6 +91,7 @@ def test_who_may_do_what_to_tables(world: World) -> None:
     assert {row for row in rows if row[1] == "public" or row[3]} == set()
     assert {row[:3] for row in rows if row[1] == "relay_writer"} == {
         ("debezium_outbox", "relay_writer", "INSERT"),
+        ("head_starts", "relay_writer", "SELECT"),
         ("outbox_id_seq", "relay_writer", "USAGE"),
     }
     changes = {row[2] for row in rows if row[1] == "relay_worker"} - {"SELECT", "INSERT", "UPDATE", "DELETE", "USAGE"}

@@ -27,6 +27,7 @@ class DelayedJob(ActiveJobLibrary):
     name = "delayed_job"
     title = "Delayed Job 4 (Ruby)"
     tables: ClassVar = {"jobs": "delayed_jobs"}
+    run_at = "run_at"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint|integer",

@@ -31,6 +31,7 @@ class GoodJob(ActiveJobLibrary):
         "settings": "good_job_settings",
         "processes": "good_job_processes",
     }
+    run_at = "scheduled_at"
     columns: ClassVar = {
         "jobs": {
             **dict.fromkeys(("id", "batch_id", "batch_callback_id", "locked_by_id"), "uuid"),

@@ -16,6 +16,7 @@ class GraphileWorker(Library):
     title = "Graphile Worker 0.16 and later (Node)"
     schema = "graphile_worker"
     tables: ClassVar = {"jobs": "_private_jobs", "tasks": "_private_tasks", "queues": "_private_job_queues"}
+    run_at = "run_at"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",

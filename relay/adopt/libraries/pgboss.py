@@ -17,6 +17,7 @@ class PgBoss(Library):
     schema = "pgboss"
     id_columns: ClassVar = {"name": "text", "id": "uuid"}
     tables: ClassVar = {"jobs": "job", "instances": "instance"}
+    run_at = "start_after"
     columns: ClassVar = {
         "jobs": {
             "id": "uuid",

@@ -29,6 +29,7 @@ class Pgmq(Library):
     title = "PGMQ 1.5 and later"
     schema = "pgmq"
     tables: ClassVar = {"jobs": "q_", "archive": "a_"}
+    run_at = "vt"
     columns: ClassVar = {
         name: {
             "msg_id": "bigint",

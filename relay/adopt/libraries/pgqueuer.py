@@ -25,6 +25,7 @@ class PgQueuer(Library):
     name = "pgqueuer"
     title = "PgQueuer 1 (Python)"
     tables: ClassVar = {"jobs": "pgqueuer", "log": "pgqueuer_log"}
+    run_at = "execute_after"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint|integer",

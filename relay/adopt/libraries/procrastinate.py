@@ -24,6 +24,7 @@ class Procrastinate(Library):
         "events": "procrastinate_events",
         "workers": "procrastinate_workers",
     }
+    run_at = "scheduled_at"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",

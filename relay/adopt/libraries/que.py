@@ -22,6 +22,7 @@ class Que(ActiveJobLibrary):
     name = "que"
     title = "Que 2 (Ruby)"
     tables: ClassVar = {"jobs": "que_jobs", "lockers": "que_lockers"}
+    run_at = "run_at"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",

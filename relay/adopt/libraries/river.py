@@ -15,6 +15,7 @@ class River(Library):
     name = "river"
     title = "River (Go), from its migration 6 on"
     tables: ClassVar = {"jobs": "river_job", "queues": "river_queue", "leader": "river_leader"}
+    run_at = "scheduled_at"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",

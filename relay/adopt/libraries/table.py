@@ -10,7 +10,7 @@ from psycopg.sql import SQL, Composable, Composed
 from psycopg.sql import Literal as Value
 from pydantic import Field
 
-from relay.adopt.library import Library, LibraryOptions, Place, identifier
+from relay.adopt.library import Library, LibraryOptions, Place, TimeColumn, identifier, is_due
 from relay.statements import statement
 from sinks.base import BadOption
 
@@ -72,6 +72,7 @@ class Table(Library):
     def __init__(self, place: Place, options: TableOptions) -> None:
         super().__init__(place, options)
         self._types: Mapping[str, str] = {}
+        self._rounds_time = False
         if place.table is None:
             raise BadOption("table", "the name of the table")
         if (options.kind is None) == (options.kind_is is None):
@@ -93,6 +94,7 @@ class Table(Library):
         types = found.get(self.table)
         if types is None:
             return super().check(found)
+        self._rounds_time = bool(re.search(r"\([0-5]\)", types.get(self.options.run_at or "", "")))
         types = {column: _LENGTH.sub("", got) for column, got in types.items()}
         self._types = types
         given, table = self.options, ".".join(self.table)
@@ -123,6 +125,12 @@ class Table(Library):
     def identity(self) -> Mapping[str, LiteralString]:
         return {self.options.id: _known(self._types.get(self.options.id, "bigint"), IDS)}
 
+    def time_column(self) -> TimeColumn | None:
+        column = self.options.run_at
+        if column is None or self._rounds_time:
+            return None
+        return TimeColumn(column, self.options.time_zone if self._is_local(column) else None)
+
     def names(self) -> Mapping[str, Composable]:
         given = self.options
         run_at = self._time(given.run_at)
@@ -140,6 +148,7 @@ class Table(Library):
             "priority": _part("integer", given.priority) if given.priority else SQL("null::integer"),
             "waiting": self._waiting(),
             "due": self._moment("past", given.run_at) if given.run_at else SQL("true"),
+            "is_due": is_due("t", self.time_column()),
             "running": self._running(),
             "failed": _among(given.state, given.failed),
             "order": SQL(", ").join(

@@ -7,11 +7,14 @@ from contextlib import closing
 import psycopg
 
 from relay.adopt.catalog import problems
+from relay.adopt.head_start import HeadStart, trigger_of
 from relay.adopt.moving import move
 from relay.adopt.shadow import copy, trigger_statement
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
 from relay.adopt.way_back import restore
 from relay.adopt.writing import Course
+from relay.config.adoptions import CutoverSettings
+from relay.database.connection import Database
 from relay.statements import statement
 
 
@@ -28,6 +31,32 @@ class CutoverContract(NativeSide):
         with self.mover(url, share=100) as mover:
             self.move_all(mover)
         assert sorted(self.ids(conn)) == sorted(ids)
+
+    def test_native_workers_leave_the_share_to_a_relay_with_a_head_start(self, url: str, conn: Conn) -> None:
+        cutover = CutoverSettings(head_start=LATER_S * 2)
+        adoption = self.adoption(cutover=cutover, kinds=[self.kinds[0]])
+        with closing(Database(url, brief=True)) as database:
+            assert problems(database.connection(), adoption.at) == []
+            trigger = trigger_of(database.connection(), adoption)
+            if trigger is None:
+                assert self.library.run_at is None
+                return
+            for change in trigger.create:
+                database.connection().execute(change.encode())
+            conn.execute(statement("cutover/start"), {"adoption": adoption.name})
+            conn.execute(statement("cutover/set_share"), {"adoption": adoption.name, "share": 50})
+            HeadStart(adoption, database).renew()
+        ids, others = self.add(conn, 40), self.add(conn, 8, kind=self.kinds[1])
+        self.add(conn, 8, due_in=LATER_S)
+        native = []
+        while (held := self.claim(conn)) is not None:
+            native.append(held)
+            self.complete(conn, held)
+        with self.mover(url, cutover=cutover, kinds=[self.kinds[0]]) as mover:
+            self.move_all(mover)
+        assert 5 <= len(self.ids(conn)) <= 35
+        assert sorted([*native, *self.ids(conn)]) == sorted([*ids, *others])
+        assert {one.due_in for one in self.moved(conn)} == {None}
 
     def test_jobs_go_back_as_they_were(self, url: str, conn: Conn) -> None:
         ids = [*self.add(conn, 5), *self.add(conn, 2, attempts=2), *self.add(conn, due_in=LATER_S)]

@@ -71,7 +71,10 @@ def shadow(options: Globals, name: str, off: bool) -> None:
 @reason()
 @click.pass_obj
 def set_share(options: Globals, name: str, share: int) -> None:
-    """Let relays take SHARE percent of the jobs, from now on."""
+    """Let relays take SHARE percent of the jobs, from now on.
+
+    A share from 1 to 99 creates a trigger on the native table, which gives relays a head start on new jobs.
+    """
     _change(options, name, share, "set", f'relays take {share} % of the jobs of "{name}"')
 
 
@@ -97,6 +100,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
     Nothing is delivered to the sink meanwhile. Interrupted, run it again. What may have been sent already is not put
     back.
     """
+    from relay.cutover import head_start
     from relay.cutover.rollback import roll_back
     from relay.cutover.standing import count_messages
     from relay.cutover.steps import running_state
@@ -110,6 +114,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
         with progress("jobs", jobs) as advance:
             done = roll_back(database, adoption, sink, say=say, advance=advance, force=force)
         left = count_messages(database, adoption)
+        head_start.turn_off(database, adoption, say)
     if as_json:
         print_json({"back": done.back, "refused": dict(done.refused), "sent": left.waiting, "dead": left.dead})
         return
@@ -131,7 +136,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 @click.pass_obj
 def finish(options: Globals, name: str) -> None:
     """End the cut-over, if its gates hold. Relays go on to take every job; there is no way back."""
-    from relay.cutover import steps
+    from relay.cutover import head_start, steps
     from relay.cutover.standing import figures, look
 
     with adoption_of(options, name) as (database, adoption, _):
@@ -140,17 +145,20 @@ def finish(options: Globals, name: str) -> None:
         if shut:
             raise CheckFailed(f'the cut-over "{name}" is not finished: {"; ".join(shut)}')
         steps.finish(database, name, standing.state, figures(standing))
+        head_start.turn_off(database, adoption, say)
     click.echo(
         f'the cut-over "{name}" is finished. Keep [adopt.{name}] as long as its table has jobs, or gets new ones'
     )
 
 
 def _change(options: Globals, name: str, share: int, step: str, done: str) -> None:
-    from relay.cutover import steps
+    from relay.cutover import head_start, steps
 
     with adoption_of(options, name) as (database, adoption, _):
         line = steps.set_share(database, name, share, step=step)
         click.echo(done)
+        if 0 < share < 100:
+            head_start.turn_on(database, adoption, say)
         _add_figures(database, adoption, line)
 
 

@@ -9,7 +9,7 @@ select j.id::text as id, j.queue::text as queue,
        null::integer as max_attempts, j.priority, null::text as headers
   from (select j.id, j.queue, j.handler, j.run_at, j.attempts, j.priority
           from {jobs} j
-         where j.run_at <= case when %(scheduled)s then 'infinity'::timestamp else now() at time zone %(time_zone)s end
+         where {is_due}
            and (j.locked_at is null
                 or j.locked_at < now() at time zone %(time_zone)s - %(max_run_time)s * interval '1 second')
            and j.failed_at is null

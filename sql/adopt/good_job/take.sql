@@ -8,7 +8,7 @@ with locked as materialized (
     from (select j.id
             from {jobs} j
            where j.finished_at is null
-             and j.scheduled_at <= case when %(scheduled)s then 'infinity'::timestamp else now() at time zone %(time_zone)s end
+             and {is_due}
              and (j.locked_by_id is null or coalesce(to_jsonb(j) ->> 'lock_type', '0') = '0')
              and j.batch_id is null and j.batch_callback_id is null
              and (j.concurrency_key is null or %(concurrency)s = 'ignore')
@@ -38,6 +38,6 @@ select j.id::text as id, j.queue_name as queue, j.job_class as kind,
  -- One by one: a join may read the whole backlog, for the sake of its order.
  cross join lateral (select j.* from {jobs} j where j.id = l.id offset 0 for update skip locked) j
  where j.finished_at is null
-   and j.scheduled_at <= case when %(scheduled)s then 'infinity'::timestamp else now() at time zone %(time_zone)s end
+   and {is_due}
    and (j.locked_by_id is null or coalesce(to_jsonb(j) ->> 'lock_type', '0') = '0')
  order by j.priority nulls last, j.created_at

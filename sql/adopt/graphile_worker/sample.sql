@@ -4,7 +4,7 @@ select j.id::text as id, q.queue_name as queue, t.identifier as kind, j.payload:
   from {jobs} j
   join {tasks} t on t.id = j.task_id
   left join {queues} q on q.id = j.job_queue_id
- where j.is_available
+ where (%(copying)s or j.is_available)  -- a generated column is null in a trigger before the insert
    and (%(queues)s::text[] is null or q.queue_name = any (%(queues)s::text[]))
    and (%(kinds)s::text[] is null or t.identifier like any (%(kinds)s::text[]))
  order by j.priority, j.run_at, j.id

@@ -7,7 +7,7 @@
     join {tasks} t on t.id = j.task_id
     left join {queues} q on q.id = j.job_queue_id
    where j.is_available
-     and (j.run_at <= now() or %(scheduled)s)
+     and {is_due}
      and (%(queues)s::text[] is null or q.queue_name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or t.identifier like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])

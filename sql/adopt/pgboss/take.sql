@@ -15,7 +15,7 @@ with recursive names(name) as (
        from {jobs} j
       where j.name = n.name and j.state < 'active' and not j.blocked and not j.blocking
         and coalesce(j.policy, 'standard') in ('standard', 'short')
-        and j.start_after <= case when %(scheduled)s then 'infinity' else now() end
+        and {is_due}
         and j.id || '/' || j.name <> all (%(staying)s::text[])
         and (%(share)s = 100 or relay.bucket_of(j.group_id, j.id || '/' || j.name, null) < %(share)s)
       order by j.priority desc, j.created_on
@@ -35,5 +35,5 @@ select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.
    and not j.blocked
    and not j.blocking
    and coalesce(j.policy, 'standard') in ('standard', 'short')
-   and (j.start_after <= now() or %(scheduled)s)
+   and {is_due}
  limit %(limit)s

@@ -4,7 +4,7 @@
          j.message::text as body, null::text as key, j.vt as run_at, j.read_ct::integer as attempts,
          null::integer as max_attempts, null::integer as priority, j.headers::text as headers
     from {jobs} j
-   where (j.vt <= clock_timestamp() or j.read_ct = 0 and %(scheduled)s)
+   where (j.vt <= clock_timestamp() or j.read_ct = 0 and {is_due})
      and %(queues)s::text[] is null
      and (%(kinds)s::text[] is null
           or coalesce(j.message ->> %(kind_field)s::text, %(kind)s::text) like any (%(kinds)s::text[]))

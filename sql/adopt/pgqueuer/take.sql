@@ -4,7 +4,7 @@
          j.execute_after as run_at, j.attempts, null::integer as max_attempts, j.priority, j.headers::text as headers
     from {jobs} j
    where j.status = 'queued'
-     and (j.execute_after < now() or %(scheduled)s)
+     and {is_due}
      and %(queues)s::text[] is null
      and (%(kinds)s::text[] is null or j.entrypoint like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])

@@ -4,7 +4,7 @@
          j.scheduled_at as run_at, j.attempts, null::integer as max_attempts, j.priority, null::text as headers
     from {jobs} j
    where j.status = 'todo'
-     and (j.scheduled_at is null or j.scheduled_at <= now() or %(scheduled)s)
+     and (j.scheduled_at is null or {is_due})
      and (%(queues)s::text[] is null or j.queue_name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or j.task_name like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])

@@ -17,7 +17,7 @@ with recursive names(queue) as (
              select j.id, j.priority, j.run_at
                from {jobs} j
               where j.job_schema_version = 2 and j.queue = n.queue and j.finished_at is null and j.expired_at is null
-                and j.run_at <= case when %(scheduled)s then 'infinity' else now() end
+                and {is_due}
                 and (%(plain)s or j.job_class = 'ActiveJob::QueueAdapters::QueAdapter::JobWrapper')
                 and (%(kinds)s::text[] is null
                      or case j.job_class when 'ActiveJob::QueueAdapters::QueAdapter::JobWrapper'
@@ -46,5 +46,5 @@ select j.id::text as id, j.queue, k.kind, k.body, null::text as key, j.run_at, j
                else jsonb_build_object('args', j.args, 'kwargs', j.kwargs)::text end as body
  ) k
  where j.finished_at is null and j.expired_at is null
-   and j.run_at <= case when %(scheduled)s then 'infinity' else now() end
+   and {is_due}
  order by j.priority, j.run_at, j.id

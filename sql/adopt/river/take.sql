@@ -21,7 +21,7 @@ with recursive lanes(state, queue) as (
        from {jobs} j
       where j.state = l.state and j.queue = l.queue
         and (j.state = 'available' or j.unique_key is null)
-        and j.scheduled_at <= case when %(scheduled)s then 'infinity' else now() end
+        and {is_due}
         and (%(kinds)s::text[] is null or j.kind like any (%(kinds)s::text[]))
         and j.id <> all (%(staying)s::text[]::bigint[])
         and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
@@ -39,5 +39,5 @@ select j.id::text as id, j.queue, j.kind, coalesce(j.args, '{{}}')::text as body
   from first f
  cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
  where (j.state = 'available' or j.state in ('scheduled', 'retryable') and j.unique_key is null)
-   and (j.scheduled_at <= now() or %(scheduled)s)
+   and {is_due}
  limit %(limit)s

@@ -4,7 +4,7 @@
          {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, null::text as headers
     from {jobs} t
    where {waiting}
-     and (%(scheduled)s or {due})
+     and ({due} or {is_due})
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
      and t.{id} <> all (%(staying)s::text[]::{id_type}[])

@@ -4,7 +4,7 @@ with first as materialized (
   select t.{id} as id, {key} as key
     from {jobs} t
    where {waiting}
-     and (%(scheduled)s or {due})
+     and ({due} or {is_due})
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
      and t.{id} <> all (%(staying)s::text[]::{id_type}[])
@@ -19,7 +19,7 @@ with first as materialized (
     left join lateral (
       select t.{id}::text as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
              {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority,
-             ({waiting}) and (%(scheduled)s or {due}) as waits
+             ({waiting}) and ({due} or {is_due}) as waits
         from {jobs} t where t.{id} = f.id offset 0 for update skip locked) j on true
 )
 select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, null::text as headers
