@@ -2,30 +2,64 @@
 
 from __future__ import annotations
 
-from benchmarks.adopt import inventory, moving
+from argparse import Namespace
+from dataclasses import replace
+from statistics import quantiles
+
+from benchmarks.adopt import inventory
+from benchmarks.adopt.backlog import fill
+from benchmarks.adopt.moving import STEADY_JOBS, Load, Trial
 from benchmarks.report import Report, arguments
 from benchmarks.stage import SERVER
+from relay.config.adoptions import CutoverSettings
+from tests.drill.application import Application, program_of
 from tests.drill.natives import NATIVES
-from tests.servers.postgres import migrate, new_cluster
+from tests.servers.base import Server
+from tests.servers.postgres import migrate, new_cluster, new_database
+
+LOADS = ("full_speed", "shared", "steady")
+AT_ONCE = 10
+"""Jobs of one claim in PgQueuer, pg-boss and River, for their CPU time. For a p99 all claim one: more samples."""
 
 
 def main() -> None:
     parser = arguments("adopt")
     parser.add_argument("--moving", nargs="*", choices=NATIVES, default=list(NATIVES), help="of these libraries")
-    parser.add_argument("--inventory", nargs="*", choices=inventory.FRESH, default=list(inventory.FRESH))
-    parser.add_argument("--jobs", type=int, default=20_000, help="that wait to be moved")
-    parser.add_argument("--rounds", type=int, default=1)
-    parser.add_argument("--batch", type=int, default=200, help="batch_messages of the adoption")
+    parser.add_argument("--loads", nargs="+", choices=LOADS, default=LOADS)
+    parser.add_argument("--inventory", nargs="*", choices=inventory.LIBRARIES, default=inventory.LIBRARIES)
+    parser.add_argument("--jobs", type=int, default=30_000, help="that wait to be moved")
+    parser.add_argument("--rate", type=int, default=CutoverSettings().shared_rate, help="shared_rate of the cut-over")
     parser.add_argument("--rows", type=int, default=10_000_000, help="of a table whose inventory is taken")
     asked = parser.parse_args()
     report = Report("adopt", check=asked.check)
     with new_cluster() as cluster, cluster.run(**SERVER, log_parameter_max_length=0) as server:
         migrate(cluster.url("template1"))
         for library in asked.moving:
-            moving.measure(report, cluster.url(), server, library, asked.jobs, asked.rounds, asked.batch)
+            measure(report, cluster.url(), server, library, asked)
         for library in asked.inventory:
             inventory.measure(report, cluster.url(), library, asked.rows)
     report.finish()
+
+
+def measure(report: Report, postgres: str, server: Server, library: str, asked: Namespace) -> None:
+    with program_of(library) as program, new_database(postgres) as url:
+        application = Application(library, url, program, 1)
+        fill(application, asked.jobs)
+        native = Trial(postgres, server, replace(application, at_once=AT_ONCE), asked.jobs, asked.rate).native_cpu()
+        report.add(f"{library}: native claim and completion, server CPU", native * 1e6, "µs/job")
+        trial = Trial(postgres, server, application, asked.jobs, asked.rate)
+        for name in asked.loads:
+            load: Load = getattr(trial, name)()
+            what = f"{library}: {name}"
+            if name == "steady":
+                report.add(f"{what}, moved", 100 * load.moved / STEADY_JOBS, "%")
+            else:
+                report.add(f"{what}, moved", load.moved / load.seconds, "jobs/s")
+                cpu = f"{load.cpu * 1e6:.0f} µs/job"
+                report.add(f"{what}, server CPU against native", load.cpu / native, "times", versus=cpu, at_most=2)
+            alone, beside = (quantiles(claims, n=100, method="inclusive")[98] for claims in (load.alone, load.beside))
+            versus = f"{beside:.2f} ms of {len(load.beside)}, alone {alone:.2f} ms of {len(load.alone)}"
+            report.add(f"{what}, p99 of native claims", beside / alone, "times", versus=versus, at_most=1.5)
 
 
 if __name__ == "__main__":
