@@ -64,7 +64,7 @@ def find(name: str, seeds: Iterable[int], seconds: float, servers: Stage, report
     plant = PLANTS[name]
     with planted(name) as tree:
         for seed in seeds:
-            plan = decide(seed, seconds, plant.sinks, plant.steps, plant.parts)
+            plan = make_plan(seed, seconds, plant.sinks, dict.fromkeys(plant.steps, frozenset()), plant.parts)
             relays = [{**keys, **plant.keys} for keys in plan.relays]
             plan = replace(plan, relays=relays, parts=frozenset(plant.parts))
             result = run(plan, servers, tree)

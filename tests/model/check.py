@@ -10,15 +10,15 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from tests.crash.brokers import Copy
-from tests.model import audit, duplicates
+from tests.model import audit, duplicates, replays
 from tests.model.audit import Committed
-from tests.model.sinks import Destination
+from tests.model.sinks import SEEDED, Destination, source_of
 from tests.model.world import World
 from tests.model.writers import SHARED
 
 INVARIANTS = (
     "lost", "ghosts", "out of order", "second copies", "duplicates", "dead without reason", "stranded", "status untrue",
-    "crashed", "window exceeded",
+    "crashed", "window exceeded", "replays",
 )  # fmt: skip
 SHOWN = 20
 FORGOTTEN_S = 40.0
@@ -50,10 +50,25 @@ def check(world: World, drained: bool) -> Iterator[Violation]:
         yield Violation("duplicates", "dedupe_key", tuple(wrong))
     if too_deep := tuple(world.consumers.wrong()):
         yield Violation("window exceeded", "consumers", too_deep)
+    if "history" in world.plan.parts:
+        yield from _check_history(world, committed[source_of(world.sinks).name])
     yield from _status(world)
     if world.untrue:
         yield Violation("status untrue", "operators", tuple(world.untrue))
     yield from _crashes(world)
+
+
+def _check_history(world: World, committed: Committed) -> Iterator[Violation]:
+    """A sink that was seeded is held to all that its source was promised."""
+    source = source_of(world.sinks)
+    if (world.folder / SEEDED).exists():
+        yield from _check_sink(world, source.seeded(), committed)
+
+    def overtaken(copies: list[Copy]) -> set[int]:
+        return set(_overtaken(copies, committed.unordered, committed.ids, source.strict)) if source.ordered else set()
+
+    if wrong := tuple(replays.wrong(world, overtaken)):
+        yield Violation("replays", source.name, wrong)
 
 
 def _check_sink(world: World, sink: Destination, committed: Committed) -> Iterator[Violation]:

@@ -27,10 +27,11 @@ PARTS: Mapping[str, frozenset[str]] = {
     "shared keys": frozenset({"stream_strict"}),
     "pooler": frozenset(),
     "window": frozenset({"jobs", "jobs_keys"}),
+    "history": frozenset({"stream", "stream_keys", "stream_strict", "jobs", "jobs_keys"}),
 }
 """What a world may have besides: messages with a dedupe_key; keys that all writers write; a pooler in transaction mode
-before the database of some relays; a window before slow consumers. Each with the sinks of which it needs one; none: it
-fits any."""
+before the database of some relays; a window before slow consumers; a history, and replays of it. Each with the
+sinks of which it needs one; none: it fits any."""
 MOST_DEFAULTS = 3
 MOST_SINKS = 4
 RELAYS = (2, 4)

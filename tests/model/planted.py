@@ -97,6 +97,20 @@ PLANTS: Mapping[str, Plant] = {
         ("look",),
         parts=("shared keys",),
     ),
+    "join without the backlog": Plant(
+        [("relay/history/seeding.py", "undelivered=undelivered, ", "")],
+        frozenset({"lost"}),
+        ("stream_keys", "jobs_keys"),
+        ("replay",),
+        parts=("history",),
+    ),
+    "replay of a replay": Plant(
+        [("sql/history/replay/choose.sql", "and (m.replay is null", "and (true")],
+        frozenset({"replays", "second copies"}),
+        ("stream_keys", "jobs_keys"),
+        ("replay",),
+        parts=("history",),
+    ),
     "duplicate of the dead": Plant(
         [
             (

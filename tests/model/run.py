@@ -11,7 +11,7 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.model import evidence
+from tests.model import evidence, replays
 from tests.model.check import Violation, check
 from tests.model.plan import Plan
 from tests.model.stage import Stage
@@ -92,6 +92,7 @@ def live(world: World) -> None:
     heal(world)
     world.end_work()
     finish(world)
+    replays.finish(world)
 
 
 def _do(world: World, name: str, seed: int) -> None:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import copy
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
 from tests.crash.brokers import Copy
 from tests.model.stage import Stage, Wires
 
 REDIS_HOST = "redis.model"
+SEEDED = "seeded"
+"""The sink that starts from a history; and a file in the world's folder, once it has routes in the relays' files."""
 # Each may come late, or twice.
 SPOIL = """
 if redis.call('exists', KEYS[1]) == 1 and redis.call('exists', KEYS[2]) == 0 then
@@ -87,14 +90,33 @@ class RedisDestination(Destination):
             client.eval(RESTORE, 2, self.key, f"{self.key}:aside")
 
     def held(self) -> Iterator[Copy]:
+        return (one for replay, one in self.entries() if replay is None or self.name == SEEDED)
+
+    def entries(self) -> Iterator[tuple[int | None, Copy]]:
+        """All copies, each with the number of the replay that sent it."""
         with self._redis.server.client() as client:
             if self._keys["type"] == "sidekiq":
                 waiting, consumed = client.pipeline().lrange(self.key, 0, -1).lrange(self.consumed, 0, -1).execute()
                 jobs = waiting + consumed
-                yield from (copy_of(json.dumps(json.loads(job)["args"])) for job in reversed(jobs))
+                for job in map(json.loads, reversed(jobs)):
+                    yield job.get("replay"), copy_of(json.dumps(job["args"]))
             else:
                 entries: Any = client.xrange(self.key)
-                yield from (copy_of(fields[b"payload"]) for _, fields in entries)
+                for _, fields in entries:
+                    yield int(fields.get(b"header:relay.replay", 0)) or None, copy_of(fields[b"payload"])
+
+    def seeded(self) -> RedisDestination:
+        """The sink that starts from this one's history: a stream, ordered if this one is."""
+        other = copy.copy(self)
+        other.name = other.key = SEEDED
+        other.shards, other.strict = 5 * self.ordered, False
+        other._keys = {"type": "redis-stream", "stream": SEEDED, "url": self._keys["url"], "backoff": BACKOFF}
+        return other
+
+
+def source_of(sinks: Sequence[Destination]) -> RedisDestination:
+    """The one that is replayed."""
+    return next(sink for sink in sinks if isinstance(sink, RedisDestination))
 
 
 class LocalDestination(Destination):

@@ -48,6 +48,8 @@ class Writers:
     def __init__(self, url: str, plan: Plan) -> None:
         self.written = 0
         """Messages, those that were rolled back too."""
+        self.brief = False
+        """Whether transactions end at once, for now."""
         self._url = url
         self._plan = plan
         self._numbers = itertools.count(1)
@@ -95,7 +97,7 @@ class Writers:
     def _transaction(self, conn: psycopg.Connection, writer: int, fate: str, chance: random.Random) -> None:
         count = chance.randint(1, 8)
         name = f"{writer}-{'commit' if chance.random() < 0.7 else 'rollback'}-{chance.randrange(10**9)}"
-        late = chance.uniform(*LATE_S)
+        late = chance.uniform(*LATE_S) * (not self.brief)
         # One of them: two transactions that lock the same keys in different orders would be in each other's way.
         shared = f"{SHARED}{chance.randrange(SHARED_KEYS)}"
         conn.execute("begin")

@@ -6,6 +6,7 @@ import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from tests.model import replays
 from tests.model.sinks import SINKS
 from tests.model.steps import commands, faults, servers
 from tests.model.world import World
@@ -68,5 +69,6 @@ STEPS: Mapping[str, Step] = {
     "rewrite": Step(commands.rewrite),
     "vacuum": Step(commands.vacuum),
     "hold snapshot": Step(commands.hold_snapshot),
+    "replay": Step(replays.replay, frozenset({"history"})),
     "look": Step(commands.look),
 }
