@@ -17,6 +17,7 @@ NAMES = (
     "brokers",
     "denied",
     "verify",
+    "history",
     "adopt",
 )
 
