@@ -23,7 +23,7 @@ from tests.crash.seeding import seed_under_kills
 from tests.servers.base import wait_until
 from tests.servers.redis import RedisServer, run_redis
 
-MESSAGES = 20_000
+MESSAGES = 10_000
 ROUNDS = 2
 SEEDED = 200_000
 KILLS = 8
@@ -100,7 +100,7 @@ def costs(report: Report, here: Stage, server: RedisServer, postgres: int) -> No
 
 
 def one_round(here: Stage, sink: str, payloads: str, history: bool) -> dict[str, float]:
-    """Costs of one message, from its claim to its settle. (Nearly all WAL is the settle's, but for locks on rows.)"""
+    """Costs of one message, from its claim to its settle."""
     here.empty()
     here.conn.execute("update relay.sinks set history = case when %s then interval '7 days' end", [history])
     here.conn.execute(WRITE.format(PAYLOADS[payloads]).encode(), [sink, MESSAGES])

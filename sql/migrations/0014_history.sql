@@ -118,8 +118,12 @@ create function relay.store_batch() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
 begin
-  execute format('insert into relay.%I select ($1).*',
-                 relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date)) using new;
+  -- Column by column: with "($1).*" the whole row is copied once for each of them.
+  execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
+                 relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
+    using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
+          new.keys, new.payloads, new.bodies, new.headers, new.max_attempts, new.created_ats, new.transactions,
+          new.destinations, new.positions, new.failures;
   return null;
 end
 $$;

@@ -1,0 +1,44 @@
+"""A history holds payloads, and its tables are made and dropped with the rights of the schema's owner."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+
+from tests.security.roles import World
+
+BATCH = """
+insert into relay.history_batches (sink, claimed_at, delivered_at, worker, bytes, ids, message_ids, kinds, keys,
+                                   payloads, bodies, headers, max_attempts, created_ats, transactions)
+values (%s, now(), now() - interval '3 days', '', 0, '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}')
+"""
+DAYS = "select inhrelid::regclass::text from pg_inherits where inhparent = 'relay.history_batches'::regclass"
+
+
+def test_a_writer_reaches_neither_history_nor_replays(world: World) -> None:
+    world.owner.execute(BATCH, ["a"])
+    ((day,),) = world.rows(DAYS)
+    tables = ("relay.history", "relay.history_batches", day, "relay.replays")
+    with world.connect("writer") as conn:
+        for text in (*(f"select from {table}" for table in tables), "select relay.keep_history()"):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                conn.execute(text.encode())
+
+
+def test_a_worker_gets_no_code_run_and_no_other_table_dropped(world: World) -> None:
+    own = f"{world.names['worker']}.history_20000101_a_0cc175b9"
+    with world.connect("worker") as conn:
+        conn.execute(BATCH, ["x\"'); create table public.owned (); --"])
+        ((day,),) = world.rows(DAYS)
+        for text in (
+            f"drop table {day}",
+            f"create table {own} () inherits (relay.history_batches)",
+            "select relay.make_history_table('a', current_date)",
+        ):
+            with pytest.raises(psycopg.errors.InsufficientPrivilege):
+                conn.execute(text.encode())
+        world.owner.execute("create table relay.history_20000101_of_somebody ()")
+        assert [conn.execute("select relay.keep_history()").fetchone() for _ in range(2)] == [(True,), (False,)]
+    assert world.rows(DAYS) == []
+    left = "select to_regclass('public.owned'), to_regclass('relay.history_20000101_of_somebody') is not null"
+    assert world.rows(left) == [(None, True)]
