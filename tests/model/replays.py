@@ -11,8 +11,9 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 
 from tests.crash.brokers import Copy
+from tests.model.files import configure
 from tests.model.sinks import SEEDED, source_of
-from tests.model.world import World, configure
+from tests.model.world import World
 
 HISTORY = """
 select (payload ->> 0)::bigint from relay.history

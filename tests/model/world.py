@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import heapq
 import itertools
-import json
 import os
 import random
 import subprocess
@@ -21,11 +20,11 @@ from typing import Any
 import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
-from tests.crash.brokers import section
 from tests.crash.relays import Launch, Relays
 from tests.model import audit, jobs
+from tests.model.files import configure
 from tests.model.plan import Plan
-from tests.model.sinks import SEEDED, SINKS, Destination, source_of
+from tests.model.sinks import SINKS, Destination
 from tests.model.stage import Restartable, Stage, Wires
 from tests.model.window import Consumers, consuming
 from tests.model.writers import Writers
@@ -237,18 +236,3 @@ def _set_defaults(url: str, plan: Plan) -> None:
         for name, value in settings.items():
             parts = SQL(".").join(map(Identifier, name.split(".")))
             conn.execute(SQL("alter database {} set {} = {}").format(database, parts, Literal(value)))
-
-
-def configure(plan: Plan, sinks: list[Destination], folder: Path) -> None:
-    """Write the relays' files."""
-    kinds = [("all", sink.name) for sink in sinks] + [(f"to.{sink.name}", sink.name) for sink in sinks]
-    history = {"history": "1d"} if "history" in plan.parts else {}
-    if history:
-        source = source_of(sinks)
-        kinds += [(kind, SEEDED) for kind, name in kinds if name == source.name and (folder / SEEDED).exists()]
-        sinks = [*sinks, source.seeded()]
-    routes = "".join(f"[[routes]]\nkind = {json.dumps(kind)}\nsink = {json.dumps(name)}\n" for kind, name in kinds)
-    for number, own in enumerate(plan.relays):
-        sections = "".join(section(sink.name, **{**sink.keys(), **history, **own, **sink.at_least}) for sink in sinks)
-        head = '[database]\ntimeout = "5s"\n[log]\nformat = "json"\n'
-        (folder / f"relay-{number}.toml").write_text(head + sections + routes, encoding="utf-8")

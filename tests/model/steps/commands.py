@@ -8,8 +8,9 @@ import random
 
 import psycopg
 
+from tests.model.files import configure
 from tests.model.sinks import Destination
-from tests.model.world import World, configure
+from tests.model.world import World
 
 TABLES = ("relay.outbox", "relay.outbox", "relay.claims", "relay.dead", "relay.stuck_keys")
 LOCK_S = 5
