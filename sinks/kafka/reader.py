@@ -88,6 +88,8 @@ class Reader:
             admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
             admin.poll(0)
             listed = admin.list_consumer_groups(request_timeout=self._timeout).result()
+        if listed.errors:
+            raise SinkUnavailable(f"consumer groups cannot be listed: {listed.errors[0]}", unknown=False)
         return sorted(group.group_id for group in listed.valid)
 
     def _has_passed(self, group: str, ends: Offsets) -> bool:

@@ -10,6 +10,7 @@ import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
 from tests.integration.history.conftest import Site
+from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster
 
 
@@ -91,7 +92,9 @@ def test_committed_offsets_of_kafka(site: Site, kafka: KafkaCluster) -> None:
     site.outbox.insert(2, key="k")
     site.deliver()
     with closing(Consumer({**kafka.client, "group.id": topic})) as consumer:
-        consumer.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
+        # A new cluster's coordinator refuses until it has loaded.
+        wait_until(lambda: consumer.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False), timeout=90)
+    wait_until(lambda: all(one["consumers"] for one in site.json("trace", "--key", "k")["messages"]), interval=0.5)
     traces = site.json("trace", "--key", "k")["messages"]
     assert [(one["position"], states(one)) for one in traces] == [
         ("0:0", {topic: "consumed"}),
