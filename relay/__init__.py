@@ -12,6 +12,7 @@ from relay.errors import (
     SchemaMismatch,
     UsageError,
 )
+from relay.write.changes import acancel, areschedule, cancel, reschedule
 from relay.write.json_text import RawJson, set_json_default
 from relay.write.messages import Event, Job
 from relay.write.migrate import migrate
@@ -40,14 +41,18 @@ __all__ = [
     "RelayError",
     "SchemaMismatch",
     "UsageError",
+    "acancel",
     "aenqueue",
     "aenqueue_many",
     "apublish",
     "apublish_many",
+    "areschedule",
+    "cancel",
     "enqueue",
     "enqueue_many",
     "migrate",
     "publish",
     "publish_many",
+    "reschedule",
     "set_json_default",
 ]

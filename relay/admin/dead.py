@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any, LiteralString, NamedTuple
 from uuid import UUID
 
 from psycopg import Connection
@@ -40,6 +40,8 @@ class Filters:
     """Died at this time or later, as PostgreSQL writes it."""
     until: str | None = None
     """Died before this time."""
+    expired: bool | None = None
+    """Whether they ended because their `expires_at` had passed."""
 
 
 class DeadMessage(NamedTuple):
@@ -137,7 +139,7 @@ def find(database: Database, message: int, *, payload: bool) -> tuple[DeadMessag
         return None
     size, encoding = len(DeadMessage._fields), database.encoding
     max_attempts, dedupe_key, deaths, tokens, past = rows[0][size:]
-    headers = _headers(database, where)
+    headers = headers_at(database, statement("admin/dead/dead_headers"), where)
     details = Details(max_attempts, text_of(dedupe_key, encoding), deaths, tokens, past, headers)
     if payload:
         text, body = database.query(statement("admin/dead/dead_payload"), where)[0]
@@ -145,9 +147,10 @@ def find(database: Database, message: int, *, payload: bool) -> tuple[DeadMessag
     return _message(rows[0][:size], encoding), details
 
 
-def _headers(database: Database, where: dict[str, Any]) -> Mapping[str, Any] | str | None:
+def headers_at(database: Database, sql: LiteralString, where: dict[str, Any]) -> Mapping[str, Any] | str | None:
+    """The headers that a statement returns as bytes; a text if they cannot be read, which says why."""
     try:
-        text = database.query(statement("admin/dead/dead_headers"), where)[0][0]
+        text = next((text for (text,) in database.query(sql, where)), None)
         return None if text is None else headers_of(text.decode(database.encoding, errors="replace").encode())
     except DatabaseUnavailable:
         raise

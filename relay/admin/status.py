@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 
 from psycopg.sql import SQL, Literal
 
+from relay.admin import holds
+from relay.admin.holds import ActiveHold
 from relay.claims.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
@@ -42,11 +44,13 @@ class SinkStatus(NamedTuple):
     retrying: int = 0
     """Wait for their next attempt."""
     held: int = 0
-    """Wait for an unavailable destination."""
+    """Wait for a hold of an operator, or for an unavailable destination."""
     keys: int = 0
     """Wait for an earlier message of their key, which failed, is dead, or has an unavailable destination."""
     paused_seconds: float | None = None
     """Since when it is paused; None where it is not."""
+    expired: int = 0
+    """Kept with the dead ones, and not counted among them."""
 
     @property
     def circuit(self) -> str:
@@ -75,6 +79,7 @@ class Status:
     """Those relays."""
     paces: dict[str, Standing] = field(default_factory=dict)
     """Of sinks with a rate or a window, by name."""
+    holds: list[ActiveHold] = field(default_factory=list)
 
     def paced(self, sink: SinkStatus) -> str | None:
         """Why its rate or window makes a sink's due messages wait; None: they do not."""
@@ -118,11 +123,12 @@ class Status:
 def _unknown(sink: SinkStatus) -> str:
     """What to say of a sink that messages name and that is not configured: it was mistyped, or removed by hand."""
     live = sink.due + sink.scheduled + sink.claimed
+    everything = live + sink.dead + sink.expired
     delete = f"relay dead discard --sink {sink.name}"
     if live:
         delete = SQL(statement("admin/status/delete_messages")).format(sink=Literal(sink.name)).as_string().strip()
     return (
-        f'sink "{sink.name}" is not configured, messages that name it: {live + sink.dead:,}; configure it, then: relay '
+        f'sink "{sink.name}" is not configured, messages that name it: {everything:,}; configure it, then: relay '
         f"apply; or delete them: {delete}"
     )
 
@@ -164,7 +170,7 @@ def read_status(database: Database) -> Status:
     sinks = [row for row in rows if row.name != UNROUTED]
     standings = read_standings(database, [sink.name for sink in sinks])
     paces = {name: standing for name, standing in standings.items() if standing.is_recent}
-    return Status(sinks, unrouted, len(relays), count_waiting(database), relays, paces)
+    return Status(sinks, unrouted, len(relays), count_waiting(database), relays, paces, holds.listed(database))
 
 
 def _relay(row: tuple[Any, ...]) -> RelayStatus:

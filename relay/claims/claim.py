@@ -18,6 +18,8 @@ NO_HEADERS: Mapping[str, Any] = {}
 
 EXHAUSTED = "its last attempt was not finished: the relay that held it was gone for longer than the lease"
 
+EXPIRED = "expired: its expires_at had passed before it was delivered"
+
 EARLIEST, LATEST = -63_082_281_600_000_000, 252_455_616_000_000_000
 """The years 1 to 9999 in microseconds from 2000, as PostgreSQL counts them."""
 
@@ -45,6 +47,10 @@ class Row(NamedTuple):
     """Of a message that comes alone and without its data: how many bytes there are to read."""
     destination: str | None = None
     """What it is a probe of."""
+    hold: int | None = None
+    """The hold of an operator that matches it."""
+    expired: bool | None = None
+    """True: its `expires_at` had passed when it was claimed."""
     shard: int | None = None
     """None: its sink has no order."""
     send_limit: int | None = None
@@ -121,7 +127,7 @@ class Claim:
     size: int = 0
     """Bytes of all payloads and bodies."""
     unsent: dict[int, str] = field(default_factory=dict)
-    """Ids of messages that are given up unsent, and why: unreadable, or their last attempt died with its relay."""
+    """Ids of messages that are given up unsent, and why: expired, unreadable, or without attempts left."""
     receipts: Receipts | None = None
     """What its sink notes for the ledger and the history; None where neither is kept."""
     ordered: bool = False
@@ -171,6 +177,7 @@ def claim_of(rows: list[Row], token: UUID, settings: SinkSettings, claimed_us: i
     if settings.message_bytes < settings.batch_bytes:
         limit = settings.message_bytes
         unsent.update((row.id, too_large(row.size, limit)) for row in rows if row.size > limit)
+    unsent.update({row.id: EXPIRED for row in rows if row.expired})
     messages = [row.message(unsent) for row in rows]
     return Claim(token, settings.name, rows, messages, claimed_us, size_of(rows), unsent, ordered=settings.ordered)
 

@@ -15,6 +15,7 @@ LONGEST_REASON = 500
 LONGEST_WAIT_S = 365 * 86_400.0
 HANDOVER_S = 600.0
 """The end of a hand-over releases its keys. One that it missed is looked at again after this time."""
+ON_HOLD = Retry("on hold", counted=False)
 
 
 def validate(outcomes: Sequence[Any]) -> Sequence[Outcome]:
@@ -46,22 +47,26 @@ def _validate(outcome: Any) -> Outcome:
 def not_sent(claim: Claim, held_back: Mapping[int, Outcome], *, fenced: bool) -> dict[int, Outcome]:
     """Outcomes, by position, of the messages of a claim that the sink is not given. What is given up unsent is for a
     fenced sink only, which asks its broker about it."""
-    decided = {**held_back, **_handed_over(claim)}
+    decided = {**held_back, **_waiting(claim)}
     if claim.unsent and not fenced:
         reasons = ((at, claim.unsent.get(message.id)) for at, message in enumerate(claim.messages))
         decided.update((at, Reject(sanitize(reason))) for at, reason in reasons if reason is not None)
     return decided
 
 
-def _handed_over(claim: Claim) -> dict[int, Outcome]:
-    """A message that waits for another sink makes its key wait, whatever the kinds of the later ones."""
+def _waiting(claim: Claim) -> dict[int, Outcome]:
+    """A message that waits for a hold or for another sink makes its key wait, whatever the kinds of the later ones."""
     decided: dict[int, Outcome] = {}
-    waiting: dict[str | None, Outcome] = {}
-    for at, row in enumerate(claim.rows if claim.handed_over else ()):
-        if row.id in claim.handed_over:
-            waiting.setdefault(row.key, Retry(claim.handed_over[row.id], HANDOVER_S, counted=False))
-        if row.key in waiting:
-            decided[at] = waiting[row.key]
+    keys: dict[str | None, Outcome] = {}
+    if not (claim.handed_over or any(row.hold for row in claim.rows)):
+        return decided
+    for at, row in enumerate(claim.rows):
+        if row.key in keys:
+            decided[at] = keys[row.key]
+        elif row.hold or row.id in claim.handed_over:
+            decided[at] = ON_HOLD if row.hold else Retry(claim.handed_over[row.id], HANDOVER_S, counted=False)
+            if claim.ordered and row.key is not None:
+                keys[row.key] = decided[at]
     return decided
 
 

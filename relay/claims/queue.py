@@ -23,7 +23,7 @@ from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
 from relay.claims.scan import BatchSizer, StartHint
 from relay.claims.settlement import Settlement, decide
-from relay.claims.stuck import unpark_keys, write_stuck_keys
+from relay.claims.stuck import park_on_hold, unpark_keys, write_stuck_keys
 from relay.claims.unread import read
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
@@ -122,6 +122,8 @@ class Queue(ABC):
             if settlement.delivered:
                 _delete(conn, claim.sink, settlement.delivered)
             _write_undelivered(conn, claim, settlement, self._settings)
+            for hold, rows in settlement.on_hold.items():
+                park_on_hold(conn, lock_rows(conn, claim.sink, rows), hold)
             if settlement.stuck or settlement.waiting:
                 write_stuck_keys(conn, claim.sink, settlement, self._settings)
             # After the keys: a destination that works again is forgotten unless it sees what waits for it.
@@ -193,7 +195,8 @@ def _write_undelivered(
     if settlement.dead:
         rows, reasons, _ = (list(column) for column in zip(*settlement.dead, strict=True))
         dead = {"ids": _ids(rows), "reasons": reasons, "ctids": lock_rows(conn, claim.sink, rows)}
-        conn.execute(statement("settle/settle_dead"), {**kept, **dead, "untried": list(claim.unsent)})
+        unsent = {"untried": list(claim.unsent), "expired": [row.id for row in rows if row.expired]}
+        conn.execute(statement("settle/settle_dead"), {**kept, **dead, **unsent})
     if settlement.arrived:
         message_ids = [row.message_id for row in settlement.arrived]
         arrived = {"sink": claim.sink, "ids": _ids(settlement.arrived), "message_ids": message_ids}

@@ -54,6 +54,8 @@ class Settlement:
     dead: list[Failed] = field(default_factory=list)
     uncounted: dict[tuple[float, str], list[Row]] = field(default_factory=dict)
     """By the seconds to wait and the reason: not counted, and neither parked nor waiting by their key."""
+    on_hold: dict[int, list[Row]] = field(default_factory=dict)
+    """By the number of an operator's hold: the messages that are parked for it."""
     stuck: list[StuckKey] = field(default_factory=list)
     """Ordered sinks: keys whose first message was not delivered, or whose death blocks them."""
     waiting: list[Row] = field(default_factory=list)
@@ -103,7 +105,12 @@ class _Decision:
         key = row.key if self._ordered else None
         if key in self._waits:
             self.settlement.waiting.append(row)
-        elif key not in self._left:
+        elif key in self._left:
+            pass
+        elif row.hold:
+            self.settlement.on_hold.setdefault(row.hold, []).append(row)
+            self._waits.update(() if key is None else [key])
+        else:
             self._decide(row, key, outcome)
 
     def _decide(self, row: Row, key: str | None, outcome: Outcome) -> None:
@@ -153,7 +160,7 @@ class _Decision:
         self.settlement.dead.append(Failed(row, reason))
         if key is None:
             return
-        if self._settings.after_dead == "block":
+        if self._settings.after_dead == "block" and not row.expired:
             self._stuck(row, key, reason, blocked=True)
         else:
             # A sink sends nothing of a key after what it did not deliver: that stays ready, for the next claim.

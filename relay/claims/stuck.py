@@ -6,6 +6,8 @@ that row first, and looks for what waits by a later statement. So nothing waits 
 
 from __future__ import annotations
 
+from collections.abc import Collection
+from itertools import takewhile
 from typing import Any
 
 import psycopg
@@ -75,8 +77,24 @@ def unpark(
     Args:
         destination: what they are a probe of.
     """
-    if locked:
-        sinks, hashes, digests = (list(column) for column in zip(*locked, strict=True))
-        keys = {"sinks": sinks, "hashes": hashes, "digests": digests, "messages": messages}
-        ctids = Ctids(row[0] for row in conn.execute(statement("settle/lock_waiting"), keys, binary=True))
-        conn.execute(statement("settle/unpark_waiting"), keys | {"ctids": ctids, "destination": destination})
+    if not locked:
+        return
+    waiting: dict[tuple[Any, ...], list[bytes | None]] = {key: [] for key in locked}
+    found = conn.execute(statement("settle/lock_waiting"), _columns(locked) | {"messages": messages}, binary=True)
+    for nth, _, ctid in sorted(found):
+        waiting[locked[nth - 1]].append(ctid)
+    busy = [key for key, ctids in waiting.items() if ctids[:1] == [None]]
+    if busy:
+        conn.execute(statement("settle/postpone_keys"), _columns(busy))
+    free = {key: ctids for key, ctids in waiting.items() if ctids[:1] != [None]}
+    ctids = Ctids(ctid for of_key in free.values() for ctid in takewhile(bool, of_key) if ctid)
+    conn.execute(statement("settle/unpark_waiting"), _columns(free) | {"ctids": ctids, "destination": destination})
+
+
+def park_on_hold(conn: psycopg.Connection[Any], ctids: Ctids, hold: int) -> None:
+    """Park locked messages for an operator's hold; in an ordered sink their keys become stuck."""
+    conn.execute(statement("holds/park"), {"ctids": ctids, "hold": hold})
+
+
+def _columns(keys: Collection[tuple[Any, ...]]) -> dict[str, Any]:
+    return {name: [key[at] for key in keys] for at, name in enumerate(("sinks", "hashes", "digests"))}

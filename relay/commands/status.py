@@ -12,6 +12,7 @@ from relay.commands import Globals
 from relay.commands.common import database_of, print_json
 from relay.commands.parameters import duration
 from relay.commands.sinks_table import TITLES, age, cells, narrow, reasons
+from relay.commands.waiting.holds import matches
 from relay.errors import CheckFailed, UsageError
 from relay.tables import counted, one_line, print_table
 
@@ -86,6 +87,11 @@ def _print(now: Status) -> None:
             if one.blind
         )
     )
+    for sink in now.sinks:
+        if sink.expired:
+            _say(f"{sink.name}: {counted(sink.expired, 'message')} expired: relay dead list --expired")
+    for hold in now.holds:
+        _say(f"hold {hold.id} on {matches(hold)}, {counted(hold.waiting, 'message')} waiting: {hold.reason}")
     for relay in now.inventory:
         waits = "".join(f"; not {name}: {reason}" for name, reason in relay.waits.items())
         served = ", ".join(relay.sinks) or "nothing"

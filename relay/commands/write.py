@@ -6,6 +6,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
+from datetime import timedelta
 from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -16,7 +17,7 @@ import click
 from relay import Event, Job, RawJson, enqueue_many, publish_many
 from relay.commands import Globals
 from relay.commands.common import applied_sinks, open_database, print_json, say
-from relay.commands.parameters import header, moment, stacked
+from relay.commands.parameters import duration, header, moment, stacked
 from relay.config.tree import nearest
 from relay.database.migrations import refuse_foreign
 from relay.errors import ActionRequired, InvalidMessage, RelayError, UsageError
@@ -50,6 +51,13 @@ _common = stacked(
     click.option(
         "--dedupe-key", metavar="TEXT", help="Do nothing where a live message has it; then prints: duplicate."
     ),
+    click.option(
+        "--on-duplicate",
+        type=click.Choice(["keep", "replace", "debounce"]),
+        help="With --dedupe-key: what becomes of a message that waits.",
+    ),
+    click.option("--max-wait", type=duration, metavar="DURATION", help="With debounce and --run-at: due by then."),
+    click.option("--expires-at", type=moment, metavar="TIME", help="Not sent from then on; written as --run-at."),
     click.option("--key", metavar="TEXT", help="Ordering key."),
     click.option(
         "--header",
@@ -92,7 +100,8 @@ def enqueue(options: Globals, /, args: str, as_json: bool, **fields: Any) -> Non
 def _fields(given: str, options: dict[str, Any]) -> dict[str, Any]:
     if given == LINES and options["dedupe_key"] is not None:
         raise UsageError("expected one message with --dedupe-key, got standard input")
-    return {**options, "headers": dict(options["headers"]) or None}
+    max_wait = None if options["max_wait"] is None else timedelta(seconds=options["max_wait"])
+    return {**options, "headers": dict(options["headers"]) or None, "max_wait": max_wait}
 
 
 def _warn_of_unknown(database: Database, settings: BaseSettings, sinks: str | None) -> None:

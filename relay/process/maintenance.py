@@ -25,12 +25,14 @@ from relay.process.ledger import LedgerUpkeep
 from relay.process.parts import Parts
 from relay.process.roster import Roster
 from relay.process.store import Presence, Store
+from relay.telemetry.logs import tell_expired
+from relay.waiting.upkeep import WaitingUpkeep
 
 log = structlog.get_logger("relay")
 
 PROMOTE_MESSAGES = 1000
 UNPARK_KEYS = 500
-LONGEST_WAIT_S = 1.0
+SHORTEST_WAIT_S, LONGEST_WAIT_S = 0.005, 1.0
 PRESENCE_S = 10.0
 LOOK_S = 2.0
 """So often it is looked whether other sinks are to be served."""
@@ -63,6 +65,7 @@ class Maintenance:
         self._late_routes = LateRoutes(store.database)
         self._handovers = Handovers(store.database)
         self._ledger = LedgerUpkeep(store.database)
+        self._waiting = WaitingUpkeep(store.database, self._expired)
         self._adoptions = adoptions
         self._watch = DestinationWatch(store.database, parts.metrics.unavailable)
         self._wake = wake
@@ -72,6 +75,7 @@ class Maintenance:
         self._said_at = 0.0
         self._since: Mapping[str, float] = {}
         self._look_at = 0.0
+        self._shortest = SHORTEST_WAIT_S
 
     def run(self) -> None:
         backoff = Backoff(0.2, 5.0)
@@ -99,13 +103,23 @@ class Maintenance:
             self._roster.look(self._register)
             self._look_at = time.monotonic() + LOOK_S
         self._handovers.look()
+        tidied = self._waiting.look()
         unparked = unpark_due_keys(self._store.database, UNPARK_KEYS) + self._watch.unpark()
-        if self._reap() + self._promote() + unparked + self._late_routes.route():
+        changed = self._reap() + self._promote() + tidied + unparked + self._late_routes.route()
+        if changed:
             self._wake()
         due, destinations = self._store.next_due()
         self._watch.note(destinations, {name: shared.destinations for name, shared in list(self._parts.sinks.items())})
         longest = LONGEST_WAIT_S * random.uniform(0.8, 1.0)
-        return longest if due is None else min(max(due, 0.005), longest)
+        # What is overdue and stays so is locked, perhaps by a writer's long transaction.
+        is_stalled = not changed and due is not None and due <= 0
+        self._shortest = min(2 * self._shortest, LONGEST_WAIT_S) if is_stalled else SHORTEST_WAIT_S
+        return min(max(0.0 if tidied else longest if due is None else due, self._shortest), longest)
+
+    def _expired(self, sink: str, messages: int) -> None:
+        # Writers can name any sink, and a series stays for ever.
+        self._parts.metrics.expired(sink if sink in self._parts.sinks else "other", messages)
+        tell_expired(sink, messages)
 
     def _promote(self) -> int:
         promoted = 0

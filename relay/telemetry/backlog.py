@@ -78,12 +78,12 @@ class Backlog:
             self._set(row, serving)
 
     def _set(self, row: tuple[Any, ...], serving: dict[str, int]) -> None:
-        sink, due, scheduled, claimed, dead, oldest, paused, unavailable, _, _, later, retrying, held, keys, *_ = row
+        sink, due, scheduled, claimed, dead, oldest, paused, unavailable, _, _, later, retrying, held, keys = row[:14]
         if sink == UNROUTED:
             self._messages.labels(sink, UNROUTED).set(due + scheduled)
             return
         counts = {"due": due, "later": later, "retrying": retrying, "held": held, "keys": keys}
-        for state, messages in {**counts, "claimed": claimed, "dead": dead}.items():
+        for state, messages in {**counts, "claimed": claimed, "dead": dead, "expired": row[15]}.items():
             self._messages.labels(sink, state).set(messages)
         self._oldest.labels(sink).set(oldest or 0.0)
         self._paused.labels(sink).set(paused is not None)

@@ -57,7 +57,10 @@ def tell(sink: str, settlement: Settlement) -> None:
         for row in settlement.delivered:
             log.debug("message delivered", code="message_delivered", sink=sink, **_who(row), attempts=row.attempts)
     for one in settlement.dead:
-        log.warning("message is dead", code="message_dead", sink=sink, **_who(one.row), reason=one.reason)
+        if not one.row.expired:
+            log.warning("message is dead", code="message_dead", sink=sink, **_who(one.row), reason=one.reason)
+    if expired := sum(bool(one.row.expired) for one in settlement.dead):
+        tell_expired(sink, expired)
     for name, finding in settlement.destinations.items():
         if finding.news and finding.works:
             log.info("destination works again", code="destination_recovered", sink=sink, name=name)
@@ -88,6 +91,11 @@ def tell(sink: str, settlement: Settlement) -> None:
             first_id=one.row.id,
             reason=one.reason,
         )
+
+
+def tell_expired(sink: str, messages: int) -> None:
+    """One line for all that expired together."""
+    log.info("messages expired", code="messages_expired", sink=sink, count=messages)
 
 
 def _who(row: Row) -> dict[str, int | str]:

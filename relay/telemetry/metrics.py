@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
 from relay.claims.parking import Unavailable
 from relay.claims.settlement import Settlement
 
-OUTCOMES = ("delivered", "retried", "held", "dead")
+OUTCOMES = ("delivered", "retried", "held", "dead", "expired")
 
 
 class Metrics:
@@ -79,11 +79,14 @@ class Metrics:
         """Count what became of a claim's messages."""
         held = sum(map(len, settlement.uncounted.values())) + sum(not key.counted for key in settlement.stuck)
         held += sum(len(finding.rows) for finding in settlement.destinations.values())
+        held += sum(map(len, settlement.on_hold.values()))
+        expired = sum(bool(one.row.expired) for one in settlement.dead)
         counts = {
             "delivered": len(settlement.delivered) - len(settlement.arrived),
             "arrived_before": len(settlement.arrived),
             "retried": len(settlement.failed()),
-            "dead": len(settlement.dead),
+            "dead": len(settlement.dead) - expired,
+            "expired": expired,
             "held": held,
         }
         if settlement.delivered:
@@ -91,6 +94,10 @@ class Metrics:
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)
+
+    def expired(self, sink: str, messages: int) -> None:
+        """Count messages that expired outside of a claim."""
+        self._messages.labels(sink, "expired").inc(messages)
 
     def delivered(self) -> int:
         """Messages delivered since the start."""

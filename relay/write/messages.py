@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields
-from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NamedTuple, TypeVar
-from uuid import UUID, uuid4
+from datetime import datetime, timedelta
+from typing import Any, Literal, NamedTuple, TypeVar
+from uuid import UUID
 
 from relay.errors import InvalidMessage
-from relay.write.json_text import check_text, json_text
+from relay.write import checks
+from relay.write.json_text import json_text
 
-_SINKS: Final = re.compile(r"[a-z0-9_-]{1,63}(,[a-z0-9_-]{1,63})*")
-_LONGEST_SINKS: Final = 1024
-_LONGEST_DELAY: Final = timedelta(days=36_525)
-_MAX_INTEGER: Final = 2**31 - 1
+OnDuplicate = Literal["keep", "replace", "debounce"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +28,9 @@ class Event:
     run_at: timedelta | datetime | None = None
     max_attempts: int | None = None
     dedupe_key: str | None = None
+    expires_at: timedelta | datetime | None = None
+    on_duplicate: OnDuplicate | None = None
+    max_wait: timedelta | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,6 +45,9 @@ class Job:
     headers: Mapping[str, Any] | None = None
     key: str | None = None
     sink: str | None = None
+    expires_at: timedelta | datetime | None = None
+    on_duplicate: OnDuplicate | None = None
+    max_wait: timedelta | None = None
 
 
 class Row(NamedTuple):
@@ -63,6 +66,10 @@ class Row(NamedTuple):
     max_attempts: int | None
     dedupe_key: str | None
     sink: str | None
+    expires_at: str | None
+    lifetime: float | None
+    on_duplicate: str | None
+    max_wait: float | None
 
 
 _Item = TypeVar("_Item", Event, Job)
@@ -121,20 +128,26 @@ def row_of(message: Event | Job, path: str = "") -> Row:
         payload, body, message_id = None, bytes(message.payload), message.message_id
     else:
         payload, body, message_id = json_text(message.payload, f"{path}payload"), None, message.message_id
-    run_at, delay = _when(message.run_at, f"{path}run_at")
+    run_at, delay = checks.time_of(message.run_at, f"{path}run_at")
+    expires_at, lifetime = checks.time_of(message.expires_at, f"{path}expires_at")
+    on_duplicate = checks.on_duplicate_of(message.on_duplicate, message.dedupe_key, f"{path}on_duplicate")
     return Row(
-        kind=_kind(message.kind, f"{path}kind"),
-        key=_text(message.key, f"{path}key"),
+        kind=checks.kind_of(message.kind, f"{path}kind"),
+        key=checks.text_of(message.key, f"{path}key"),
         payload=payload,
         body=body,
-        headers=_headers(message.headers, f"{path}headers"),
-        message_id=_message_id(message_id, f"{path}message_id"),
+        headers=checks.headers_of(message.headers, f"{path}headers"),
+        message_id=checks.message_id_of(message_id, f"{path}message_id"),
         named=message_id is not None,
         run_at=run_at,
         delay=delay,
-        max_attempts=_attempts(message.max_attempts, f"{path}max_attempts"),
-        dedupe_key=_dedupe_key(message.dedupe_key, f"{path}dedupe_key"),
-        sink=_sink(message.sink, f"{path}sink"),
+        max_attempts=checks.attempts_of(message.max_attempts, f"{path}max_attempts"),
+        dedupe_key=checks.dedupe_key_of(message.dedupe_key, f"{path}dedupe_key"),
+        sink=checks.sink_of(message.sink, f"{path}sink"),
+        expires_at=expires_at,
+        lifetime=lifetime,
+        on_duplicate=on_duplicate,
+        max_wait=checks.max_wait_of(message.max_wait, on_duplicate, message.run_at, path),
     )
 
 
@@ -149,90 +162,3 @@ def columns(rows: Sequence[Row]) -> dict[str, list[Any] | None]:
 def batches(rows: Sequence[Row], size: int) -> Iterable[Sequence[Row]]:
     """The rows in slices of at most `size`."""
     return (rows[start : start + size] for start in range(0, len(rows), size))
-
-
-def _text(value: Any, path: str) -> str | None:
-    if value is None:
-        return None
-    if not isinstance(value, str):
-        raise InvalidMessage(f"{path}: expected text, got {type(value).__name__}")
-    check_text(value, path)
-    # Not str(value): an enum that is text as well would answer its name.
-    return str.__str__(value)
-
-
-def _kind(value: Any, path: str) -> str:
-    kind = _text(value, path)
-    if kind is None or not 1 <= len(kind) <= 255:
-        got = "None" if kind is None else f"{len(kind)}"
-        raise InvalidMessage(f"{path}: expected text of 1 to 255 characters, got {got}")
-    return kind
-
-
-def _dedupe_key(value: Any, path: str) -> str | None:
-    key = _text(value, path)
-    if key is not None and len(key.encode()) > 1024:
-        raise InvalidMessage(f"{path}: expected at most 1024 bytes, got {len(key.encode())}")
-    return key
-
-
-def _sink(value: Any, path: str) -> str | None:
-    """One sink, or several with commas between them, as in SQL."""
-    sinks = _text(value, path)
-    if sinks is None:
-        return None
-    names = sinks.split(",")
-    if not _SINKS.fullmatch(sinks) or len(sinks) > _LONGEST_SINKS or len(set(names)) < len(names):
-        raise InvalidMessage(
-            f"{path}: expected a sink's name (1 to 63 of a-z, 0-9, _, -), or several with commas between them, each "
-            f"once and {_LONGEST_SINKS} characters in all, got something else"
-        )
-    return sinks
-
-
-def _headers(value: Any, path: str) -> str | None:
-    if value is None:
-        return None
-    if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
-        raise InvalidMessage(f"{path}: expected a mapping with text as names, got {type(value).__name__}")
-    return json_text(dict(value), path)
-
-
-def _message_id(value: Any, path: str) -> str:
-    if value is None:
-        return str(uuid4())
-    try:
-        return str(value if isinstance(value, UUID) else UUID(value))
-    except (ValueError, AttributeError, TypeError) as error:
-        raise InvalidMessage(f"{path}: expected a UUID, got a {type(value).__name__} that is none") from error
-
-
-def _attempts(value: Any, path: str) -> int | None:
-    if value is None:
-        return None
-    if isinstance(value, int) and not isinstance(value, bool) and 1 <= value <= _MAX_INTEGER:
-        return int(value)
-    # Python refuses to write integers of thousands of digits, and whatever else it is may be as long.
-    got = str(value) if isinstance(value, (int, float)) and abs(value) < 2**63 else f"another {type(value).__name__}"
-    raise InvalidMessage(f"{path}: expected a whole number from 1 to {_MAX_INTEGER}, got {got}")
-
-
-def _when(value: Any, path: str) -> tuple[str | None, float | None]:
-    """A point in time as text, or a delay in seconds, which the database adds to its own clock."""
-    if value is None:
-        return None, None
-    if isinstance(value, timedelta):
-        if abs(value) > _LONGEST_DELAY:
-            raise InvalidMessage(f"{path}: expected at most {_LONGEST_DELAY.days} days, got {value.days}")
-        return None, value.total_seconds()
-    if not isinstance(value, datetime):
-        raise InvalidMessage(f"{path}: expected a timedelta or a datetime with a time zone, got {type(value).__name__}")
-    if value.utcoffset() is None:
-        raise InvalidMessage(
-            f"{path}: expected a datetime with a time zone, got one without: whose clock it means cannot be known. "
-            "Use datetime.now(UTC), or a timedelta, which the database adds to its own clock"
-        )
-    try:
-        return value.astimezone(UTC).isoformat(), None
-    except OverflowError as error:
-        raise InvalidMessage(f"{path}: expected a time in the years 1 to 9999, got one outside in UTC") from error

@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, overloa
 from uuid import UUID
 
 from relay.write.calls import Ids, write
-from relay.write.messages import Event, Job, Row, many_rows, one_row
+from relay.write.messages import Event, Job, OnDuplicate, Row, many_rows, one_row
 
 T = TypeVar("T")
 Answer: TypeAlias = Coroutine[Any, Any, T]
@@ -34,6 +34,15 @@ class _Fields(TypedDict, total=False):
     run_at: timedelta | datetime | None
     max_attempts: int | None
     sink: str | None
+    expires_at: timedelta | datetime | None
+
+
+class JobFields(_Fields, total=False):
+    """What `enqueue` takes besides."""
+
+    dedupe_key: str | None
+    on_duplicate: OnDuplicate | None
+    max_wait: timedelta | None
 
 
 class EventFields(_Fields, total=False):
@@ -42,16 +51,8 @@ class EventFields(_Fields, total=False):
     message_id: UUID | str | None
 
 
-class DedupedFields(EventFields):
+class DedupedFields(EventFields, JobFields):
     """The same with a `dedupe_key`, of which there may be a live message already."""
-
-    dedupe_key: str | None
-
-
-class JobFields(_Fields, total=False):
-    """What `enqueue` takes besides."""
-
-    dedupe_key: str | None
 
 
 @overload
@@ -83,6 +84,11 @@ def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = T
         run_at: not before then. A `timedelta` is added to the database's clock; a `datetime` must have a time zone.
         max_attempts: dead after so many. Default: as its sink says.
         dedupe_key: at most one live message of a sink has it, at most 1024 bytes.
+        on_duplicate: with a `dedupe_key`: a delivery always follows this write, also if the live message is being sent.
+            "keep": a message that waits stays. "replace": this one replaces it. "debounce": this one replaces it if it
+            is not due yet; needs `run_at` and `max_wait`.
+        max_wait: with "debounce": how long after the first write of a burst the message is due at the latest.
+        expires_at: from then on it is not sent, and ends as expired. Written as `run_at` is.
         sink: skip the routes, send it there; several with commas between them: `"orders,audit"`.
         require_transaction: refuse a connection that would commit the message at once, and alone.
 

@@ -8,7 +8,11 @@
 -- reader, the claim's death counts.
 -- (held: what claims have by now; by way of an array, which the planner takes for small whatever the statistics say, and so
 -- for one to be hashed.)
-with held as materialized (
+with holds as materialized (
+  select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
+    from relay.holds h
+   where h.until > statement_timestamp() and coalesce(h.sink, %(sink)s) = %(sink)s
+), held as materialized (
   select array(select id from (select unnest(c.ids) as id from relay.claims c where c.sink = %(sink)s) claimed
                 where id > %(after)s) as ids,
          array(select c.token from relay.claims c where c.sink = %(sink)s) as tokens
@@ -50,7 +54,12 @@ with held as materialized (
          case when (select unread from picked) is null then o.body end as body,
          case when (select unread from picked) is null then o.headers end as headers,
          o.message_id, case when o.attempts > 0 then least(o.attempts, 2147483646) + 1 end as attempt, o.created_at,
-         o.prior_tokens, o.max_attempts, o.deaths, (select unread from picked) as unread, o.destination
+         o.prior_tokens, o.max_attempts, o.deaths, (select unread from picked) as unread, o.destination,
+         case when exists (table holds)
+              then (select h.id from holds h
+                     where relay.matches(o.kind, o.key, o.headers, h.kind_like, h.key, h.header, h.header_values)
+                     limit 1) end as hold,
+         case when o.expires_at <= statement_timestamp() then true end as expired
     from relay.outbox o
    where o.ctid = any((select ctids from picked)::tid[]) and o.id not in (select unnest(since.ids) from since)
 ), claim as (

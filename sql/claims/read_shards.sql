@@ -3,7 +3,11 @@
 -- than much of one. What came back under an old id lies below the shard's watermark, and comes first.
 -- Always one is taken; as in claim_rows.sql, it comes alone and without its data where it is too large, where claims died
 -- with it, or where the caller asks for it.
-with picked as materialized (
+with holds as materialized (
+  select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
+    from relay.holds h
+   where h.until > statement_timestamp() and coalesce(h.sink, %(sink)s) = %(sink)s
+), picked as materialized (
   select array_agg(counted.place) as ctids,
          max(counted.size) filter (where counted.suspects > 0 or counted.bytes > %(bytes)s or %(apart)s) as unread
     from (select found.place, found.bytes as size,
@@ -56,7 +60,12 @@ select f.ctid, f.id,
        case when (select unread from picked) is null then f.headers end,
        f.message_id,
        case when f.attempts > 0 then least(f.attempts, 2147483646) + 1 end, f.created_at, f.prior_tokens, f.max_attempts,
-       f.deaths, (select unread from picked), f.destination, f.shard,
+       f.deaths, (select unread from picked), f.destination,
+       case when exists (table holds)
+            then (select h.id from holds h
+                   where relay.matches(f.kind, f.key, f.headers, h.kind_like, h.key, h.header, h.header_values)
+                   limit 1) end,
+       case when f.expires_at <= statement_timestamp() then true end, f.shard,
        case when f.key is not null and exists (select from relay.stuck_keys k where k.sink = %(sink)s)
             then (select k.upto from relay.stuck_keys k
                    where k.sink = %(sink)s and k.key_hash = relay.hash_of(f.key, null)

@@ -2,6 +2,11 @@
 -- larger, or that claims died with, comes without its data, and where one came back nothing comes; then the other
 -- statement has to read. A shard is told once, in a row before its messages. Where only a few keys are stuck, a key is
 -- looked up among those few first.
+with holds as materialized (
+  select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
+    from relay.holds h
+   where h.until > statement_timestamp() and coalesce(h.sink, %(sink)s) = %(sink)s
+)
 select o.*
   from relay.sinks s
  cross join unnest(%(shards)s::smallint[], %(watermarks)s::bigint[]) as slice (shard, watermark)
@@ -9,14 +14,19 @@ select o.*
  cross join lateral (
        select null::tid, null::bigint, null::text, null::text, null::json, null::bytea, null::jsonb, null::uuid,
               null::integer, null::timestamptz, null::uuid[], null::integer, null::smallint, null::bigint, null::text,
-              slice.shard, null::bigint, null::timestamptz
+              null::bigint, null::boolean, slice.shard, null::bigint, null::timestamptz
        union all
        (select r.ctid, r.id, r.kind, case when size.fits then r.key end,
                case when size.fits then r.payload end,
                case when r.body is not null and size.fits then r.body end,
                case when r.headers is not null and size.fits then r.headers end,
                r.message_id, case when r.attempts > 0 then least(r.attempts, 2147483646) + 1 end, r.created_at,
-               r.prior_tokens, r.max_attempts, r.deaths, null, null, null,
+               r.prior_tokens, r.max_attempts, r.deaths, null, null,
+               case when exists (table holds)
+                    then (select h.id from holds h
+                           where relay.matches(r.kind, r.key, r.headers, h.kind_like, h.key, h.header, h.header_values)
+                           limit 1) end,
+               case when r.expires_at <= statement_timestamp() then true end, null,
                case when exists (select from relay.stuck_keys k where k.sink = %(sink)s) and r.key is not null
                      and (cardinality(stuck.hashes) = 17 or relay.hash_of(r.key, null) = any(stuck.hashes))
                     then (select k.upto from relay.stuck_keys k

@@ -23,13 +23,14 @@ begin
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_writer') then
     grant usage on schema relay to relay_writer;
     -- By column: a shard of a writer's own making would keep its message from ever being sent.
-    grant insert (sink, kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key)
+    grant insert (sink, kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key, expires_at,
+                  on_duplicate, max_wait)
        on relay.outbox to relay_writer;
     grant insert on relay.debezium_outbox to relay_writer;
     grant select on relay.head_starts to relay_writer;
     grant insert (adoption, source, job) on relay.shadow_jobs to relay_writer;
     grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.accept_debezium, relay.read_properties,
-                              relay.shadow_job
+                              relay.shadow_job, relay.cancel, relay.reschedule
        to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
@@ -48,6 +49,9 @@ begin
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
                               relay.keep_history
+       to relay_worker;
+    grant execute on function relay.like_of, relay.matches, relay.unclaimed, relay.withdraw, relay.set_run_at, relay.cancel,
+                              relay.reschedule
        to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
   end if;

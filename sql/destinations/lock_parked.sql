@@ -1,5 +1,6 @@
 -- Some messages that wait for a locked destination: the first ones, or, for a probe, from anywhere among them, so that one
 -- message for which the destination is never available does not stand for all. By a statement of its own, as lock_waiting.
+-- What is locked may be cancelled by a transaction that stays open.
 select o.ctid
   from relay.outbox o
  where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity'
@@ -13,4 +14,4 @@ select o.ctid
                        order by p.id desc limit 1) highest) end
  order by o.id
  limit %(messages)s
-   for update
+   for update skip locked

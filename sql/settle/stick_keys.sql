@@ -26,4 +26,5 @@ select distinct on (key_hash, t.key)
                           when excluded.reason is not null then excluded.destination
                           when excluded.upto < stuck.upto then null
                           else stuck.destination end,
+       hold = case when excluded.reason is null and excluded.upto >= stuck.upto then stuck.hold end,
        reason = case when stuck.retry_at is null then stuck.reason else coalesce(excluded.reason, stuck.reason) end

@@ -4,14 +4,14 @@
 -- It is looked at again when the last of them is settled. Only where somebody removes that one by hand it takes long.
 with next as (
   update relay.outbox
-     set run_at = null, due_at = coalesce(due_at, created_at), destination = %(destination)s::text
+     set run_at = null, due_at = coalesce(due_at, created_at), destination = %(destination)s::text, hold = null
    where ctid = any(array(select unnest(%(ctids)s::tid[])))
   returning id, sink, key
 ), last as (
   select sink, key, relay.hash_of(key, null) as key_hash, max(id) as id from next group by sink, key
 ), moved as (
   update relay.stuck_keys k
-     set upto = last.id, retry_at = clock_timestamp() + interval '10 minutes', destination = null
+     set upto = last.id, retry_at = clock_timestamp() + interval '10 minutes', destination = null, hold = null
     from last
    where k.sink = last.sink and k.key_hash = last.key_hash and k.key = last.key
 )

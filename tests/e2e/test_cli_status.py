@@ -24,6 +24,7 @@ QUIET = {
     "keys": 0,
     "claimed": 0,
     "dead": 0,
+    "expired": 0,
     "oldest_due_seconds": None,
     "paused": None,
     "paused_seconds": None,

@@ -16,13 +16,14 @@ from relay.admin.apply import apply
 from relay.claims.claim import Claim
 from relay.claims.outcomes import not_sent, whole
 from relay.claims.parking import unpark_due_destinations
-from relay.claims.queue import Shared
+from relay.claims.queue import Queue, Shared
 from relay.claims.shards import ShardQueue
 from relay.claims.stuck import unpark_due_keys
 from relay.config.load import load
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.process.store import Store
+from relay.waiting.upkeep import tidy
 from sinks.base import DELIVERED, Message, Outcome, Retry
 
 Decide = Callable[[Message], Outcome]
@@ -73,7 +74,7 @@ class OrderedSink:
         rows = [on.execute(text.encode(), [*{**values, "key": key}.values()]).fetchone() for key in keys]
         return [row[0] for row in rows if row]
 
-    def send(self, worker: ShardQueue, claim: Claim, decide: Decide = deliver) -> list[Outcome]:
+    def send(self, worker: Queue, claim: Claim, decide: Decide = deliver) -> list[Outcome]:
         """Hand a claim to the broker, as the engine and a sink that keeps its contract do."""
         if claim.unread is not None:
             worker.read(claim, self.settings.message_bytes)
@@ -91,7 +92,7 @@ class OrderedSink:
             outcomes.append(outcome)
         return list(whole(claim, outcomes, decided))
 
-    def round(self, worker: ShardQueue, decide: Decide = deliver, limit: int = 1000) -> list[int] | None:
+    def round(self, worker: Queue, decide: Decide = deliver, limit: int = 1000) -> list[int] | None:
         """Claim, send and settle once; the ids that were sent, None where there was nothing."""
         claim = worker.claim(limit)
         if claim is None:
@@ -99,7 +100,7 @@ class OrderedSink:
         worker.settle(claim, worker.decide(claim, self.send(worker, claim, decide)))
         return [message.id for message in claim.messages if message.id not in claim.unsent]
 
-    def drain(self, *workers: ShardQueue, decide: Decide = deliver) -> None:
+    def drain(self, *workers: Queue, decide: Decide = deliver) -> None:
         """Rounds and upkeep, time passing quickly, until nothing is left to do."""
         workers = workers or (self.worker(),)
         for _ in range(1000):
@@ -134,6 +135,7 @@ class OrderedSink:
             while store.reap():
                 pass
             store.promote(1000)
+            tidy(database, lambda sink, messages: None)
             unpark_due_keys(database)
             unpark_due_destinations(database, 50)
 

@@ -109,6 +109,17 @@ OTHERS: Final = {
     "empty dedupe_key again": {"dedupe_key": "''"},
     "long dedupe_key": {"dedupe_key": "repeat('x', 1024)"},
     "too long dedupe_key": {"dedupe_key": "repeat('x', 1025)"},
+    "expires at -infinity": {"expires_at": "'-infinity'"},
+    "expires at infinity": {"expires_at": "'infinity'"},
+    "expires at the first day": {"expires_at": "'4713-01-01 00:00:00 BC'"},
+    "expires before its time": {"expires_at": "'epoch'", "run_at": "'294276-12-31'"},
+    "no rule for duplicates": {"on_duplicate": "repeat('x', 100000)", "dedupe_key": "'rule'"},
+    "debounce without a wait": {
+        "on_duplicate": "'debounce'", "dedupe_key": "'rule'", "run_at": "'294276-12-31'", "max_wait": "'0'",
+    },
+    "debounce for ever": {
+        "on_duplicate": "'debounce'", "dedupe_key": "'rule'", "run_at": "now()", "max_wait": "'178000000 years'",
+    },
     "long key": {"key": "repeat('k', 100000)"},
     "very long key": {"key": "repeat('k', 2000000)"},
     "no body": {"body": "''", "payload": "null"},
@@ -121,7 +132,7 @@ OTHERS: Final = {
     "created at -infinity": {"created_at": "'-infinity'"},
     "created at the last day": {"created_at": "'294276-12-31'"},
     "created in the year 2": {"created_at": "'0002-01-01'"},
-}
+}  # fmt: skip
 
 WAITING: Final = (
     Hostile("run at the last day", {"run_at": "'294276-12-31'"}, stays=True),
@@ -144,7 +155,7 @@ HOSTILE: Final = (
 
 REFUSED: Final = {
     "kind: empty", "headers: a list", "headers: null", "headers: a number", "no uuid", "run at infinity", "no attempts",
-    "fewer attempts", "too long dedupe_key", "both", "neither",
+    "fewer attempts", "too long dedupe_key", "both", "neither", "no rule for duplicates", "debounce for ever",
     "sink like SQL", "sink like a path", "sink of 64 characters", "sink of many letters", "thousands of sinks",
 }  # fmt: skip
 """Those that the insert refuses."""

@@ -12,6 +12,7 @@ import pytest
 from relay.admin.apply import apply
 from relay.admin.status import read_status
 from relay.claims.claim import Claim
+from relay.claims.outcomes import ON_HOLD
 from relay.claims.parking import count_waiting, unpark_due_destinations
 from relay.claims.rows import RowQueue
 from relay.claims.shards import ShardQueue
@@ -22,6 +23,7 @@ from relay.database.connection import Database
 from relay.process.late_routes import LateRoutes
 from relay.process.store import Presence, Said, Store
 from relay.statements import statement
+from relay.waiting.upkeep import tidy
 from sinks.base import ARRIVED, DELIVERED, Hold, Outcome, Reject, Retry
 from tests.harness.plans import ExplainedDatabase, Plan
 from tests.servers.postgres import every_postgres
@@ -71,6 +73,11 @@ update relay.outbox set deaths = 2
  where id in (select min(id) from relay.outbox where sink = 'keys' and run_at is null group by shard)
 """
 
+EXPIRING = """
+update relay.outbox set expires_at = case when id % 1000 = 0 then now() else now() + interval '1 day' end
+ where id % 10 = 0
+"""
+
 HOT = {
     *("claim_rows", "delete_delivered", "lock_rows", "settle_retry", "settle_release", "settle_dead"),
     *(
@@ -97,6 +104,7 @@ HOT = {
     ),
     *("read_head", "read_size", "read_message", "note_arrived"),
     "unrouted_part",
+    *("due", "lock_expired", "unclaimed", "wake_keys", "release"),
 }
 COUNTS_ALL = {"status"}
 """Statements that count everything; they may do so by an index only."""
@@ -196,6 +204,7 @@ def walk(database: Database, settings: Settings) -> None:
     run(settings.database.url, SUSPECT)
     shards.release(taken(shards), unknown=False, reason=None)
     note_stuck(database, shards)
+    note_waiting(database, settings, rows, shards)
     assert store.promote(10 * BATCH) == 10 * BATCH
     store.next_due()
     store.is_drained(["rows", "keys"])
@@ -230,6 +239,17 @@ def note_destinations(database: Database, settings: Settings, rows: RowQueue, sh
             if any(row.destination for row in claim.rows):
                 break
     assert count_waiting(database) is not None
+
+
+def note_waiting(database: Database, settings: Settings, *queues: RowQueue | ShardQueue) -> None:
+    """Claims meet a hold, which then ends; some messages expire, one of them of a stuck key."""
+    run(settings.database.url, "insert into relay.holds (kind, reason) values ('*', 'a reason')")
+    for claims in queues:
+        claim = taken(claims)
+        claims.settle(claim, claims.decide(claim, [ON_HOLD] * len(claim.messages)))
+    run(settings.database.url, "update relay.holds set until = now()", EXPIRING)
+    while tidy(database, lambda sink, messages: None):
+        pass
 
 
 def note_stuck(database: Database, shards: ShardQueue) -> None:

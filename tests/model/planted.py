@@ -114,9 +114,9 @@ PLANTS: Mapping[str, Plant] = {
     "duplicate of the dead": Plant(
         [
             (
-                "sql/migrations/0003_rights.sql",
-                "if not exists (select from relay.outbox o",
-                "if not exists (select from relay.dead o",
+                "sql/migrations/0016_waiting.sql",
+                "continue when exists (select from relay.outbox o",
+                "continue when exists (select from relay.dead o",
             )
         ],
         frozenset({"duplicates"}),

@@ -191,7 +191,8 @@ def test_a_writer_learns_nothing_of_others_messages(world: World) -> None:
         insert = "insert into relay.outbox (kind, payload, dedupe_key, sink) values ('x', '1', 'd', 'b')"
         for sql in (
             f"{insert} returning payload",
-            f"{insert} on conflict (sink, dedupe_key) where dedupe_key is not null do update set kind = 'y'",
+            f"{insert} on conflict (sink, dedupe_key, (case when on_duplicate is null then 0 else id end))"
+            " where dedupe_key is not null do update set kind = 'y'",
             "insert into relay.outbox (kind, payload) select kind, payload from relay.outbox",
             "insert into relay.outbox (id, kind, payload) overriding system value values (1, 'x', '1')",
             "select last_value from relay.outbox_id_seq",

@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from relay import enqueue, enqueue_many, migrate, publish, publish_many
+from relay import cancel, enqueue, enqueue_many, migrate, publish, publish_many, reschedule
 from relay.database.migrations import migrations
 from tests.harness.outbox import Outbox
 from tests.security.roles import World
@@ -153,6 +153,13 @@ def test_a_writer_with_such_a_path_runs_none_of_it(decoys: World, role: str, pat
         assert publish(conn, "x", b"1", dedupe_key="h", run_at=timedelta(hours=1))
         publish_many(conn, [("x", 1), ("x", b"2")])
         assert len(enqueue_many(conn, [("x", 1), ("half%", 2, None, None, "g")])) == 2
+        hour = timedelta(hours=1)
+        for rule in ("keep", "replace", "debounce"):
+            fields: Any = {"on_duplicate": rule, "max_wait": hour if rule == "debounce" else None}
+            enqueue(conn, "x", 1, dedupe_key="i", key="k", run_at=hour, expires_at=2 * hour, **fields)
+        conn.execute("set constraints all immediate")
+        assert reschedule(conn, "i", None)
+        assert cancel(conn, "i")
         with conn.cursor().copy("copy relay.outbox (kind, payload, key) from stdin") as copy:
             copy.write_row(("x", "1", "k"))
     assert decoys.rows("select count(*) from relay.outbox") == [(21,)]

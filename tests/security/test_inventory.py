@@ -24,12 +24,16 @@ PUBLIC_MAY_CALL = {
     "relay.bucket_of(text,text,uuid)",
     "relay.names_sinks(text)",
     # These insert as the caller, who needs the right to.
-    "relay.publish(text,json,text,jsonb,uuid,text)",
-    "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text)",
+    "relay.publish(text,json,text,jsonb,uuid,text,timestamp with time zone)",
+    "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"
+    "timestamp with time zone,text,interval)",
 }
 WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
+WRITERS_MAY_CALL = {"relay.cancel(text,text)", "relay.reschedule(text,timestamp with time zone,text)"}
+"""These run as the owner."""
 WRITERS_COLUMNS = {
     "sink", "kind", "key", "payload", "body", "headers", "message_id", "run_at", "max_attempts", "dedupe_key",
+    "expires_at", "on_duplicate", "max_wait",
 }  # fmt: skip
 
 
@@ -77,7 +81,7 @@ def test_who_may_call_what(world: World) -> None:
     assert {name for name, role in rows if name in trigger} == WRITERS_MAY_ATTACH
     assert {role for _, role in rows} == {"public", "relay_writer", "relay_worker"}
     definers = names(world, f"select f.name from ({FUNCTION}) f where f.prosecdef")
-    assert {name for name, role in rows if name in definers and role != "relay_worker"} == set()
+    assert {name for name, role in rows if name in definers and role != "relay_worker"} == WRITERS_MAY_CALL
 
 
 def test_who_may_do_what_to_tables(world: World) -> None:

@@ -1,4 +1,4 @@
-"""The options that choose dead messages."""
+"""The options that choose dead messages, and those of all commands that list or change many messages."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from relay.commands.parameters import moment, stacked
+from relay.commands.parameters import moment, reason, stacked
 from relay.errors import UsageError
 from relay.tables import cut
 
 if TYPE_CHECKING:
     from relay.admin.dead import Filters
     from relay.database.connection import Database
+
+LINES = 100
+"""Of a list, by default."""
 
 
 class MessageId(click.ParamType[int]):
@@ -40,7 +43,23 @@ filters = stacked(
     click.option("--error", metavar="TEXT", help="Whose error contains this text."),
     click.option("--since", type=moment, metavar="TIME", help="Dead since: 2h (ago), or 2026-01-31T12:00:00Z."),
     click.option("--until", type=moment, metavar="TIME", help="Dead before, written in the same ways."),
+    click.option("--expired/--not-expired", default=None, help="Only those whose expires_at had passed; only others."),
     click.option("--all", "everything", is_flag=True, help="All of them."),
+)
+
+pages = stacked(
+    click.option(
+        "--limit", type=click.IntRange(1), help=f"At most so many. Default: {LINES}; with --all or --json: no limit."
+    ),
+    click.option("--after", type=ID, default=0, help="Only ids above this one: the next page.", metavar="ID"),
+    click.option("--json", "as_json", is_flag=True, help="One JSON document: a list."),
+)
+
+changes = stacked(
+    reason(),
+    click.option("--yes", is_flag=True, help="Do not ask."),
+    click.option("--dry-run", is_flag=True, help="Only say how many."),
+    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
 )
 
 

@@ -9,8 +9,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.common import confirm, database_of, print_json
-from relay.commands.dead.choosing import asked_of, filters
-from relay.commands.parameters import reason, stacked
+from relay.commands.dead.choosing import asked_of, changes, filters
 from relay.errors import RelayError, UsageError
 from relay.tables import counted, progress, shown, shown_key
 
@@ -21,19 +20,12 @@ if TYPE_CHECKING:
 LOOK_EVERY_S = 0.5
 LINES = 20
 
-_changes = stacked(
-    reason(),
-    click.option("--yes", is_flag=True, help="Do not ask."),
-    click.option("--dry-run", is_flag=True, help="Only say how many."),
-    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
-)
-
 
 @click.command()
 @filters
 @click.option("--again", is_flag=True, help="As new messages: a broker that has the old ones takes a second copy.")
 @click.option("--wait", is_flag=True, help="Until they have left the queue, and say what became of them.")
-@_changes
+@changes
 @click.pass_obj
 def requeue(
     options: Globals, /, yes: bool, dry_run: bool, as_json: bool, again: bool, wait: bool, **asked: Any
@@ -81,7 +73,7 @@ def requeue(
 
 @click.command()
 @filters
-@_changes
+@changes
 @click.pass_obj
 def discard(options: Globals, /, yes: bool, dry_run: bool, as_json: bool, **asked: Any) -> None:
     """Delete dead messages for good. A key that one of them blocks goes on waiting until it is released."""

@@ -5,24 +5,25 @@ from __future__ import annotations
 import json
 import sys
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Iterable, Mapping
+from datetime import datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
 
 import click
 
 from relay.commands import Globals
 from relay.commands.common import database_of, print_json
-from relay.commands.dead.choosing import ID, asked_of, filters
+from relay.commands.dead.choosing import ID, LINES, asked_of, filters, pages
 from relay.commands.dead.requeue import discard, requeue
 from relay.errors import RelayError
 from relay.tables import cut, one_line, print_table, shown, timestamp
 
 if TYPE_CHECKING:
-    from relay.admin.dead import DeadMessage, Details
+    from relay.admin.dead import DeadMessage
 
 TITLES = ("ID", "SINK", "KIND", "KEY", "ATTEMPTS", "DIED AT", "ERROR")
-LINES = 100
 LONGEST_TEXT, LONGEST_ERROR = 100, 500
 """Characters of a cell in the list."""
 LONGEST_FACT = 2000
@@ -36,22 +37,20 @@ def dead() -> None:
 
 @dead.command("list")
 @filters
-@click.option(
-    "--limit", type=click.IntRange(1), help=f"At most so many. Default: {LINES}; with --all or --json: no limit."
-)
-@click.option("--after", type=ID, default=0, help="Only ids above this one: the next page.", metavar="ID")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
+@pages
 @click.pass_obj
 def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, everything: bool, **asked: Any) -> None:
     """List dead messages in the order of their ids."""
-    from relay.admin.dead import pages
+    from relay.admin import dead
 
     if limit is None and not (everything or as_json):
         limit = LINES
     with database_of(options, "relay dead list") as (database, settings):
-        messages = (message for page in pages(database, asked_of(database, **asked), after=after) for message in page)
+        messages = (
+            message for page in dead.pages(database, asked_of(database, **asked), after=after) for message in page
+        )
         if as_json:
-            _stream_json(islice(messages, limit))
+            stream_json(message._asdict() for message in islice(messages, limit))
             return
         rows = list(islice(messages, limit))
         more = next(messages, None) is not None
@@ -78,10 +77,14 @@ def show(options: Globals, id: int, payload: bool, as_json: bool) -> None:
         found = find(database, id, payload=payload)
     if found is None:
         raise RelayError(f"no dead message has the id {id}: it was requeued or discarded, or never was one")
-    facts = _facts(*found, payload=payload)
-    if as_json:
-        print_json(facts)
-        return
+    message, details = found
+    absent = {name for name in ("payload", "body") if getattr(details, name) is None}
+    facts = {name: value for name, value in (message._asdict() | details._asdict()).items() if name not in absent}
+    (print_json if as_json else print_facts)(plain(facts))
+
+
+def print_facts(facts: Mapping[str, Any]) -> None:
+    """Print a line for each fact of a message, and for each item of a list."""
     width = max(map(len, facts))
     for name, value in facts.items():
         whole = name in ("payload", "body")
@@ -102,27 +105,29 @@ def _beginning(text: str) -> str:
     return shown(text) if rest <= 0 else f"{shown(text[:LONGEST_FACT])}… ({rest:,} more characters: --json)"
 
 
-def _stream_json(messages: Iterator[DeadMessage]) -> None:
-    """A list that may be longer than what fits into memory."""
+def stream_json(messages: Iterable[Mapping[str, Any]]) -> None:
+    """Print a list that may be longer than what fits into memory."""
     separator = "[\n"
     for message in messages:
-        sys.stdout.write(separator + json.dumps(_summary(message), ensure_ascii=False, default=str))
+        sys.stdout.write(separator + json.dumps(plain(message), ensure_ascii=False))
         separator = ",\n"
     sys.stdout.write("[]\n" if separator == "[\n" else "\n]\n")
 
 
-def _summary(message: DeadMessage) -> dict[str, Any]:
-    times = {"created_at": message.created_at.isoformat(), "died_at": message.died_at.isoformat()}
-    return {**message._asdict(), **times}
+def plain(facts: Mapping[str, Any]) -> dict[str, Any]:
+    """The facts of a message as JSON has them: times in ISO 8601, ids as text, bytes in base64."""
+    return {name: _plain(value) for name, value in facts.items()}
 
 
-def _facts(message: DeadMessage, details: Details, *, payload: bool) -> dict[str, Any]:
-    facts = {**_summary(message), **details._asdict()}
-    facts["message_id"] = str(message.message_id)
-    facts["prior_tokens"] = [str(token) for token in details.prior_tokens]
-    del facts["payload"], facts["body"]
-    if payload and details.payload is not None:
-        facts["payload"] = details.payload
-    elif payload:
-        facts["body"] = b64encode(details.body or b"").decode()
-    return facts
+def _plain(value: Any) -> Any:
+    match value:
+        case datetime():
+            return value.isoformat()
+        case UUID():
+            return str(value)
+        case bytes():
+            return b64encode(value).decode()
+        case list():
+            return [_plain(item) for item in value]
+        case _:
+            return value

@@ -7,10 +7,10 @@ with batch as (
      for update
 ), moved as (
   insert into relay.outbox (id, kind, key, payload, body, headers, message_id, run_at, due_at, attempts, max_attempts,
-                            dedupe_key, prior_tokens, last_error, past_errors, created_at)
+                            dedupe_key, prior_tokens, last_error, past_errors, created_at, expires_at, on_duplicate, max_wait)
   overriding system value
   select id, kind, key, payload, body, headers, message_id, run_at, coalesce(due_at, created_at), attempts, max_attempts,
-         dedupe_key, prior_tokens, last_error, past_errors, created_at
+         dedupe_key, prior_tokens, last_error, past_errors, created_at, expires_at, on_duplicate, max_wait
     from batch
    order by id
       on conflict do nothing

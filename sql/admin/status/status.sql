@@ -8,15 +8,16 @@ with ready as (
     from (select sink, (last_error is null)::int as later, (last_error is not null)::int as retrying, 0 as held, 0 as keys
             from relay.outbox where run_at < 'infinity'
           union all
-          select sink, 0, 0, (destination is not null)::int, (destination is null)::int
-            from relay.outbox where run_at = 'infinity') later
+          select sink, 0, 0, (state = 'held')::int, (state = 'keys')::int
+            from relay.messages where run_at = 'infinity') later
    group by sink
 ), claimed as (
   select sink, sum(cardinality(ids)) as messages from relay.claims group by sink
 ), held as materialized (
   select array(select unnest(ids) from relay.claims) as ids
 ), dead as (
-  select sink, count(*) as messages from relay.dead group by sink
+  select sink, count(*) as messages, (select count(*) from relay.dead e where e.sink = d.sink and e.expired) as expired
+    from relay.dead d group by sink
 ), names as (
   select name, shards, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end
            as paused_reason, true as known
@@ -33,7 +34,7 @@ select names.name,
        greatest(coalesce(ready.messages, 0) - coalesce(claimed.messages, 0), 0)::bigint,
        coalesce(scheduled.messages, 0),
        coalesce(claimed.messages, 0)::bigint,
-       coalesce(dead.messages, 0),
+       coalesce(dead.messages - dead.expired, 0),
        (select extract(epoch from clock_timestamp() - min(first.due_at))::float8
           from generate_series(0, greatest(names.shards - 1, 0)) as slice (shard)
          cross join lateral (
@@ -52,7 +53,8 @@ select names.name,
                 where r.sinks is null or r.sinks -> names.name -> 'waits' = 'null'),
        coalesce(scheduled.later, 0)::bigint, coalesce(scheduled.retrying, 0)::bigint, coalesce(scheduled.held, 0)::bigint,
        coalesce(scheduled.keys, 0)::bigint,
-       (select extract(epoch from clock_timestamp() - s.paused_at)::float8 from relay.sinks s where s.name = names.name)
+       (select extract(epoch from clock_timestamp() - s.paused_at)::float8 from relay.sinks s where s.name = names.name),
+       coalesce(dead.expired, 0)
   from names
   left join ready on ready.sink = names.name
   left join scheduled on scheduled.sink = names.name

@@ -469,10 +469,8 @@ def test_what_waits_is_let_go_though_somebody_changes_it_just_then(ordered: Make
         editor.execute(
             "update relay.outbox set headers = '{}' where id = any(%s)", [ids if edited == "all" else ids[:1]]
         )
-        thread = threading.Thread(target=sink.upkeep)
-        thread.start()
-        wait_until(lambda: sink.sql("select pid from pg_locks where not granted"), what="the relay waiting for the row")
-        editor.commit()
-        thread.join()
+        sink.upkeep()
+        assert sink.round(worker) is None
+        assert sink.count("stuck_keys", "retry_at < now() + interval '2 seconds'") == 1
     sink.drain(worker)
     assert sink.keys(key="k") == ids

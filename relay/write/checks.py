@@ -1,0 +1,129 @@
+"""The fields of a message, each checked and made what every driver can pass. All raise `InvalidMessage`, which names
+the field by its `path`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+from uuid import UUID, uuid4
+
+from relay.errors import InvalidMessage
+from relay.write.json_text import check_text, json_text
+
+_SINKS: Final = re.compile(r"[a-z0-9_-]{1,63}(,[a-z0-9_-]{1,63})*")
+_LONGEST_SINKS: Final = 1024
+_LONGEST_DELAY: Final = timedelta(days=36_525)
+_MAX_INTEGER: Final = 2**31 - 1
+
+
+def text_of(value: Any, path: str) -> str | None:
+    if value is None:
+        return None
+    if not isinstance(value, str):
+        raise InvalidMessage(f"{path}: expected text, got {type(value).__name__}")
+    check_text(value, path)
+    # Not str(value): an enum that is text as well would answer its name.
+    return str.__str__(value)
+
+
+def kind_of(value: Any, path: str) -> str:
+    kind = text_of(value, path)
+    if kind is None or not 1 <= len(kind) <= 255:
+        got = "None" if kind is None else f"{len(kind)}"
+        raise InvalidMessage(f"{path}: expected text of 1 to 255 characters, got {got}")
+    return kind
+
+
+def dedupe_key_of(value: Any, path: str) -> str | None:
+    key = text_of(value, path)
+    if key is not None and len(key.encode()) > 1024:
+        raise InvalidMessage(f"{path}: expected at most 1024 bytes, got {len(key.encode())}")
+    return key
+
+
+def sink_of(value: Any, path: str) -> str | None:
+    """One sink, or several with commas between them, as in SQL."""
+    sinks = text_of(value, path)
+    if sinks is None:
+        return None
+    names = sinks.split(",")
+    if not _SINKS.fullmatch(sinks) or len(sinks) > _LONGEST_SINKS or len(set(names)) < len(names):
+        raise InvalidMessage(
+            f"{path}: expected a sink's name (1 to 63 of a-z, 0-9, _, -), or several with commas between them, each "
+            f"once and {_LONGEST_SINKS} characters in all, got something else"
+        )
+    return sinks
+
+
+def headers_of(value: Any, path: str) -> str | None:
+    if value is None:
+        return None
+    if not isinstance(value, Mapping) or not all(isinstance(name, str) for name in value):
+        raise InvalidMessage(f"{path}: expected a mapping with text as names, got {type(value).__name__}")
+    return json_text(dict(value), path)
+
+
+def message_id_of(value: Any, path: str) -> str:
+    if value is None:
+        return str(uuid4())
+    try:
+        return str(value if isinstance(value, UUID) else UUID(value))
+    except (ValueError, AttributeError, TypeError) as error:
+        raise InvalidMessage(f"{path}: expected a UUID, got a {type(value).__name__} that is none") from error
+
+
+def attempts_of(value: Any, path: str) -> int | None:
+    if value is None:
+        return None
+    if isinstance(value, int) and not isinstance(value, bool) and 1 <= value <= _MAX_INTEGER:
+        return int(value)
+    # Python refuses to write integers of thousands of digits, and whatever else it is may be as long.
+    got = str(value) if isinstance(value, (int, float)) and abs(value) < 2**63 else f"another {type(value).__name__}"
+    raise InvalidMessage(f"{path}: expected a whole number from 1 to {_MAX_INTEGER}, got {got}")
+
+
+def time_of(value: Any, path: str) -> tuple[str | None, float | None]:
+    """A point in time as text, or a delay in seconds, which the database adds to its own clock."""
+    if value is None:
+        return None, None
+    if isinstance(value, timedelta):
+        if abs(value) > _LONGEST_DELAY:
+            raise InvalidMessage(f"{path}: expected at most {_LONGEST_DELAY.days} days, got {value.days}")
+        return None, value.total_seconds()
+    if not isinstance(value, datetime):
+        raise InvalidMessage(f"{path}: expected a timedelta or a datetime with a time zone, got {type(value).__name__}")
+    if value.utcoffset() is None:
+        raise InvalidMessage(
+            f"{path}: expected a datetime with a time zone, got one without: whose clock it means cannot be known. "
+            "Use datetime.now(UTC), or a timedelta, which the database adds to its own clock"
+        )
+    try:
+        return value.astimezone(UTC).isoformat(), None
+    except OverflowError as error:
+        raise InvalidMessage(f"{path}: expected a time in the years 1 to 9999, got one outside in UTC") from error
+
+
+def on_duplicate_of(value: Any, dedupe_key: str | None, path: str) -> str | None:
+    rule = text_of(value, path)
+    if rule not in (None, "keep", "replace", "debounce"):
+        raise InvalidMessage(f'{path}: expected "keep", "replace" or "debounce", got another text')
+    if rule is not None and dedupe_key is None:
+        raise InvalidMessage(f"{path}: expected a dedupe_key with it, got none")
+    return rule
+
+
+def max_wait_of(value: Any, on_duplicate: str | None, run_at: Any, path: str) -> float | None:
+    """In seconds. `path` is that of the message."""
+    if on_duplicate != "debounce":
+        if value is not None:
+            raise InvalidMessage(f'{path}max_wait: expected it with on_duplicate="debounce" only, got it without')
+        return None
+    if run_at is None:
+        raise InvalidMessage(f'{path}run_at: expected the end of the quiet time with on_duplicate="debounce", got None')
+    if not isinstance(value, timedelta) or not timedelta(0) <= value <= _LONGEST_DELAY:
+        got = value if isinstance(value, timedelta) else type(value).__name__
+        raise InvalidMessage(f"{path}max_wait: expected a timedelta of 0 to {_LONGEST_DELAY.days} days, got {got}")
+    return value.total_seconds()

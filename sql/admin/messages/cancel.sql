@@ -1,0 +1,1 @@
+delete from relay.outbox where ctid = any(%(ctids)s)

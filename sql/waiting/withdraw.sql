@@ -1,0 +1,1 @@
+select relay.withdraw(%(ctids)s)
