@@ -19,6 +19,7 @@ NAMES = (
     "verify",
     "history",
     "adopt",
+    "window",
 )
 
 
