@@ -19,7 +19,8 @@ from tests.servers.postgres import migrate, new_cluster, new_database
 
 LOADS = ("full_speed", "shared", "steady")
 AT_ONCE = 10
-"""Jobs of one claim in PgQueuer, pg-boss and River, for their CPU time. For a p99 all claim one: more samples."""
+"""Jobs of one claim in PgQueuer, pg-boss and River, for their CPU time. For a p99 they claim one, which gives more
+samples; pg-boss claims two, as with one it pauses after each job."""
 
 
 def main() -> None:
@@ -43,7 +44,7 @@ def main() -> None:
 
 def measure(report: Report, postgres: str, server: Server, library: str, asked: Namespace) -> None:
     with program_of(library) as program, new_database(postgres) as url:
-        application = Application(library, url, program, 1)
+        application = Application(library, url, program, 2 if library == "pgboss" else 1)
         fill(application, asked.jobs)
         native = Trial(postgres, server, replace(application, at_once=AT_ONCE), asked.jobs, asked.rate).native_cpu()
         report.add(f"{library}: native claim and completion, server CPU", native * 1e6, "µs/job")
