@@ -20,7 +20,7 @@ from relay.statements import statement
 from relay.tables import one_line
 
 PATIENCE_S: Final = 10.0
-FEWER: Final = "idle native workers take most jobs before a relay sees them, so fewer jobs move than the share says"
+FEWER: Final = "idle native workers take jobs before a relay sees them, so far fewer jobs can move than the share says"
 
 
 def turn_on(database: Database, adoption: AdoptionSettings, say: Say) -> None:
