@@ -20,6 +20,7 @@ NAMES = (
     "history",
     "adopt",
     "window",
+    "hold",
 )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from tests.crash.brokers import Copy
-from tests.model import audit, duplicates, replays
+from tests.model import audit, duplicates, replays, waiting
 from tests.model.audit import Committed
 from tests.model.sinks import SEEDED, Destination, source_of
 from tests.model.world import World
@@ -18,7 +18,7 @@ from tests.model.writers import SHARED
 
 INVARIANTS = (
     "lost", "ghosts", "out of order", "second copies", "duplicates", "dead without reason", "stranded", "status untrue",
-    "crashed", "window exceeded", "replays",
+    "crashed", "window exceeded", "replays", "cancelled and sent", "held and sent", "expiry",
 )  # fmt: skip
 SHOWN = 20
 FORGOTTEN_S = 40.0
@@ -42,10 +42,11 @@ class Violation:
 def check(world: World, drained: bool) -> Iterator[Violation]:
     """Look at everything. The relays have stopped writing, or never will."""
     committed = audit.read(world.url)
+    changed = waiting.read(world.url) if "waiting" in world.plan.parts else waiting.Changed()
     if not drained:
         yield from _stranded(world)
     for sink in world.sinks:
-        yield from _check_sink(world, sink, committed[sink.name])
+        yield from _check_sink(world, sink, committed[sink.name], changed)
     if wrong := list(duplicates.wrong(world.url, world.plan.sinks)):
         yield Violation("duplicates", "dedupe_key", tuple(wrong))
     if too_deep := tuple(world.consumers.wrong()):
@@ -62,7 +63,7 @@ def _check_history(world: World, committed: Committed) -> Iterator[Violation]:
     """A sink that was seeded is held to all that its source was promised."""
     source = source_of(world.sinks)
     if (world.folder / SEEDED).exists():
-        yield from _check_sink(world, source.seeded(), committed)
+        yield from _check_sink(world, source.seeded(), committed, waiting.Changed())
 
     def overtaken(copies: list[Copy]) -> set[int]:
         return set(_overtaken(copies, committed.unordered, committed.ids, source.strict)) if source.ordered else set()
@@ -71,19 +72,22 @@ def _check_history(world: World, committed: Committed) -> Iterator[Violation]:
         yield Violation("replays", source.name, wrong)
 
 
-def _check_sink(world: World, sink: Destination, committed: Committed) -> Iterator[Violation]:
+def _check_sink(world: World, sink: Destination, committed: Committed, changed: waiting.Changed) -> Iterator[Violation]:
     held = list(sink.held())
     (world.folder / f"held-{sink.name}").write_text("".join(f"{copy.number} {copy.key}\n" for copy in held))
     copies = Counter(copy.number for copy in held)
     left = {number for (number,) in world.sql(LEFT, sink.name, sink.name)}
-    dead = dict(world.sql("select (payload ->> 0)::bigint, error from relay.dead where sink = %s", sink.name))
+    dead = dict(world.sql(DEAD, sink.name))
 
     def found(invariant: str, numbers: set[int], note: dict[int, str] | None = None) -> Iterator[Violation]:
         if numbers:
             what = ((number, f"id {committed.ids.get(number)}", (note or {}).get(number)) for number in sorted(numbers))
             yield Violation(invariant, sink.name, tuple(what))
 
-    yield from found("lost", committed.ids.keys() - copies.keys() - left - world.discarded(sink.name, committed.died))
+    excused = left | world.discarded(sink.name, committed.died) | changed.excused(sink.name)
+    yield from found("lost", committed.ids.keys() - copies.keys() - excused)
+    for invariant, numbers in changed.wrong(sink.name, copies, committed.died, exact=sink.exact):
+        yield from found(invariant, numbers)
     yield from found("ghosts", copies.keys() - committed.ids.keys())
     if not sink.may_die:
         yield from found("dead without reason", {*dead}, dead)
@@ -91,12 +95,14 @@ def _check_sink(world: World, sink: Destination, committed: Committed) -> Iterat
         yield from found("second copies", {number for number, count in copies.items() if count > 1})
     if sink.ordered:
         passed_over = committed.unordered | (set() if sink.blocks and not world.released(sink.name) else committed.died)
+        passed_over |= changed.unordered(sink.name)
         overtaken = set(_overtaken(held, passed_over, committed.ids, sink.strict))
         if sink.strict:
             overtaken |= set(_overtaken(held, passed_over, committed.times, shared=True))
         yield from found("out of order", overtaken)
 
 
+DEAD = "select (payload ->> 0)::bigint, error from relay.dead where sink = %s and not expired"
 LEFT = """
 select (payload ->> 0)::bigint from relay.outbox where sink = %s
 union all select (payload ->> 0)::bigint from relay.dead where sink = %s
@@ -156,7 +162,7 @@ def _untrue(world: World) -> Iterator[str]:
         return
     said = json.loads(done.stdout)["sinks"]
     for name, dead, live, paused in world.sql(
-        "select name, (select count(*) from relay.dead d where d.sink = s.name),"
+        "select name, (select count(*) from relay.dead d where d.sink = s.name and not d.expired),"
         " (select count(*) from relay.outbox o where o.sink = s.name), paused_reason from relay.sinks s"
     ):
         has = said.get(name, {})

@@ -15,7 +15,7 @@ import psycopg
 UNROUTED = "unrouted"
 LIVES = """
 select what, sink, dedupe_key, id, number, xact::text::bigint from public.model_audit
- where dedupe_key is not null and what <> 'dead' order by at
+ where dedupe_key like 'job-%' and what <> 'dead' order by at
 """
 ANSWERS = """
 select number, kind, dedupe_key, before::text, answer is null, after::text, xact::text::bigint

@@ -26,11 +26,13 @@ PARTS: Mapping[str, frozenset[str]] = {
     "duplicates": frozenset(),
     "shared keys": frozenset({"stream_strict"}),
     "pooler": frozenset(),
+    "waiting": frozenset(),
     "window": frozenset({"jobs", "jobs_keys"}),
     "history": frozenset({"stream", "stream_keys", "stream_strict", "jobs", "jobs_keys"}),
 }
 """What a world may have besides: messages with a dedupe_key; keys that all writers write; a pooler in transaction mode
-before the database of some relays; a window before slow consumers; a history, and replays of it. Each with the
+before the database of some relays; messages that are changed while they wait;
+a window before slow consumers; a history, and replays of it. Each with the
 sinks of which it needs one; none: it fits any."""
 MOST_DEFAULTS = 3
 MOST_SINKS = 4
@@ -106,6 +108,9 @@ def make_plan(
     names = sorted(chance.sample(list(DEFAULTS), chance.randint(0, MOST_DEFAULTS)))
     fitting = {name: PARTS[name] for name in parts}
     there = frozenset(name for name in _fitting(fitting, {*chosen}) if chance.random() < 0.5)
+    if {"history", "waiting"} <= there:
+        # What is promised of a replay counts on every message arriving.
+        there -= {chance.choice(("history", "waiting"))}
     relays = [_settings(chance) for _ in range(chance.randint(*RELAYS))]
     ways = chance.choices(list(WAYS), list(WAYS.values()), k=len(relays))
     return Plan(

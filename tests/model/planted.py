@@ -42,6 +42,9 @@ END_ANY = """\
             conn.execute(anybody, [claim.sink, claim.ids])
 """
 
+WAITING = "sql/migrations/0016_waiting.sql"
+CLAIMS = ("claim_rows", "read_shards", "read_small_shards")
+
 PLANTS: Mapping[str, Plant] = {
     "settle without token": Plant(
         [
@@ -114,7 +117,7 @@ PLANTS: Mapping[str, Plant] = {
     "duplicate of the dead": Plant(
         [
             (
-                "sql/migrations/0016_waiting.sql",
+                WAITING,
                 "continue when exists (select from relay.outbox o",
                 "continue when exists (select from relay.dead o",
             )
@@ -123,6 +126,37 @@ PLANTS: Mapping[str, Plant] = {
         ("local_threads", "local_processes"),
         ("look",),
         parts=("duplicates",),
+    ),
+    "cancel without a look at claims": Plant(
+        [(WAITING, "or cardinality(relay.unclaimed(v_places, true)) < cardinality(v_places)", "")],
+        frozenset({"cancelled and sent"}),
+        ("stream", "jobs_keys"),
+        ("freeze redis", "look"),
+        parts=("waiting",),
+    ),
+    "hold only at the command": Plant(
+        [(f"sql/claims/{file}.sql", "when exists (table holds)", "when false") for file in CLAIMS],
+        frozenset({"held and sent"}),
+        ("stream", "jobs_keys"),
+        ("hold",),
+        parts=("waiting",),
+    ),
+    "expiry only by the sweep": Plant(
+        [(f"sql/claims/{file}.sql", "expires_at <= statement_timestamp()", "id < 0") for file in CLAIMS],
+        frozenset({"expiry"}),
+        ("stream", "jobs_keys"),
+        ("look",),
+        parts=("waiting",),
+    ),
+    "merge with a claimed message": Plant(
+        [
+            (WAITING, "v_old := relay.unclaimed(v_old, false);", "null;"),
+            (WAITING, "not relay.is_claimed(live.sink, live.id)", "true"),
+        ],
+        frozenset({"lost"}),
+        ("stream", "jobs"),
+        ("freeze redis", "look"),
+        parts=("waiting",),
     ),
     "window forgets claims": Plant(
         [("sql/pace/begin_read.sql", "coalesce(sum(cardinality(c.ids)), 0)", "0 * count(*)")],

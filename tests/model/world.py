@@ -21,7 +21,7 @@ import psycopg
 from psycopg.sql import SQL, Identifier, Literal
 
 from tests.crash.relays import Launch, Relays
-from tests.model import audit, jobs
+from tests.model import audit, jobs, waiting
 from tests.model.files import configure
 from tests.model.plan import Plan
 from tests.model.sinks import SINKS, Destination
@@ -194,6 +194,8 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iter
         path = os.pathsep.join(map(str, [*([tree] if tree else []), RESOLVER, ROOT]))
         migrate(url, PYTHONPATH=path)
         audit.install(url)
+        if "waiting" in plan.parts:
+            waiting.install(url)
         _set_defaults(url, plan)
         pooler = _pooler(url)
         stack.callback(pooler.stop)

@@ -17,6 +17,7 @@ from typing import Any, Self
 
 import psycopg
 
+from tests.model import waiting
 from tests.model.plan import Plan
 
 WRITERS = 4
@@ -53,6 +54,7 @@ class Writers:
         self._url = url
         self._plan = plan
         self._numbers = itertools.count(1)
+        self._changers = [waiting.Changer(random.Random(plan.writers - 1 - number)) for number in range(WRITERS)]
         self._stop = threading.Event()
         self._failures: list[BaseException] = []
         self._threads = [threading.Thread(target=self._run, args=(number,)) for number in range(WRITERS)]
@@ -100,7 +102,10 @@ class Writers:
         late = chance.uniform(*LATE_S) * (not self.brief)
         # One of them: two transactions that lock the same keys in different orders would be in each other's way.
         shared = f"{SHARED}{chance.randrange(SHARED_KEYS)}"
-        conn.execute("begin")
+        changes = "waiting" in self._plan.parts
+        conn.execute("begin isolation level read committed" if changes else "begin")
+        if changes:
+            self._changers[writer].change(conn)
         for number in range(count):
             if fate == "savepoint" and number == count // 2:
                 conn.execute("savepoint half")
@@ -126,6 +131,9 @@ class Writers:
         kind = "all" if chance.random() < 0.3 else f"to.{chance.choice(self._plan.sinks)}"
         if "shared keys" in self._plan.parts and chance.random() < 0.2:
             key, kind = shared, chance.choice(["all", *(f"to.{sink}" for sink in self._plan.sinks if "strict" in sink)])
+        if "waiting" in self._plan.parts and chance.random() < waiting.SHARE:
+            self._changers[writer].write(conn, number, kind, key)
+            return
         job = "duplicates" in self._plan.parts and chance.random() < DUPLICATES
         # What waits for its time, or is dead, meets others that come.
         payload = json.dumps(

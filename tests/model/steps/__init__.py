@@ -32,6 +32,7 @@ SENTINEL = _sinks("sentinel")
 KAFKA = _sinks("kafka")
 SQS = _sinks("sqs")
 POOLER = frozenset({"pooler"})
+WAITING = frozenset({"waiting"})
 ORDERED = frozenset(SINKS) - {"stream", "jobs", "local_threads", "local_processes", "slots", "sqs"}
 
 STEPS: Mapping[str, Step] = {
@@ -64,6 +65,8 @@ STEPS: Mapping[str, Step] = {
     "discard": Step(commands.discard, LOCAL),
     "release": Step(commands.release, ORDERED),
     "pause": Step(commands.pause),
+    "hold": Step(commands.hold, WAITING),
+    "change messages": Step(commands.change_messages, WAITING),
     "reshard": Step(commands.reshard, ORDERED),
     "apply": Step(commands.apply),
     "rewrite": Step(commands.rewrite),

@@ -11,6 +11,7 @@ import psycopg
 from tests.model.files import configure
 from tests.model.sinks import Destination
 from tests.model.world import World
+from tests.model.writers import KEYS, WRITERS
 
 TABLES = ("relay.outbox", "relay.outbox", "relay.claims", "relay.dead", "relay.stuck_keys")
 LOCK_S = 5
@@ -60,6 +61,31 @@ def pause(world: World, chance: random.Random) -> None:
             world.command("resume", sink)
 
     world.operate(paused)
+
+
+def hold(world: World, chance: random.Random) -> None:
+    """For a while: until it ends by itself, or is released."""
+    which, seconds, timed = _some_messages(world, chance), chance.uniform(2.0, 8.0), chance.random() < 0.3
+
+    def held() -> None:
+        done = world.command("hold", *which, "--reason", "a test", "--json", *(["--for", f"{seconds:.1f}s"] * timed))
+        if done.returncode == 0 and not timed:
+            world.halt(seconds)
+            world.command("release-hold", str(json.loads(done.stdout)["hold"]))
+
+    world.operate(held)
+
+
+def change_messages(world: World, chance: random.Random) -> None:
+    change = chance.choice((["cancel"], ["cancel"], ["delay", "--until", "2s"], ["now"]))
+    which = _some_messages(world, chance)
+    world.operate(lambda: world.command("messages", *change, *which, "--yes"))
+
+
+def _some_messages(world: World, chance: random.Random) -> list[str]:
+    sink = chance.choice(world.sinks).name
+    key = f"{chance.randrange(WRITERS)}-{chance.randrange(KEYS)}"
+    return chance.choice((["--kind", f"to.{sink}"], ["--kind", "all", "--sink", sink], ["--key", key]))
 
 
 def reshard(world: World, chance: random.Random) -> None:
@@ -154,4 +180,6 @@ def finish(world: World) -> None:
                 take_up(world, sink)
             if paused:
                 world.command("resume", sink.name)
+    if "waiting" in world.plan.parts:
+        world.command("release-hold", "--all")
     world.command("apply")
