@@ -80,9 +80,9 @@ def new_table(titles: Sequence[str]) -> Table:
 
 
 @contextmanager
-def progress(what: str, total: int) -> Iterator[Callable[[int], None]]:
+def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
     """Show a bar on a terminal, now and then a line elsewhere, on standard error; gives a function to call with how
-    many more are done."""
+    many more are done. `total`: None if it is not known."""
     if not sys.stderr.isatty():
         yield _lines(what, total)
         return
@@ -96,7 +96,7 @@ def progress(what: str, total: int) -> Iterator[Callable[[int], None]]:
         yield lambda more: bar.advance(task, more)
 
 
-def _lines(what: str, total: int) -> Callable[[int], None]:
+def _lines(what: str, total: int | None) -> Callable[[int], None]:
     done = 0
     said = time.monotonic()
 
@@ -104,7 +104,7 @@ def _lines(what: str, total: int) -> Callable[[int], None]:
         nonlocal done, said
         done += more
         if time.monotonic() - said >= EVERY_S:
-            click.echo(f"{what}: {done:,} of {total:,}", err=True)
+            click.echo(f"{what}: {done:,}" + ("" if total is None else f" of {total:,}"), err=True)
             said = time.monotonic()
 
     return advance

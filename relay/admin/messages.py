@@ -30,6 +30,8 @@ from relay.statements import statement
 BATCH_MESSAGES = 1000
 PAGE_MESSAGES = 100_000
 """So many are found at once: each search reads all messages that are not ready."""
+GROWTH = 10
+"""From page to page. The first ones are small: relays are about to send these messages."""
 TRIES = 4
 """For a message that was locked or rewritten when its turn came."""
 RETRY_S = 0.1
@@ -118,6 +120,11 @@ def count(database: Database, filters: Filters) -> tuple[int, Filters]:
     return messages, replace(filters, last=last)
 
 
+def written_by_now(database: Database, filters: Filters) -> Filters:
+    """As the filters of `count`, without counting."""
+    return replace(filters, last=database.query(statement("claims/last_id"))[0][0])
+
+
 def listed(database: Database, filters: Filters, *, after: int = 0, limit: int | None = None) -> Iterator[LiveMessage]:
     """Those of an id above `after`, in id order. One that is rewritten at this moment may be missing.
 
@@ -150,7 +157,7 @@ def change(database: Database, filters: Filters, what: Change) -> Iterator[Count
     Raises:
         DatabaseUnavailable, RelayError: as `Database.query`.
     """
-    for page in _pages(database, filters, 0, PAGE_MESSAGES):
+    for page in _pages(database, filters, 0, min(GROWTH * BATCH_MESSAGES, PAGE_MESSAGES)):
         for tried in range(1, TRIES + 1):
             missed: list[int] = []
             for batch in _batches(page):
@@ -197,7 +204,7 @@ def _pages(database: Database, filters: Filters, after: int, messages: int) -> I
         yield {id: ctid for id, ctid, *_ in rows}
         if len(rows) < messages:
             return
-        after = rows[-1][0]
+        after, messages = rows[-1][0], min(GROWTH * messages, PAGE_MESSAGES)
 
 
 def _find(database: Database, filters: Filters, *, count: bool = False, **page: int) -> list[tuple[Any, ...]]:

@@ -32,7 +32,7 @@ class Trace:
     """The number of the replay that wrote it again."""
     transaction: int | None
     """The one that wrote it; known until the relay changes the row."""
-    state: Literal["ready", "claimed", "scheduled", "waiting", "dead", "delivered"]
+    state: Literal["ready", "claimed", "scheduled", "waiting", "dead", "expired", "delivered"]
     at: datetime | None
     """When it is due, died or was delivered."""
     claimed_at: datetime | None

@@ -148,21 +148,24 @@ def _change(
     Raises:
         RelayError: messages were named by id or dedupe_key, and not all of them were changed.
     """
-    from relay.admin.messages import change, count
+    from relay.admin.messages import change, count, written_by_now
 
     verb, done = verbs
-    matched, chosen = count(database, _chosen(database, **asked))
+    chosen = _chosen(database, **asked)
+    # Relays go on during a count, so there is none if nobody is asked.
+    total, chosen = (None, written_by_now(database, chosen)) if yes and not dry_run else count(database, chosen)
     missing = _missing(database, chosen)
-    if matched and not (yes or dry_run):
-        confirm(f"{verb.capitalize()} {counted(matched, 'message')}?")
+    if total and not dry_run:
+        confirm(f"{verb.capitalize()} {counted(total, 'message')}?")
     fates: Counter[Fate] = Counter()
-    if matched and not dry_run:
-        with progress(done, matched) as advance:
+    if not dry_run:
+        with progress(done, total) as advance:
             for batch in change(database, chosen, what):
                 fates += batch
                 advance(batch.total())
-        # What a relay sent before its page was found.
-        fates["too_late"] += max(matched - fates.total(), 0)
+        # What a relay sent between the count and the change.
+        fates["too_late"] += max((total or 0) - fates.total(), 0)
+    matched = max(total or 0, fates.total())
     if as_json:
         print_json(
             {"matched": matched, done: fates["changed"], **{why: fates[why] for why in LEFT}, "dry_run": dry_run}

@@ -10,6 +10,7 @@ with found as (
           jsonb_build_array(o.attempts, o.past_errors || array_remove(array[o.last_error], null), o.prior_tokens) as failures,
           o.destination, null::text as position,
           case when o.sink = 'unrouted' then 'no route matches its kind'
+               when o.hold is not null then format('on hold %%s: relay holds', o.hold)
                when o.run_at = 'infinity' and o.destination is not null
                then (select 'its destination is unavailable: ' || d.reason from relay.destinations d
                       where d.sink = o.sink and d.destination = o.destination)
@@ -25,8 +26,9 @@ with found as (
     where (o.message_id = %(message_id)s::uuid or o.key = %(key)s::text) and o.sink = coalesce(%(sink)s, o.sink)
     order by o.id desc limit %(messages)s)
   union all
-  (select d.id, d.sink, d.kind, d.key, d.message_id, d.created_at, d.headers -> 'relay.replay', null, 'dead', d.died_at, null,
-          null, jsonb_build_array(d.attempts, d.past_errors, d.prior_tokens), null, null, d.error
+  (select d.id, d.sink, d.kind, d.key, d.message_id, d.created_at, d.headers -> 'relay.replay', null,
+          case when d.expired then 'expired' else 'dead' end, d.died_at, null, null,
+          jsonb_build_array(d.attempts, d.past_errors, d.prior_tokens), null, null, d.error
      from relay.dead d
     where (d.message_id = %(message_id)s::uuid or d.key = %(key)s::text) and d.sink = coalesce(%(sink)s, d.sink)
     order by d.id desc limit %(messages)s)

@@ -74,6 +74,16 @@ def test_messages_that_failed_wait_or_are_dead(site: Site) -> None:
     assert "throttled" in site.run("trace", sent["message_id"])
 
 
+def test_messages_that_are_on_hold_or_expired(site: Site) -> None:
+    site.configure(old={"history": "7d"})
+    site.outbox.insert(key="k", expires_at="2000-01-01Z")
+    site.deliver()
+    site.outbox.insert(key="k", kind="held")
+    site.run("hold", "--kind", "held", "--reason", "a test")
+    expired, held = site.json("trace", "--key", "k")["messages"]
+    assert (expired["state"], held["state"], "on hold 1" in held["reason"]) == ("expired", "waiting", True)
+
+
 def test_without_a_history_it_says_what_is_known(site: Site) -> None:
     message_id = uuid4()
     site.outbox.insert(sink="new", message_id=message_id)
