@@ -140,18 +140,22 @@ language sql stable
 return exists (select from relay.claims c where c.sink = is_claimed.sink and is_claimed.id = any(c.ids));
 comment on function relay.is_claimed is 'A look without locks: the answer can be out of date at once.';
 
--- The header relay.at is a time that the broker would have waited for.
+-- The header relay.at is a time that the broker would have waited for. Headers that are too deep to be sent stay as they are:
+-- to build them again can exceed the server's stack, and fail all other rows too.
 create function relay.set_run_at(places tid[], at timestamptz) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 begin
   if at > clock_timestamp() then
     perform relay.withdraw(places);
-    update relay.outbox set run_at = at, destination = null, hold = null, headers = headers - 'relay.at'
+    update relay.outbox
+       set run_at = at, destination = null, hold = null,
+           headers = case when headers @? 'strict $.**{200}' then headers else headers - 'relay.at' end
      where ctid = any(places);
   else
     update relay.outbox
-       set run_at = case when run_at = 'infinity' then run_at end, due_at = clock_timestamp(), headers = headers - 'relay.at'
+       set run_at = case when run_at = 'infinity' then run_at end, due_at = clock_timestamp(),
+           headers = case when headers @? 'strict $.**{200}' then headers else headers - 'relay.at' end
      where ctid = any(places) and (run_at < 'infinity' or headers ? 'relay.at');
   end if;
 end
@@ -165,7 +169,13 @@ language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off 
 as $$
 #variable_conflict use_column
 declare
-  v_places tid[];
+  v_live cursor for
+    select live.place
+      from unnest(case when $2 is null then array(select name from relay.sinks order by name) || 'unrouted'::text
+                       else array[$2] end) as named (sink)
+     cross join lateral (
+           select o.ctid as place from relay.outbox o where o.sink = named.sink and o.dedupe_key = $1 for update) live;
+  v_places tid[] := '{}';
 begin
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     raise exception using errcode = 'active_sql_transaction',
@@ -173,14 +183,14 @@ begin
                        current_setting('transaction_isolation')),
       hint = 'Cancel or reschedule in a transaction of its own.';
   end if;
-  v_places := array(
-    select live.place
-      from unnest(case when $2 is null then array(select name from relay.sinks order by name) || 'unrouted'::text
-                       else array[$2] end) as named (sink)
-     cross join lateral (
-           select o.ctid as place from relay.outbox o where o.sink = named.sink and o.dedupe_key = $1 for update) live);
+  -- Row by row: the next lock can take long, and a settle would wait as long for a claimed row that is locked already.
+  for v_row in v_live loop
+    if relay.unclaimed(array[v_row.place], true) = '{}' then
+      raise no_data_found;
+    end if;
+    v_places := v_places || v_row.place;
+  end loop;
   if v_places = '{}'
-     or cardinality(relay.unclaimed(v_places, true)) < cardinality(v_places)
      -- The broker may have it; or another sink has had its copy.
      or exists (select from relay.outbox o where o.ctid = any(v_places) group by o.message_id
                 having bool_or(o.prior_tokens is not null) or $2 is null and count(*) < max(o.copies)) then
@@ -261,11 +271,11 @@ begin
     select o.ctid from relay.outbox o
      where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new)
        for update skip locked);
-  if v_old <> '{}' then
-    v_old := relay.unclaimed(v_old, false);
-  end if;
   if v_old = '{}' then
     return null;
+  end if;
+  if cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
+    raise no_data_found;
   end if;
   if new.on_duplicate = 'keep' then
     v_old := array[v_new];
@@ -290,6 +300,10 @@ begin
   perform relay.withdraw(v_old);
   delete from relay.outbox where ctid = any(v_old);
   return null;
+exception
+  -- As in relay.lock_all. After "set constraints immediate" the commit can be far away.
+  when no_data_found then
+    return null;
 end
 $$;
 

@@ -128,7 +128,7 @@ PLANTS: Mapping[str, Plant] = {
         parts=("duplicates",),
     ),
     "cancel without a look at claims": Plant(
-        [(WAITING, "or cardinality(relay.unclaimed(v_places, true)) < cardinality(v_places)", "")],
+        [(WAITING, "relay.unclaimed(array[v_row.place], true) = '{}'", "false")],
         frozenset({"cancelled and sent"}),
         ("stream", "jobs_keys"),
         ("freeze redis", "look"),
@@ -150,7 +150,7 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "merge with a claimed message": Plant(
         [
-            (WAITING, "v_old := relay.unclaimed(v_old, false);", "null;"),
+            (WAITING, "cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old)", "false"),
             (WAITING, "not relay.is_claimed(live.sink, live.id)", "true"),
         ],
         frozenset({"lost"}),

@@ -1,9 +1,11 @@
 -- Write messages anew, in their order: those of the history that are chosen (`batches` and `ids`, in pairs), then those that
 -- the source has not delivered yet (`ctids`, `dead`). A job that was handed over early keeps its time. With due_at no lock is
--- taken on the keys of a strict sink: a thousand of them at once would deadlock with writers.
+-- taken on the keys of a strict sink: a thousand of them at once would deadlock with writers. Headers that are too deep to be
+-- sent stay as they are, as in relay.set_run_at.
 insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, max_attempts, created_at, run_at, due_at)
 select %(target)s, m.kind, m.key, m.payload, m.body,
-       (coalesce(m.headers, '{}') - 'relay.at') || jsonb_build_object('relay.replay', %(id)s::bigint),
+       case when m.headers @? 'strict $.**{200}' then m.headers
+            else (coalesce(m.headers, '{}') - 'relay.at') || jsonb_build_object('relay.replay', %(id)s::bigint) end,
        m.message_id, m.max_attempts, m.created_at,
        case when jsonb_typeof(m.headers -> 'relay.at') = 'number' and m.headers -> 'relay.at' between '0' and '253402300799'
             then to_timestamp(round((m.headers -> 'relay.at')::numeric, 6)) else m.run_at end,
