@@ -19,7 +19,7 @@ from uuid import uuid4
 from psycopg import Connection
 
 from relay.database.connection import Database
-from relay.database.unreadable import time_of
+from relay.database.unreadable import Unreadable, headers_of, time_of
 from relay.statements import statement
 
 _action: ContextVar[Mapping[str, Any] | None] = ContextVar("action", default=None)
@@ -33,7 +33,7 @@ class Run(NamedTuple):
     os_user: str
     host: str
     command: str
-    filter: dict[str, Any]
+    filter: Mapping[str, Any]
     changed: int
     reason: str | None
 
@@ -80,6 +80,14 @@ def runs(database: Database, *, since: str | None, limit: int) -> list[Run]:
     """The latest runs, the newest first. Raises as `Database.query` does."""
     found = database.query(statement("admin/audit/runs"), {"since": since, "runs": limit})
     return [
-        Run(time_of(at), role, user, host, command, json.loads(chosen), changed, reason)
+        Run(time_of(at), role, user, host, command, _filter(chosen), int(changed), reason)
         for at, role, user, host, command, chosen, changed, reason in found
     ]
+
+
+def _filter(text: str) -> Mapping[str, Any]:
+    """A worker may have written any JSON, and one such row must not hide the others."""
+    try:
+        return headers_of(text.encode())
+    except Unreadable:
+        return {"unreadable": text[:200]}

@@ -26,6 +26,7 @@ class Trace:
     sink: str
     kind: str | None
     key: str | None
+    """Its first 2,000 characters."""
     message_id: UUID
     written_at: datetime | None
     replay: int | None

@@ -9,8 +9,11 @@ create table relay.audit (
   run      uuid not null,
   command  text not null,
   filter   jsonb not null,
-  changed  bigint not null,
-  reason   text
+  changed  bigint not null check (changed > 0),
+  reason   text,
+  -- More than a command line holds. A worker cannot delete a row that is too large to list.
+  constraint listable check (octet_length(filter::text) <= 8000000
+                             and octet_length(os_user || host || command || coalesce(reason, '')) <= 200000)
 );
 comment on table relay.audit is 'Changes by operators, one row a transaction.';
 comment on column relay.audit.id is 'Order of the changes.';

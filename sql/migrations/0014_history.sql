@@ -43,7 +43,7 @@ end
 $$;
 comment on table relay.history_batches is 'Delivered messages, one row a settle. The view relay.history has one a message.';
 comment on column relay.history_batches.batch is 'Order of the settles. Batches may commit out of order, but not those of a key.';
-comment on column relay.history_batches.bytes is 'Size of the claim''s payloads and bodies.';
+comment on column relay.history_batches.bytes is 'Size of the claim''s payloads, bodies, headers and keys.';
 comment on column relay.history_batches.failures is 'By id, of messages that were tried before: attempts, errors, prior tokens.';
 
 create view relay.history as
@@ -102,6 +102,11 @@ as $$
 declare
   v_name constant text := relay.history_table(sink, day);
 begin
+  -- A name has four digits of the year, and no era.
+  if day not between '0001-01-01' and '9999-12-31' then
+    raise exception using errcode = 'check_violation',
+      message = format('delivered_at: expected a day of the years 1 to 9999, got %s', day);
+  end if;
   if to_regclass(format('relay.%I', v_name)) is null then
     lock table only relay.history_batches in share update exclusive mode;
     execute format('create table if not exists relay.%I (primary key (batch),'

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import psycopg
 import pytest
 
@@ -42,3 +44,11 @@ def test_a_worker_gets_no_code_run_and_no_other_table_dropped(world: World) -> N
     assert world.rows(DAYS) == []
     left = "select to_regclass('public.owned'), to_regclass('relay.history_20000101_of_somebody') is not null"
     assert world.rows(left) == [(None, True)]
+
+
+def test_a_worker_cannot_take_the_name_of_a_day(world: World) -> None:
+    """A day before Christ would have the name of a day to come, and refuse all of its batches."""
+    with world.connect("worker") as conn, suppress(psycopg.errors.CheckViolation):
+        conn.execute(BATCH.replace("now() - interval '3 days'", "'2096-01-01 12:00Z BC'").encode(), ["a"])
+    world.owner.execute(BATCH.replace("now() - interval '3 days'", "'2096-01-01 12:00Z'").encode(), ["a"])
+    assert world.rows("select count(*) from relay.history_batches") == [(1,)]

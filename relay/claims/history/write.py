@@ -22,7 +22,8 @@ def write_history(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequen
     rows = sorted(delivered, key=attrgetter("ctid"))
     by_id = claim.receipts.by_id if claim.receipts else {}
     receipts = [by_id.get(row.id, UNKNOWN) for row in rows]
-    batch = {"sink": claim.sink, "claimed": claim.claimed_us / 1e6, "worker": worker, "bytes": claim.size}
+    size = claim.size + sum(len(row.headers or b"") + len(row.key or "") for row in rows)
+    batch = {"sink": claim.sink, "claimed": claim.claimed_us / 1e6, "worker": worker, "bytes": size}
     in_place = {
         "ctids": Ctids(row.ctid for row in rows),
         "ids": Ids(row.id for row in rows),

@@ -106,10 +106,10 @@ def _beginning(text: str) -> str:
 
 
 def stream_json(messages: Iterable[Mapping[str, Any]]) -> None:
-    """Print a list that may be longer than what fits into memory."""
+    """Print a list that may be longer than what fits into memory; in ASCII, as `print_json` does."""
     separator = "[\n"
     for message in messages:
-        sys.stdout.write(separator + json.dumps(plain(message), ensure_ascii=False))
+        sys.stdout.write(separator + json.dumps(plain(message)))
         separator = ",\n"
     sys.stdout.write("[]\n" if separator == "[\n" else "\n]\n")
 

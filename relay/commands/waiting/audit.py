@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
 
 import click
 
@@ -12,9 +13,12 @@ from relay.commands.common import database_of, print_json
 from relay.commands.parameters import moment
 from relay.tables import cut, print_table, timestamp
 
+if TYPE_CHECKING:
+    from relay.admin.audit import Run
+
 TITLES = ("AT", "ROLE", "USER", "COMMAND", "FILTER", "CHANGED", "REASON")
-LONGEST_FILTER = 200
-"""Characters."""
+LONGEST_CELL = 200
+"""Characters; --json has all."""
 
 
 @click.command()
@@ -34,15 +38,10 @@ def audit(options: Globals, since: timedelta | datetime | None, limit: int, as_j
     elif not found:
         click.echo("no changes")
     else:
-        rows = [
-            (
-                *(timestamp(run.at), run.role, f"{run.os_user}@{run.host}", run.command),
-                *(
-                    cut(json.dumps(run.filter, ensure_ascii=False), LONGEST_FILTER),
-                    f"{run.changed:,}",
-                    run.reason or "",
-                ),
-            )
-            for run in found
-        ]
-        print_table(TITLES, rows)
+        print_table(TITLES, [[cut(cell, LONGEST_CELL) for cell in _row(run)] for run in found])
+
+
+def _row(run: Run) -> tuple[str, ...]:
+    who = (run.role, f"{run.os_user}@{run.host}")
+    what = (run.command, json.dumps(run.filter, ensure_ascii=False), f"{run.changed:,}")
+    return (timestamp(run.at), *who, *what, run.reason or "")

@@ -55,8 +55,8 @@ with found as (
     from relay.arrived a
    where a.message_id = %(message_id)s::uuid
 )
-select m.id, m.sink, convert_to(m.kind, getdatabaseencoding()), convert_to(m.key, getdatabaseencoding()), m.message_id,
-       m.created_at, (select r.id from relay.replays r where to_jsonb(r.id) = m.replay and r.target = m.sink),
+select m.id, m.sink, convert_to(m.kind, getdatabaseencoding()), convert_to(left(m.key, 2000), getdatabaseencoding()),
+       m.message_id, m.created_at, (select r.id from relay.replays r where to_jsonb(r.id) = m.replay and r.target = m.sink),
        m.xact::text::bigint, m.state, m.at, m.claimed_at, m.worker, convert_to(m.failures::text, getdatabaseencoding()),
        m.destination, m.position, m.reason
   from (select * from found

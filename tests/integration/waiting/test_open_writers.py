@@ -1,4 +1,4 @@
-"""A writer that waits, or stays open, keeps no lock on a claimed message: the settle and the reaper would wait for it."""
+"""A writer that waits, or stays open, keeps no lock on a claimed message: its settle would wait as long."""
 
 from __future__ import annotations
 
