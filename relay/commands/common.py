@@ -97,6 +97,12 @@ def check_sink(database: Database, sink: str | None) -> None:
         raise unknown_sink(database, sink)
 
 
+def warn_of_sink(database: Database, sink: str | None) -> None:
+    """Say so if a filter names a sink that the database does not have. It is no error: writers may name any sink."""
+    if sink is not None and sink not in applied_sinks(database):
+        say(f"Warning: {unknown_sink(database, sink)}")
+
+
 def say(text: str) -> None:
     """A line on standard error."""
     click.echo(text, err=True)

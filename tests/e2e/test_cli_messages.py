@@ -63,6 +63,15 @@ def test_list_show_and_change(relay: Command, conn: psycopg.Connection[Any]) -> 
     ]
 
 
+def test_an_unknown_sink_is_a_warning_and_its_messages_can_be_cancelled(
+    relay: Command, conn: psycopg.Connection[Any]
+) -> None:
+    conn.execute("insert into relay.outbox (sink, kind, payload) values ('emials', 'SendA', '[]')")
+    done = relay.run("messages", "cancel", "--sink", "emials", "--yes")
+    assert (done.returncode, done.stdout) == (0, "cancelled 1 message\n")
+    assert '(the nearest is "emails"), got "emials"' in done.stderr
+
+
 def test_a_relay_obeys_holds_and_expires_messages(outbox: Outbox) -> None:
     outbox.configure(order="key", shards=2, lease=LONG_LEASE)
     held = outbox.insert(30, "invoice.sent", key="a")
@@ -78,6 +87,7 @@ def test_a_relay_obeys_holds_and_expires_messages(outbox: Outbox) -> None:
         status = outbox.run_relay("status").stdout
         assert "hold 1 on kind invoice.*, 36 messages waiting: wrong tax" in status
         assert "2 messages expired" in status
+        assert "  release-hold  " in outbox.run_relay("holds").stdout
         assert outbox.run_relay("release-hold", "1", "2").returncode == 1
         outbox.wait_until_empty()
     sent = [one.id for one in outbox.broker.deliveries()]

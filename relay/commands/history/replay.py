@@ -131,6 +131,7 @@ def _chosen(
     from relay.adopt.moving import like
     from relay.history.replay import Replay, horizon, unfinished
 
+    _check_times(since, until)
     target = to_sink or sink
     check_sink(database, sink)
     check_sink(database, target)
@@ -150,6 +151,14 @@ def _chosen(
     times = ago_or_at(database, since), ago_or_at(database, until)
     pattern = None if kind is None else like(kind)
     return Replay(None, sink, target, command, pattern, key, *times, None if seeds else horizon(database))
+
+
+def _check_times(since: timedelta | datetime | None, until: timedelta | datetime | None) -> None:
+    """Durations count backwards, so they are easily swapped."""
+    if isinstance(since, timedelta) and isinstance(until, timedelta) and since < until:
+        raise UsageError(f"expected --from before --to, got {_spelled(since)} ago and {_spelled(until)} ago: swap them")
+    if isinstance(since, datetime) and isinstance(until, datetime) and since > until:
+        raise UsageError(f"expected --from before --to, got {_spelled(since)} and {_spelled(until)}: swap them")
 
 
 def _spelled(value: str | timedelta | datetime) -> str:

@@ -9,6 +9,7 @@ from uuid import UUID
 import click
 
 from relay.commands import parameters
+from relay.commands.common import warn_of_sink
 from relay.commands.dead.choosing import ID
 from relay.errors import UsageError
 from relay.tables import cut
@@ -67,6 +68,7 @@ def asked_of(
     from relay.admin.dead import ago_or_at
     from relay.admin.messages import Filters, header_values
 
+    warn_of_sink(database, texts.get("sink"))
     return Filters(
         ids=[one for one in ids if isinstance(one, int)] or None,
         message_ids=[one for one in ids if isinstance(one, UUID)] or None,

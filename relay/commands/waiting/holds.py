@@ -59,7 +59,10 @@ def hold(options: Globals, /, seconds: float | None, reason: str, as_json: bool,
 @click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
 @click.pass_obj
 def holds(options: Globals, as_json: bool) -> None:
-    """List the holds that are in force, and how many messages wait for each."""
+    """List the holds that are in force, and how many messages wait for each.
+
+    A message that several holds match counts for one of them.
+    """
     from relay.admin.holds import listed
 
     with database_of(options, "relay holds") as (database, _):
@@ -102,5 +105,5 @@ def matches(one: ActiveHold) -> str:
 
 
 def _row(one: ActiveHold) -> tuple[str, ...]:
-    until = timestamp(one.until) if one.until else "released"
+    until = timestamp(one.until) if one.until else "release-hold"
     return (str(one.id), matches(one), f"{one.waiting:,}", timestamp(one.since), until, one.role, one.reason)

@@ -79,6 +79,8 @@ def test_filters(site: Site) -> None:
         "replay": 0, "matched": 4, "replayed": 4, "routes": [], "dry_run": False,
     }  # fmt: skip
     assert "keeps no history" in site.run("replay", "--sink", "new", code=2)
+    for since, until in (("1h", "2h"), ("2026-02-01T00:00:00Z", "2026-01-01T00:00:00Z")):
+        assert "expected --from before --to" in site.run(*REPLAY, "--from", since, "--to", until, code=2)
 
 
 def test_an_interrupted_replay_continues_and_ends_where_it_was_meant_to(site: Site) -> None:
