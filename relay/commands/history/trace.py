@@ -10,7 +10,7 @@ from uuid import UUID
 import click
 
 from relay.commands import Globals
-from relay.commands.common import database_of, print_json
+from relay.commands.common import database_of, print_json, warn_of_sink
 from relay.commands.parameters import moment
 from relay.errors import UsageError
 from relay.tables import counted, one_line, shown, shown_key
@@ -49,6 +49,7 @@ def trace(
     if (message_id is None) == (key is None):
         raise UsageError(f"expected either a MESSAGE_ID or --key, got {'neither' if key is None else 'both'}")
     with database_of(options, "relay trace", timeout=SEARCH_S) as (database, _):
+        warn_of_sink(database, sink)
         first = ago_or_at(database, since)
         traces = work.find(database, message_id=message_id, key=key, sink=sink, since=first, limit=limit)
         blind = work.without_history(database, sink)

@@ -7,8 +7,10 @@ from typing import Any
 from uuid import uuid4
 
 import psycopg
+import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from relay.cli import main
 from tests.integration.history.conftest import Site
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster
@@ -94,6 +96,9 @@ def test_without_a_history_it_says_what_is_known(site: Site) -> None:
     site.outbox.sql("insert into relay.arrived (id, sink, message_id) values (1, 'new', %s)", message_id)
     assert [one["state"] for one in site.json("trace", str(message_id))["messages"]] == ["delivered"]
     assert "either a MESSAGE_ID or --key" in site.run("trace", code=2)
+    with pytest.raises(SystemExit, match="0"):
+        main(["trace", "--key", "k", "--sink", "olt"])
+    assert '(the nearest is "old"), got "olt"' in site.capture.readouterr().err
 
 
 def test_committed_offsets_of_kafka(site: Site, kafka: KafkaCluster) -> None:
