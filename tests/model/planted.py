@@ -155,7 +155,8 @@ PLANTS: Mapping[str, Plant] = {
         ],
         frozenset({"lost"}),
         ("stream", "jobs"),
-        ("freeze redis", "look"),
+        ("pause writes",),
+        {"lease": "20s", "send_timeout": "10s", "workers": 4},
         parts=("waiting",),
     ),
     "window forgets claims": Plant(

@@ -95,9 +95,10 @@ select relay.enqueue(%(kind)s, %(payload)s, key => %(key)s, dedupe_key => %(dedu
                      expires_at => clock_timestamp() + make_interval(secs => %(lifetime)s),
                      max_wait => make_interval(secs => %(max_wait)s))
 """
-SHARE = 0.4
+SHARE = 0.5
 """Part of a writer's messages that `Changer` writes."""
 RULES = ("keep", "replace", "debounce")
+Fields = dict[str, object]
 
 
 @dataclass
@@ -106,12 +107,20 @@ class Changer:
 
     chance: random.Random
     cancellable: list[str] = field(default_factory=list)
-    bursts: dict[tuple[str, str], int] = field(default_factory=dict)
-    """By kind and rule: the number of the first message of the dedupe_key in use."""
+    written: list[Fields] = field(default_factory=list)
+    """With on_duplicate, in this transaction."""
+    again: list[Fields] = field(default_factory=list)
+    """Those of earlier transactions, which a relay may be sending just now."""
 
     def write(self, conn: psycopg.Connection, number: int, kind: str, key: str | None) -> None:
+        fields = self.again.pop() if self.again else self._new(number, kind)
+        if fields["rule"] and self.chance.random() < 0.6:
+            self.written.append(fields)
+        conn.execute(WRITE, {**fields, "key": key, "payload": json.dumps([number, key or ""])})
+
+    def _new(self, number: int, kind: str) -> Fields:
         chance = self.chance
-        fields: dict[str, object] = dict.fromkeys(("dedupe_key", "rule", "delay", "lifetime", "max_wait"))
+        fields: Fields = {"kind": kind, **dict.fromkeys(("dedupe_key", "rule", "delay", "lifetime", "max_wait"))}
         rule = chance.choice(["expire", "cancel", *RULES])
         if rule == "expire":
             fields["lifetime"] = chance.uniform(-0.5, 1.5)
@@ -119,14 +128,13 @@ class Changer:
             self.cancellable.append(f"cancel-{number}")
             fields |= {"dedupe_key": self.cancellable[-1], "delay": chance.choice((None, None, 1.0))}
         else:
-            if chance.random() < 0.3:
-                self.bursts.pop((kind, rule), None)
-            fields |= {"dedupe_key": f"same-{self.bursts.setdefault((kind, rule), number)}", "rule": rule}
+            fields |= {"dedupe_key": f"same-{number}", "rule": rule}
             fields |= {"delay": 0.5, "max_wait": 1.5} if rule == "debounce" else {}
-        conn.execute(WRITE, {**fields, "kind": kind, "key": key, "payload": json.dumps([number, key or ""])})
+        return fields
 
     def change(self, conn: psycopg.Connection) -> None:
-        """Cancel or reschedule messages of earlier transactions."""
+        """A transaction begins: cancel or reschedule messages of earlier ones."""
+        self.again, self.written = self.again + self.written, []
         conn.execute("set local application_name = 'cancels'")
         while self.cancellable:
             call = "cancel(%s)" if self.chance.random() < 0.7 else "reschedule(%s, now() + interval '1 second')"
