@@ -86,7 +86,9 @@ def _check_sink(world: World, sink: Destination, committed: Committed, changed: 
 
     excused = left | world.discarded(sink.name, committed.died) | changed.excused(sink.name)
     yield from found("lost", committed.ids.keys() - copies.keys() - excused)
-    for invariant, numbers in changed.wrong(sink.name, copies, committed.died, exact=sink.exact):
+    # A FIFO queue drops second copies, but cannot be asked about a first one.
+    fenced = sink.exact and not sink.name.startswith("sqs")
+    for invariant, numbers in changed.wrong(sink.name, copies, committed.died, fenced=fenced):
         yield from found(invariant, numbers)
     yield from found("ghosts", copies.keys() - committed.ids.keys())
     if not sink.may_die:

@@ -162,18 +162,18 @@ class Changed:
         return self.left["delayed"][sink] | self.left["expired"][sink]
 
     def wrong(
-        self, sink: str, arrived: Collection[int], died: set[int], *, exact: bool
+        self, sink: str, arrived: Collection[int], died: set[int], *, fenced: bool
     ) -> Iterator[tuple[str, set[int]]]:
         """Invariants, each with the messages that break it.
 
         Args:
-            exact: the sink has a fence. Others can have taken an attempt that the relay saw fail.
+            fenced: the sink has a fence. Others can have taken an attempt that the relay saw fail.
         """
         of = {how: numbers[sink] for how, numbers in self.left.items()}.get
         # A requeue drops an expiry that has passed.
         requeued = of("expired", set()) & of("requeued", set())
-        yield "cancelled and sent", of("cancelled", set()).intersection(arrived if exact else ())
-        late = of("born late", set()) | (of("expired", set()) if exact else set())
+        yield "cancelled and sent", of("cancelled", set()).intersection(arrived if fenced else ())
+        late = of("born late", set()) | (of("expired", set()) if fenced else set())
         yield "expiry", (late - requeued).intersection(arrived) | of("expired early", set())
         yield "held and sent", of("sent on hold", set()) - died
         yield "lost", of("unseen", set())
