@@ -7,10 +7,10 @@ import time
 from collections import defaultdict
 from contextlib import closing
 from pathlib import Path
-from statistics import median
 
-from benchmarks.order import CONFIGURATION
-from benchmarks.report import Report, arguments
+import redis
+
+from benchmarks.report import Report
 from benchmarks.stage import PAYLOAD_BYTES, Stage, stage
 from relay.admin import holds
 from relay.admin.messages import Filters
@@ -18,10 +18,16 @@ from relay.claims.stuck import unpark_due_keys
 from relay.database.connection import Database
 from relay.process.maintenance import UNPARK_KEYS
 from sinks.base import DELIVERED, Message
+from tests.servers.redis import run_redis
 
 MESSAGES = 100_000
 """Held ones, and as many others."""
-HELD = Filters(kind="invoice.*")
+HELD = Filters(sink="beside", kind="invoice.*")
+CONFIGURATION = """
+[sinks]
+alone = {{ type = "redis-stream", url = "{redis}", stream = "alone", order = "{order}" }}
+beside = {{ type = "redis-stream", url = "{redis}", stream = "beside", order = "{order}" }}
+"""
 WRITE = """
 insert into relay.outbox (sink, kind, key, payload)
 select %(sink)s, kind, kind || n %% 1000, json_build_array(n, repeat('x', %(bytes)s))
@@ -31,59 +37,48 @@ select %(sink)s, kind, kind || n %% 1000, json_build_array(n, repeat('x', %(byte
 
 
 def main() -> None:
-    parser = arguments("hold")
-    parser.add_argument("--rounds", type=int, default=5)
-    options = parser.parse_args()
-    report = Report("hold", check=options.check)
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        stage(18, CONFIGURATION, Path(folder)) as here,
-        closing(Database(here.url, brief=True)) as database,
-    ):
-        for sink, name in (("rows", "without order"), ("keys", "with order")):
-            measure(report, here, database, sink, name, options.rounds)
+    report = Report("hold")
+    for order, name in (("none", "without order"), ("key", "with order")):
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            run_redis("redis:7.0") as server,
+            server.client(60) as broker,
+            stage(18, CONFIGURATION.format(order=order, redis=server.url), Path(folder)) as here,
+            closing(Database(here.url, brief=True)) as database,
+        ):
+            measure(report, here, database, broker, name)
     report.finish()
 
 
-def measure(report: Report, here: Stage, database: Database, sink: str, name: str, rounds: int) -> None:
-    """Rounds alone and beside the hold in turn. By CPU time, of the server and of this process."""
-    alone, beside, parking = [], [], []
-    for _ in range(rounds):
-        here.conn.execute("truncate relay.holds")
-        write(here, sink, "order.made")
-        alone.append(rate(here, sink))
-        write(here, sink, "order.made", "invoice.sent")
-        started = time.perf_counter()
-        hold = holds.begin(database, HELD, "a benchmark", None)
-        assert sum(holds.park(database, hold, holds.due(database, HELD)[1])) == MESSAGES
-        parking.append(time.perf_counter() - started)
-        beside.append(rate(here, sink))
-    report.add(f"{name}: to hold {MESSAGES:,} messages", median(parking), "s")
-    report.add(f"{name}: other messages alone", max(alone), "messages/s of CPU")
-    ratio = max(beside) / max(alone)
+def measure(report: Report, here: Stage, database: Database, broker: redis.Redis, name: str) -> None:
+    for sink, kinds in (("alone", ["order.made"]), ("beside", ["order.made", "invoice.sent"])):
+        here.conn.execute(WRITE, {"sink": sink, "kinds": kinds, "messages": MESSAGES, "bytes": PAYLOAD_BYTES - 15})
+    holds.due(database, Filters())  # The hold will set the hint bits of its sink's rows; this sets the other's too.
+    started = time.perf_counter()
+    hold = holds.begin(database, HELD, "a benchmark", None)
+    assert sum(holds.park(database, hold, holds.due(database, HELD)[1])) == MESSAGES
+    report.add(f"{name}: to hold {MESSAGES:,} messages", time.perf_counter() - started, "s")
+    seconds = cpu_in_turns(here, broker)
+    report.add(f"{name}: other messages alone", MESSAGES / seconds["alone"], "messages/s of CPU")
+    ratio = seconds["alone"] / seconds["beside"]
     report.add(f"{name}: other messages beside the hold", ratio, "times", versus="alone, same run", at_least=0.9)
     holds.end(database, None)
-    sent = deliver(here, sink, database)
-    report.add(
-        f"{name}: lost or left after the release", MESSAGES - len({one.id for one in sent}), "messages", at_most=0
-    )
+    sent = deliver(here, "beside", database)
+    report.add(f"{name}: missing after the release", MESSAGES - len({one.id for one in sent}), "messages", at_most=0)
     report.add(f"{name}: out of order after the release", overtaken(sent), "messages", at_most=0)
 
 
-def write(here: Stage, sink: str, *kinds: str) -> None:
-    here.empty()
-    here.conn.execute(WRITE, {"sink": sink, "kinds": list(kinds), "messages": MESSAGES, "bytes": PAYLOAD_BYTES - 15})
-
-
-def rate(here: Stage, sink: str) -> float:
-    with closing(here.claims(sink)) as queue:
-        used, passed = here.server_cpu() + time.process_time(), 0
-        while passed < MESSAGES:
-            if claim := queue.claim(1000):
-                assert not any(row.hold for row in claim.rows)
-                queue.settle(claim, queue.decide(claim, [DELIVERED] * len(claim.rows)))
-                passed += len(claim.rows)
-        return MESSAGES / (here.server_cpu() + time.process_time() - used)
+def cpu_in_turns(here: Stage, broker: redis.Redis) -> dict[str, float]:
+    """Seconds of CPU, of PostgreSQL and this process, to drain each sink. They take turns: the machine is shared."""
+    seconds = {"alone": 0.0, "beside": 0.0}
+    engines = {sink: here.engines(sink, 1)[0] for sink in seconds}
+    while any(broker.xlen(sink) != MESSAGES for sink in seconds):
+        for sink, engine in engines.items():
+            used = here.server_cpu() + time.process_time()
+            if engine.run_once() is not None:
+                seconds[sink] += time.process_time() + here.server_cpu() - used
+    here.close_engines()
+    return seconds
 
 
 def deliver(here: Stage, sink: str, database: Database) -> list[Message]:

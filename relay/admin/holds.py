@@ -58,7 +58,10 @@ def due(database: Database, filters: Filters) -> tuple[int, Filters]:
 def park(database: Database, hold: int, filters: Filters) -> Iterator[int]:
     """Take the due messages of a hold out of the ready index; yields how many, a batch at a time."""
     parking = Change(partial(park_on_hold, hold=hold), audited=False)
-    return (fates["changed"] for fates in messages.change(database, filters, parking))
+    # The second pass finds what was claimed during the first. It also steps over the index entries that the first left
+    # dead, which marks them, so that claims need not.
+    for _ in range(2):
+        yield from (fates["changed"] for fates in messages.change(database, filters, parking))
 
 
 def listed(database: Database) -> list[ActiveHold]:

@@ -24,6 +24,7 @@ NEVER_COMPRESSED = 1800
 
 _ID, _SHARD = Row._fields.index("id"), Row._fields.index("shard")
 
+FEW_KEYS = 17
 LOOK_EVERY = 4
 """Where enough shards are known, one claim of each worker in so many looks for others all the same."""
 
@@ -133,6 +134,8 @@ class Reader:
             "bytes": self._settings.batch_bytes,
             "part": part,
             "apart": apart,
+            # Reading all stuck keys pays only if the claim will be full.
+            "few": FEW_KEYS + (2 * limit if self._want < self._settings.shards else 0),
         }
         if self._small and not apart:
             rows = told_once(conn.execute(statement("claims/read_small_shards"), params, binary=True))

@@ -1,16 +1,17 @@
 -- As read_shards.sql, and quicker, for what is usual: small messages, and none that came back under an old id. One that is
 -- larger, or that claims died with, comes without its data, and where one came back nothing comes; then the other
--- statement has to read. A shard is told once, in a row before its messages. Where only a few keys are stuck, a key is
--- looked up among those few first.
+-- statement has to read. A shard is told once, in a row before its messages. Where fewer than `few` keys are stuck, a
+-- key is looked up in a hash table of those first.
 with holds as materialized (
   select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
     from relay.holds h
    where h.until > statement_timestamp() and coalesce(h.sink, %(sink)s) = %(sink)s
+), stuck as materialized (
+  select array(select k.key_hash from relay.stuck_keys k where k.sink = %(sink)s limit %(few)s) as hashes
 )
 select o.*
   from relay.sinks s
  cross join unnest(%(shards)s::smallint[], %(watermarks)s::bigint[]) as slice (shard, watermark)
- cross join (select array(select k.key_hash from relay.stuck_keys k where k.sink = %(sink)s limit 17) as hashes) stuck
  cross join lateral (
        select null::tid, null::bigint, null::text, null::text, null::json, null::bytea, null::jsonb, null::uuid,
               null::integer, null::timestamptz, null::uuid[], null::integer, null::smallint, null::bigint, null::text,
@@ -27,8 +28,9 @@ select o.*
                            where relay.matches(r.kind, r.key, r.headers, h.kind_like, h.key, h.header, h.header_values)
                            limit 1) end,
                case when r.expires_at <= statement_timestamp() then true end, null,
-               case when exists (select from relay.stuck_keys k where k.sink = %(sink)s) and r.key is not null
-                     and (cardinality(stuck.hashes) = 17 or relay.hash_of(r.key, null) = any(stuck.hashes))
+               case when (select hashes <> '{}' from stuck) and r.key is not null
+                     and ((select cardinality(hashes) = %(few)s from stuck)
+                          or relay.hash_of(r.key, null) in (select unnest(hashes) from stuck))
                     then (select k.upto from relay.stuck_keys k
                            where k.sink = %(sink)s and k.key_hash = relay.hash_of(r.key, null)
                              and k.key = r.key) end,
