@@ -71,7 +71,10 @@ def database_of(options: Globals, name: str, timeout: float | None = None) -> It
     with closing(open_database(settings, name=name, timeout=timeout)) as database:
         check_version(database)
         context = click.get_current_context()
-        given = {key: value for key, value in context.params.items() if key not in UNAUDITED and _is_given(value)}
+        typed = {param.name: param.opts[0].lstrip("-") for param in context.command.params}
+        given = {
+            typed[key]: value for key, value in context.params.items() if key not in UNAUDITED and _is_given(value)
+        }
         with acting(context.command_path, given, context.meta.get(REASON)):
             yield database, settings
 

@@ -322,7 +322,7 @@ declare
     then 'max_wait: expected it with on_duplicate = debounce only, got it without'
     when written.dedupe_key is null then 'on_duplicate: expected a dedupe_key with it, got none'
     when written.on_duplicate = 'debounce' and (written.run_at is null or written.max_wait is null)
-    then 'on_duplicate = debounce: expected run_at (the end of the quiet time) and max_wait with it, got not both'
+    then 'on_duplicate = debounce: expected run_at (the end of the quiet time) and max_wait with it, but one is null'
     when written.max_wait not between '0' and '36525 days'
     then format('max_wait: expected 0 to 36525 days, got %s', written.max_wait)
   end;

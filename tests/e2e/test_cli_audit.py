@@ -34,7 +34,7 @@ def test_changes_are_listed(relay: Command, conn: psycopg.Connection[Any]) -> No
         ("relay pause", {"sink": "emails"}, 1, "maintenance"),
         ("relay dead discard", {"ids": [1, 2]}, 2, None),
         ("relay dead requeue", {"kind": "S*"}, 1498, "fixed by now"),
-        ("relay keys release", {"everything": True}, 1, None),
+        ("relay keys release", {"all": True}, 1, None),
         ("relay apply", {}, 1, None),
         ("relay reshard", {"sink": "orders", "shards": 4}, 1, None),
     ]

@@ -48,7 +48,7 @@ def test_list_show_and_change(relay: Command, conn: psycopg.Connection[Any]) -> 
     assert conn.execute("select count(*) from relay.outbox where run_at - now() between '1h' and '2h'").fetchone() == (
         2,
     )
-    assert relay("messages", "now", "--header", "tenant=7", "--yes") == "hastened 1 message\n"
+    assert relay("messages", "now", "--header", "tenant=7", "--yes") == "rescheduled 1 message\n"
     late = relay.run("messages", "cancel", message_ids[2], "4", "--yes", "--reason", "a test")
     assert (late.returncode, "cancelled 1 message\n1 message not cancelled: too late" in late.stdout) == (1, True)
     gone = relay.run("messages", "cancel", "3", "--yes")

@@ -130,7 +130,7 @@ def now(options: Globals, /, **asked: Any) -> None:
     from relay.admin.messages import Change, set_run_at
 
     with database_of(options, "relay messages", LONGEST_LOOK_S) as (database, _):
-        _change(database, Change(set_run_at), ("hasten", "hastened"), states_of=("later", "retrying"), **asked)
+        _change(database, Change(set_run_at), ("reschedule", "rescheduled"), states_of=("later", "retrying"), **asked)
 
 
 def _change(
