@@ -117,7 +117,8 @@ def _from_maven(version: int) -> Path:
                     packed.open("postgres-linux-x86_64.txz") as file,
                     tarfile.open(fileobj=file, mode="r:xz") as archive,
                 ):
-                    archive.extractall(folder, filter="fully_trusted")
+                    archive.extraction_filter = lambda member, _: member  # As an argument it needs Python 3.11.4.
+                    archive.extractall(folder)
                 Path(folder).chmod(0o755)
                 shutil.copytree(folder, unpacked, symlinks=True)
     return unpacked / "bin"
