@@ -172,6 +172,8 @@ def write(
             "dead": [number for ctid, number in undelivered if not ctid],
         }
         conn.execute(statement("history/replay/copy"), asdict(replay) | chosen, prepare=False)
+        if undelivered:
+            conn.execute(statement("history/replay/count_copies"), chosen)
         audit.record(conn, more)
     replay.batch, replay.message = step.end
     replay.messages += more

@@ -12,7 +12,7 @@ select m.place::text, m.id
          union all
         select null, d.id, d.kind, d.headers, d.created_at
           from relay.stuck_keys k
-          join relay.dead d on d.sink = k.sink and d.id > k.upto and d.key = k.key
+          join relay.dead d on d.sink = k.sink and d.id > k.upto and d.key = k.key and not d.expired
          where k.sink = %(source)s and k.retry_at is null) m
  where (%(kind_like)s::text is null or m.kind like %(kind_like)s)
    and not exists (select from relay.replays r
