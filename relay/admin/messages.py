@@ -177,6 +177,8 @@ def _change(database: Database, batch: Places, what: Change) -> dict[int, Fate]:
     try:
         with database.transaction() as conn:
             locked = conn.execute(statement("admin/messages/lock"), _at(batch), binary=True).fetchall()
+            # As in lock_waiting.sql. A row that has just changed may not match the filters any more.
+            locked = [row for row in locked if row[0] == batch[row[1]]]
             asked = {"ctids": Ctids(row[0] for row in locked), "wait": True}
             free = {ctid for (ctid,) in conn.execute(statement("waiting/unclaimed"), asked, binary=True)}
             fates = {id: _fate(what, ctid in free, *facts) for ctid, id, *facts in locked}

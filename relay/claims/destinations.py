@@ -34,6 +34,8 @@ class Finding:
     """Whether the broker said so now; False: its messages were held back, or delivered."""
     delivered: int = 0
     """How many of the claim's messages it took."""
+    untried: int = 0
+    """How many that were unparked for it are on hold or have expired: they say nothing of it."""
     probe: bool = False
     """Whether one that it refused was unparked to find out."""
     parked: bool = True
@@ -107,6 +109,8 @@ class Destinations:
                 if not isinstance(outcome, HeldBack):
                     finding.refused = True
                     finding.probe = finding.probe or row.may_pass
+            elif row.destination is not None and (row.hold or row.expired):
+                found.setdefault(row.destination, Finding()).untried += 1
         probes = any(row.destination is not None for row in claim.rows)
         if not (found or self._unavailable or self._probed_by_circuit or probes):
             return found

@@ -74,7 +74,9 @@ def write_destinations(conn: psycopg.Connection[Any], sink: str, found: Mapping[
         if finding.reason:
             _hold(conn, at, finding)
         if finding.works:
-            _works(conn, at, finding.delivered)
+            _go_on(conn, at, finding.delivered + finding.untried, works=True)
+        elif finding.untried and not finding.reason:
+            _go_on(conn, at, finding.untried, works=False)
 
 
 def unpark_due_destinations(database: Database, destinations: int) -> int:
@@ -107,11 +109,14 @@ def _hold(conn: psycopg.Connection[Any], at: Mapping[str, Any], finding: Finding
     conn.execute(statement("destinations/hold"), {**at, **facts, "base": FIRST_WAIT_S, "max": LONGEST_WAIT_S})
 
 
-def _works(conn: psycopg.Connection[Any], at: Mapping[str, Any], delivered: int) -> None:
-    if conn.execute(statement("destinations/lock"), at).fetchone() is None:
+def _go_on(conn: psycopg.Connection[Any], at: Mapping[str, Any], done: int, *, works: bool) -> None:
+    """Unpark twice as many as are done with; or another probe, if the destination is not known to work."""
+    locked = conn.execute(statement("destinations/lock"), at).fetchone()
+    if locked is None:
         return
-    count = _unpark(conn, at, min(max(2 * delivered, FEWEST_UNPARKED), MOST_UNPARKED), probe=False)
-    conn.execute(statement("destinations/move"), {**at, "works": True, "unparked": count})
+    probe = bool(locked[0]) and not works
+    count = _unpark(conn, at, 1 if probe else min(max(2 * done, FEWEST_UNPARKED), MOST_UNPARKED), probe=probe)
+    conn.execute(statement("destinations/move"), {**at, "works": works, "unparked": count})
 
 
 def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], messages: int, *, probe: bool) -> int:

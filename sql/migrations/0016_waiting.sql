@@ -12,7 +12,7 @@ alter table relay.outbox
 comment on column relay.outbox.expires_at is 'From this time on it is not sent, and goes to relay.dead as expired.';
 comment on column relay.outbox.on_duplicate is 'keep, replace or debounce: what becomes of waiting messages with its dedupe_key.';
 comment on column relay.outbox.max_wait is 'With debounce: how long after created_at it is due at the latest.';
-comment on column relay.outbox.copies is 'To how many sinks the same insert wrote it; null = to one.';
+comment on column relay.outbox.copies is 'To how many sinks it was written; null = to one.';
 comment on column relay.outbox.hold is 'The hold (relay.holds) that it waits for; run_at is infinity.';
 comment on column relay.outbox.dedupe_key is 'At most one live message a sink has it, unless on_duplicate says otherwise.';
 
@@ -24,7 +24,9 @@ drop index relay.outbox_dedupe;
 create unique index outbox_dedupe on relay.outbox (sink, dedupe_key, (case when on_duplicate is null then 0 else id end))
  where dedupe_key is not null;
 
-alter table relay.dead add column expires_at timestamptz, add column expired boolean not null default false;
+alter table relay.dead add column expires_at timestamptz, add column copies smallint,
+                       add column expired boolean not null default false;
+comment on column relay.dead.copies is 'As in relay.outbox.';
 comment on column relay.dead.expires_at is 'As in relay.outbox.';
 comment on column relay.dead.expired is 'True: it was given up because expires_at had passed.';
 create index dead_expired on relay.dead (sink) where expired;

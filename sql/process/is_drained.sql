@@ -8,3 +8,8 @@ select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and 
    and not exists (select from relay.outbox o
                     where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.destination is not null)
    and not exists (select from relay.stuck_keys k where k.sink = any(%(sinks)s) and k.destination is not null)
+   -- A settle can park messages for a hold that is deleted by then.
+   and not exists (select from relay.outbox o
+                    where o.hold is not null and o.hold <> all(array(select h.id from relay.holds h where h.until > now())))
+   and not exists (select from relay.stuck_keys k
+                    where k.hold is not null and k.hold <> all(array(select h.id from relay.holds h where h.until > now())))
