@@ -122,10 +122,13 @@ def test_a_day_that_is_in_use_stays_and_holds_up_nothing(site: Site) -> None:
     keep(site)
     assert days(site) == [-9, 0, 1, 2]
     site.outbox.sql("update relay.replays set changed_at = now() - interval '1 hour'")
-    assert "Continue it: relay replay --sink old" in site.run("status", "--check", code=3)
+    found = site.run("status", "--check", code=3)
+    assert "Continue it: relay replay --sink old" in found
+    assert 'sink "old", days of its history that are overdue and not dropped: 1' in found
     site.run("replay", "--sink", "old", "--abandon")
     keep(site)
     assert days(site) == [0, 1, 2]
+    site.run("status", "--check")
 
 
 def test_a_sequence_that_is_behind_the_history_is_advanced(site: Site) -> None:
