@@ -91,9 +91,15 @@ def run(
         for sink in sinks:
             sink.recover()
         database.resume()
-        print("draining", flush=True)
-        wait_until(lambda: relays.drained() or relays.keep_alive(), timeout=300, interval=0.5)
+        drain(relays)
         return relays, writers.committed
+
+
+def drain(relays: Relays) -> None:
+    """Wait until nothing is left. A slow machine may take its time, if it halves the backlog in five minutes."""
+    while left := relays.backlog():
+        print(f"draining: {left} left", flush=True)
+        wait_until(lambda: relays.keep_alive() or relays.backlog() <= left // 2, timeout=300, interval=0.5)
 
 
 def launches(file: Path, url: str) -> list[Launch]:

@@ -135,12 +135,16 @@ class Relays:
         return False
 
     def drained(self) -> bool:
-        """Whether nothing is left to deliver. Dead messages would be: nothing may die here."""
+        """Whether nothing is left to deliver."""
+        return self.backlog() == 0
+
+    def backlog(self) -> int:
+        """Messages and claims that are left. Dead messages count: nothing may die here."""
         row = self._connection().execute(
-            "select exists (select from relay.outbox) or exists (select from relay.claims)"
-            " or exists (select from relay.dead)"
+            "select (select count(*) from relay.outbox) + (select count(*) from relay.claims)"
+            " + (select count(*) from relay.dead)"
         ).fetchone()  # fmt: skip
-        return row is not None and not row[0]
+        return int(row[0]) if row else 0
 
     def holds(self, index: int) -> bool:
         """Wait a moment until this one holds messages; whether it does."""
