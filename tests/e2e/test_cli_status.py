@@ -33,6 +33,8 @@ QUIET = {
 }
 
 SEEN = "insert into relay.relays (worker, seen_at, circuits) values (%s, clock_timestamp() - %s::interval, %s)"
+ALIVE = "-1 hour"
+"""A relay that is seen so long ago outlives the commands of a test, however slow they are."""
 
 
 def test_nothing_waits(relay: Command) -> None:
@@ -224,7 +226,7 @@ CHECKS = [
 
 @pytest.mark.parametrize(("sql", "problem"), CHECKS, ids=[problem for _, problem in CHECKS])
 def test_a_check_finds(relay: Command, conn: Connection, sql: str, problem: str) -> None:
-    conn.execute(SEEN, ["a", "1 second", "{}"])
+    conn.execute(SEEN, ["a", ALIVE, "{}"])
     assert relay.run("status", "--check").returncode == 0
     conn.execute(sql.encode())
     found = relay.run("status", "--check", "--json")
@@ -235,7 +237,7 @@ def test_a_check_finds(relay: Command, conn: Connection, sql: str, problem: str)
 
 def test_a_check_leaves_a_paused_sink_and_what_was_allowed_alone(relay: Command, conn: Connection) -> None:
     conn.execute("insert into relay.outbox (kind, payload, created_at) values ('Send', '{}', now() - '2m'::interval)")
-    conn.execute(SEEN, ["a", "1 second", "{}"])
+    conn.execute(SEEN, ["a", ALIVE, "{}"])
     assert relay.run("status", "--check").returncode == 3
     relay("status", "--check", "--max-age", "1h")
     relay("pause", "emails", "--reason", "moving")
