@@ -25,6 +25,7 @@ from relay.process.parts import new_queue
 from relay.process.stopping import Stopping
 from relay.process.store import Store
 from relay.telemetry.metrics import Metrics
+from relay.waiting.upkeep import tidy
 from tests.servers.base import wait_until
 
 QUICK: Mapping[str, Any] = {"max_attempts": 2, "backoff": {"base": "10ms", "max": "20ms"}}
@@ -97,6 +98,7 @@ class Served:
         while self.store.reap():
             pass
         self.store.promote(1000)
+        tidy(self.store.database, lambda sink, messages: None)
         unpark_due_keys(self.store.database)
 
     def round(self) -> list[float | None]:
