@@ -26,21 +26,6 @@ create table relay.history_batches (
   failures     jsonb
 );
 alter table relay.history_batches alter column message_ids set storage external;
-do $$
-declare
-  v_column name;
-begin
-  for v_column in
-    select a.attname from pg_attribute a
-     where a.attrelid = 'relay.history_batches'::regclass and a.attnum > 0 and a.attstorage = 'x'
-  loop
-    execute format('alter table relay.history_batches alter column %I set compression lz4', v_column);
-  end loop;
-exception
-  when feature_not_supported then
-    null;  -- This server was built without lz4: pglz is slower.
-end
-$$;
 comment on table relay.history_batches is 'Delivered messages, one row a settle. The view relay.history has one a message.';
 comment on column relay.history_batches.batch is 'Order of the settles. Batches may commit out of order, but not those of a key.';
 comment on column relay.history_batches.bytes is 'Size of the claim''s payloads, bodies, headers and keys.';
@@ -123,6 +108,13 @@ create function relay.store_batch() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
 begin
+  -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
+  begin
+    perform set_config('default_toast_compression', 'lz4', true);
+  exception
+    when invalid_parameter_value then
+      null;  -- pglz is slower.
+  end;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
                  relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
