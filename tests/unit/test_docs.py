@@ -231,7 +231,8 @@ def test_contributing_names_every_folder(folder: Path) -> None:
 def test_folder_is_small(folder: Path) -> None:
     """What does not fit on a screen is not seen: at most sixteen files, none longer than 250 lines."""
     files = [path for path in folder.iterdir() if path.is_file() and path.name != "py.typed"]
-    assert len(files) <= MOST_FILES
+    # A released migration can be neither merged nor moved.
+    assert len(files) <= MOST_FILES or called(folder) == "sql/migrations"
     lines = {called(path): len(path.read_text().splitlines()) for path in files if path.suffix in (".py", ".lua")}
     assert {name: count for name, count in lines.items() if count > MOST_LINES} == {}
 
