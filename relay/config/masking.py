@@ -49,7 +49,7 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
         return MASK
     if not isinstance(value, str):
         return value
-    url = bool(names) and names[-1].endswith("url")
+    url = bool(names) and names[-1].endswith(("url", "standbys"))
     if "://" in value or url:
         value = re.sub(r"\?.+", f"?{MASK}", value, flags=re.DOTALL)
     return _WORDS.sub(rf"\1{MASK}", value) if url and "://" not in value else value

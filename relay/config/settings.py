@@ -7,18 +7,16 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
 from relay.config.adoptions import AdoptionSettings
-from relay.config.interpolation import BadReference
 from relay.config.pace import Rate, Window
 from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
-from relay.errors import DatabaseUnavailable
 from sinks.base import Sink, SinkConfig, SinkOptions
 from sinks.quantities import format_duration
 from sinks.receipts import Consumed
@@ -39,6 +37,8 @@ class DatabaseSettings(Frozen):
     url: Url
     listen_url: Url | None = None
     """A direct connection, where `url` goes through a pooler in transaction mode."""
+    standbys: tuple[Url, ...] = ()
+    """The same database on each standby: their sessions can hold vacuum back on the primary."""
     notify: bool = True
     """Whether this relay may ask writers for NOTIFY when it is idle."""
     timeout: Seconds = 30.0
@@ -193,11 +193,11 @@ class BaseSettings(Frozen):
             DatabaseUnavailable: a file that it refers to cannot be read now.
         """
         key = self._url_key(listen)
-        try:
-            found = self.sources.again(("database", key))
-        except BadReference as error:
-            raise DatabaseUnavailable(f"database.{key}: expected {error.expected}, got {error.got}") from error
-        return found if isinstance(found, str) else str(getattr(self.database, key))
+        return self.sources.current(("database", key), str(getattr(self.database, key)))
+
+    def standby_urls(self) -> dict[str, Callable[[], str]]:
+        """For each standby its name (`host:port`), and what gives its connection string as `database_url` does."""
+        return self.sources.servers(("database", "standbys"), self.database.standbys)
 
     def database_origin(self, *, listen: bool = False) -> str:
         """Where that connection string is configured, in words for an error."""

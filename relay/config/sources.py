@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import tomllib
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from functools import partial
 from pathlib import Path
@@ -14,7 +14,8 @@ from relay.config.env import NAMED, apply_environment
 from relay.config.interpolation import BadReference, interpolate, look_up, show
 from relay.config.masking import mask_value, mask_wrong
 from relay.config.tree import MISSING, KeyPath, find, put, spell
-from relay.errors import ConfigError
+from relay.config.types import server_name
+from relay.errors import ConfigError, DatabaseUnavailable
 
 T = TypeVar("T")
 
@@ -65,6 +66,27 @@ class Sources:
         """
         value = find(self._written, path)
         return value if value is MISSING else interpolate(value, lambda name, _: look_up(name, self._env), path)
+
+    def current(self, path: KeyPath, loaded: str) -> str:
+        """The connection string at a path, with its references read anew; `loaded` if none is written there.
+
+        Raises:
+            DatabaseUnavailable: a file that it refers to cannot be read now.
+        """
+        try:
+            found = self.again(path)
+        except BadReference as error:
+            raise DatabaseUnavailable(f"{spell(path)}: expected {error.expected}, got {error.got}") from error
+        return found if isinstance(found, str) else loaded
+
+    def servers(self, path: KeyPath, loaded: Sequence[str]) -> dict[str, Callable[[], str]]:
+        """For a list of connection strings: the name of each server, and what calls `current` for it."""
+        found: dict[str, Callable[[], str]] = {}
+        for index, url in enumerate(loaded):
+            name = server_name(url)
+            # Behind a pooler several servers have one address.
+            found[f"{name}[{index}]" if name in found else name] = partial(self.current, (*path, index), url)
+        return found
 
     def variable(self, path: KeyPath) -> str | None:
         """The environment variable that a path's value came from."""

@@ -44,6 +44,12 @@ def _connection_string(url: str) -> str:
     return url
 
 
+def server_name(url: str) -> str:
+    """`host:port` of a valid connection string: a name without a secret."""
+    parts = conninfo_to_dict(url)
+    return f"{parts.get('host') or parts.get('hostaddr') or parts.get('service') or 'local'}:{parts.get('port', 5432)}"
+
+
 def _misread(url: str, parts: Mapping[str, object]) -> str | None:
     """What tells that a part of a password was taken for a host or a port, which errors would show."""
     host, port = str(parts.get("host", "")), str(parts.get("port", ""))

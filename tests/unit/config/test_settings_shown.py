@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from relay.config.effective import load_effective
+from relay.config.load import load_base
 from tests.unit.configured import DATABASE, MEMORY, problems, write
 
 SECRET = "s3cret"
@@ -64,6 +65,21 @@ def test_no_secret_is_shown(tmp_path: Path) -> None:
     assert found["sinks.secret-sink.client.urls"][0] == ["redis://:***@h"]
     assert found["sinks.secret-sink.client.a"][0] == "<***>"
     assert found["sinks.secret-sink.client.b"][0] == "p"
+
+
+def test_standbys_are_named_masked_and_read_anew(tmp_path: Path) -> None:
+    (tmp_path / "secret").write_text("old")
+    urls = [f"postgresql://relay:${{file:{tmp_path}/secret}}@one/app", f"host=two port=6432 password={SECRET}"]
+    text = f"[database]\nurl = 'host=db'\nstandbys = {urls}\n"
+    masked = ["postgresql://relay:***@one/app", "host=two port=6432 password=***"]
+    assert shown(tmp_path, text)["database.standbys"][0] == masked
+    standbys = load_base(write(tmp_path, text), {}).standby_urls()
+    (tmp_path / "secret").write_text("new@")
+    assert list(standbys) == ["one:5432", "two:6432"]
+    assert standbys["one:5432"]() == "postgresql://relay:new%40@one/app"
+    (problem,) = problems(tmp_path, f'[database]\nurl = "host=db"\nstandbys = ["host=two pasword={SECRET}"]')
+    assert "database.standbys[0]" in problem
+    assert SECRET not in problem
 
 
 def test_no_secret_is_in_a_problem(tmp_path: Path) -> None:

@@ -1,0 +1,92 @@
+"""Who holds vacuum back, and since when: sessions of the primary and of standbys, slots, prepared transactions.
+
+Every role sees who holds, and how many transaction ids ago. The state and the time of another role's session need
+`pg_read_all_stats` (a part of `pg_monitor`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, Literal, NamedTuple
+
+from relay.database.connection import Database
+from relay.errors import RelayError
+from relay.statements import statement
+
+PRIMARY: Final = "primary"
+NO_STANDBY: Final = "expected a standby, got a server that is not in recovery: correct database.standbys"
+
+
+class Holder(NamedTuple):
+    """One thing that keeps dead rows. Its texts are chosen by other users: escape them before they are shown."""
+
+    server: str
+    """`PRIMARY`, or the name of the standby on which it was found."""
+    kind: Literal["session", "standby", "slot", "prepared"]
+    """`standby`: the feedback of a standby that has no slot. With a slot, the feedback shows as that `slot`."""
+    name: str
+    """The pid of a session, the application name of a standby, the name of a slot, the id of a prepared transaction."""
+    xid_age: int
+    """Transaction ids that were given out since the oldest one that it needs."""
+    seconds: float | None
+    """Since its transaction began or was prepared. None for a standby, a slot, and a session that we may not see."""
+    writes: bool
+    """Whether it has a transaction id. Otherwise it holds only a snapshot."""
+    pid: int | None
+    role: str | None
+    application: str | None
+    database: str | None
+    state: str | None
+    """As in `pg_stat_activity`; `active` or `inactive` for a slot; `prepared`."""
+    client: str | None
+    """The IP address of the client."""
+    backend_type: str | None
+
+
+class Horizon(NamedTuple):
+    """The holders of all servers."""
+
+    holders: list[Holder]
+    """The oldest first. Short statements are among them: filter by `seconds` or `xid_age`."""
+    unread: dict[str, str]
+    """Standbys that could not be read, each with the reason."""
+    sees_all: bool
+    """Whether the primary shows us the state and the time of every session."""
+
+
+def read_horizon(primary: Database, standbys: Mapping[str, Database] | None = None) -> Horizon:
+    """Ask the primary and each standby. Reads no table.
+
+    Args:
+        standbys: by name, as `BaseSettings.standby_urls` gives them.
+
+    Raises:
+        DatabaseUnavailable, ActionRequired: the primary cannot be read, as of `Database.query`.
+    """
+    ((_, sees_all),) = primary.query(statement("database/horizon/server"))
+    found, unread = holders(primary), {}
+    for name, standby in (standbys or {}).items():
+        try:
+            if is_standby(standby):
+                found += holders(standby, name)
+            else:
+                unread[name] = NO_STANDBY
+        except RelayError as error:
+            unread[name] = str(error)
+    return Horizon(sorted(found, key=_oldest_first), unread, sees_all)
+
+
+def holders(database: Database, server: str = PRIMARY) -> list[Holder]:
+    """The holders that one server knows, the oldest first, in one statement. Raises as `Database.query` does."""
+    rows = database.query(statement("database/horizon/holders"))
+    return sorted((Holder(server, *row) for row in rows), key=_oldest_first)
+
+
+def is_standby(database: Database) -> bool:
+    """Whether the server is in recovery. Raises as `Database.query` does."""
+    return bool(database.query(statement("database/horizon/server"))[0][0])
+
+
+def _oldest_first(holder: Holder) -> tuple[int, bool, float]:
+    # While a transaction with an id is open, every new snapshot is as old as that id. The cause comes first.
+    return -holder.xid_age, not holder.writes, -(holder.seconds or 0.0)
