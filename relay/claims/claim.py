@@ -51,6 +51,8 @@ class Row(NamedTuple):
     """The hold of an operator that matches it."""
     expired: bool | None = None
     """True: its `expires_at` had passed when it was claimed."""
+    scheduled_for: int | None = None
+    """When it became due, if it waited for its time and has never failed. Its latency begins there."""
     shard: int | None = None
     """None: its sink has no order."""
     send_limit: int | None = None

@@ -1,5 +1,5 @@
 """Messages that wait for an unavailable destination: parked once, unparked once, whatever the number of probes; and
-what one relay does about it for all: probes, figures, and log lines.
+what one relay does about it for all: probes and log lines.
 
 Whoever parks messages writes the destination's row afterwards, in the same transaction; whoever unparks them locks that
 row first, and looks for what waits by a later statement. So nothing waits without a row in relay.destinations.
@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import psycopg
@@ -140,15 +140,10 @@ def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], messages: int,
 
 
 class DestinationWatch:
-    """What `Maintenance` does about destinations.
+    """What `Maintenance` does about destinations."""
 
-    Args:
-        show: called now and then with those that are unavailable.
-    """
-
-    def __init__(self, database: Database, show: Callable[[Sequence[Unavailable]], None]) -> None:
+    def __init__(self, database: Database) -> None:
         self._database = database
-        self._show = show
         self._probes = False
         self._count_at = 0.0
         self._adopt_at = 0.0
@@ -186,7 +181,6 @@ class DestinationWatch:
             return
         self._count_at = now + COUNT_EVERY_S
         unavailable = count_waiting(self._database)
-        self._show(unavailable)
         there = {(one.sink, one.name) for one in unavailable}
         self._said = {name: at for name, at in self._said.items() if name in there}
         for one in unavailable:

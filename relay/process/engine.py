@@ -72,6 +72,8 @@ class Engine:
         """Token of a claim that was asked for, and of which no answer came."""
         self._replaced = 0
         """What the sink last gave as `clients_replaced`."""
+        self._claimed_at = 0.0
+        """When the newest claim came, by `time.monotonic()`."""
         self.claimed = 0
         """How many claims were not empty since the start."""
 
@@ -98,6 +100,8 @@ class Engine:
             self._sender.nothing_to_send()
             return None
         self.claimed += 1
+        self._claimed_at = time.monotonic()
+        self._metrics.claim_seconds.labels(self.name).observe(self._claimed_at - asked_at)
         with self._leases.holding(claim, self._settings.lease, asked_at) as lease:
             self._deliver(claim, lease)
         self._count_replaced_clients()
@@ -184,6 +188,7 @@ class Engine:
         return False
 
     def _settle(self, claim: Claim, outcomes: Sequence[Outcome], certain: bool, *, asked: bool) -> None:
+        answered_at = time.monotonic()
         settlement = self._queue.decide(claim, outcomes)
         if settlement.unavailable is not None:
             self._sender.broken(settlement.unavailable, len(settlement.delivered))
@@ -195,7 +200,8 @@ class Engine:
         if certain and asked:
             # Where an answer was unknown, a copy of the request may still be under way: its mark must stay.
             self._settled.append(claim.token)
-        self._metrics.settled(self.name, settlement)
+        self._metrics.settle_seconds.labels(self.name).observe(time.monotonic() - answered_at)
+        self._metrics.settled(self.name, settlement, claim.claimed_us + round((answered_at - self._claimed_at) * 1e6))
         tell(self.name, settlement)
 
     def _release(self, claim: Claim, *, unknown: bool, reason: str) -> None:

@@ -67,7 +67,7 @@ class Maintenance:
         self._ledger = LedgerUpkeep(store.database)
         self._waiting = WaitingUpkeep(store.database, self._expired)
         self._adoptions = adoptions
-        self._watch = DestinationWatch(store.database, parts.metrics.unavailable)
+        self._watch = DestinationWatch(store.database)
         self._wake = wake
         self._is_idle = is_idle
         self._stopping = parts.stopping

@@ -1,7 +1,8 @@
 """The relay as a process: threads, signals, start and end. What the threads share is in `parts.py`.
 
 Threads: one `Poll` for each worker of each sink that the `Roster` has begun to serve, each with its own connection and
-its own sender; a `Heartbeat`, a `Maintenance` and a `Listener`. The main thread only waits for signals.
+its own sender; a `Heartbeat`, a `Maintenance`, a `Listener` and the `Turn` at the figures. The main thread only waits
+for signals.
 
 The end: a first signal stops claiming, and what is claimed is finished; after the grace, or at a second
 signal, what is still being sent is given back, marked as unknown, and the process goes.
@@ -33,8 +34,9 @@ from relay.process.parts import Parts, new_queue
 from relay.process.roster import Roster
 from relay.process.stopping import Drain
 from relay.process.store import Store
-from relay.telemetry.backlog import Backlog
+from relay.telemetry.gauges import Gauges
 from relay.telemetry.http import HttpServer
+from relay.telemetry.turn import TIMEOUT_S, Turn
 
 log = structlog.get_logger("relay")
 
@@ -153,9 +155,12 @@ class Service:
             self._thread(name, run)
         if self._listener:
             self._thread("listener", self._listener.run)
-        if self._http:
-            backlog = Backlog(parts.database("backlog"), parts.worker, parts.metrics.registry, parts.stopping.wait)
-            self._thread("backlog", backlog.run)
+        database = parts.database("figures", TIMEOUT_S)
+        turn = Turn(database, parts.worker, exported=self._http is not None, tallies=parts.metrics.tallies.now)
+        parts.metrics.registry.register(Gauges(turn.current))
+        self._figures = self._thread(
+            "figures", lambda: turn.run(lambda: self._roster.began, parts.stopping.wait_forced)
+        )
 
     def _watch(self) -> None:
         """Wait for a signal, or for the queue to be empty."""
@@ -178,6 +183,7 @@ class Service:
                 break
         self._stopping.stop_at_once()
         self._maintenance_thread.join(2.0)
+        self._figures.join(0.2)
         log.info("relay stopped", code="relay_stopped", delivered=self._parts.metrics.delivered())
 
     def _give_back(self) -> None:

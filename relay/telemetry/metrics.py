@@ -2,16 +2,49 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import threading
+from collections.abc import Iterator, Mapping
 from functools import partial
 from importlib.metadata import version
+from itertools import accumulate
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
+from prometheus_client.core import HistogramMetricFamily
+from prometheus_client.registry import Collector
 
-from relay.claims.parking import Unavailable
 from relay.claims.settlement import Settlement
+from relay.database.connection import EPOCH_2000_US
+from relay.telemetry.tally import BOUNDS_S, Tally, tally_of
 
 OUTCOMES = ("delivered", "retried", "held", "dead", "expired")
+STEP_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
+
+
+class Tallies(Collector):
+    """What this process has done since its start, by sink; and of that the histogram of latencies.
+
+    The library's histogram takes one value a call, which would cost a microsecond for each message.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._sinks: dict[str, Tally] = {}
+
+    def add(self, sink: str, tally: Tally) -> None:
+        with self._lock:
+            self._sinks[sink] = self._sinks[sink].plus(tally) if sink in self._sinks else tally
+
+    def now(self) -> dict[str, Tally]:
+        with self._lock:
+            return dict(self._sinks)
+
+    def collect(self) -> Iterator[HistogramMetricFamily]:
+        text = "Time from the insert of a message, or from its run_at, to the broker's acknowledgement."
+        family = HistogramMetricFamily("relay_delivery_latency_seconds", text, labels=["sink"])
+        bounds = [*(str(float(bound)) for bound in BOUNDS_S), "+Inf"]
+        for sink, tally in self.now().items():
+            family.add_metric([sink], list(zip(bounds, accumulate(tally.latencies), strict=True)), tally.seconds)
+        yield family
 
 
 class Metrics:
@@ -20,16 +53,19 @@ class Metrics:
     def __init__(self) -> None:
         self.registry = CollectorRegistry()
         counter, gauge = partial(Counter, registry=self.registry), partial(Gauge, registry=self.registry)
-        sink, destination = ["sink"], ["sink", "destination"]
+        histogram = partial(Histogram, registry=self.registry, buckets=STEP_BOUNDS_S)
+        sink = ["sink"]
+        self.tallies = Tallies()
+        self.registry.register(self.tallies)
         self._messages = counter("relay_messages", "Messages whose outcome was written.", ["sink", "outcome"])
         self.lost = counter("relay_lease_lost", "Claims that were lost before their settle.", sink)
         self.reaped = counter("relay_reaped", "Messages freed from expired claims.", sink)
         self.clients_replaced = counter(
             "relay_clients_replaced", "Clients of brokers that failed for good and were replaced.", sink
         )
-        self.send_seconds = Histogram(
-            "relay_send_seconds", "Time that one batch took to send.", sink, registry=self.registry
-        )
+        self.claim_seconds = histogram("relay_claim_seconds", "Time that a claim took which found messages.", sink)
+        self.send_seconds = histogram("relay_send_seconds", "Time that one batch took to send.", sink)
+        self.settle_seconds = histogram("relay_settle_seconds", "Time that one batch took to settle.", sink)
         self._success = gauge(
             "relay_last_delivery_timestamp_seconds", "When a message was last delivered, in seconds since 1970.", sink
         )
@@ -37,12 +73,6 @@ class Metrics:
         self.listener_up = gauge("relay_listener_up", "1 while notifications arrive.")
         self.notify_queue_usage = gauge("relay_notify_queue_usage", "Part of the notification queue that is in use.")
         self.unsettled = gauge("relay_unsettled_claims", "Claims whose outcome the database refuses to take.", sink)
-        self._held = gauge(
-            "relay_destination_waiting_messages",
-            "Messages that wait for an unavailable destination.",
-            [*destination, "reason"],
-        )
-        self._held_for = gauge("relay_destination_unavailable_seconds", "Since when it is unavailable.", destination)
         self.paced = counter("relay_paced_seconds", "Time that workers waited for a rate or window.", ["sink", "by"])
         self.rate = gauge("relay_rate_limit", "Messages a second that all relays together may send now.", sink)
         self._window = {
@@ -56,16 +86,11 @@ class Metrics:
         """A sink has its series from now on, whatever becomes of it."""
         for outcome in OUTCOMES:
             self._messages.labels(sink, outcome)
-        for metric in (self.lost, self.reaped, self.clients_replaced, self.send_seconds, self.unsettled):
+        for metric in (self.lost, self.reaped, self.clients_replaced, self.unsettled):
             metric.labels(sink)
-
-    def unavailable(self, destinations: Iterable[Unavailable]) -> None:
-        """Replace the figures of destinations by these."""
-        self._held.clear()
-        self._held_for.clear()
-        for one in destinations:
-            self._held.labels(one.sink, one.name, one.reason).set(one.waiting)
-            self._held_for.labels(one.sink, one.name).set(one.seconds)
+        for histogram in (self.claim_seconds, self.send_seconds, self.settle_seconds):
+            histogram.labels(sink)
+        self.tallies.add(sink, Tally())
 
     def window(self, sink: str, figures: Mapping[str, float | None]) -> None:
         """Replace the figures of a sink's window by these."""
@@ -75,8 +100,12 @@ class Metrics:
             else:
                 metric.labels(sink).set(value)
 
-    def settled(self, sink: str, settlement: Settlement) -> None:
-        """Count what became of a claim's messages."""
+    def settled(self, sink: str, settlement: Settlement, acknowledged_us: int) -> None:
+        """Count what became of a claim's messages.
+
+        Args:
+            acknowledged_us: when the broker answered, in microseconds since 1970 by the database's clock.
+        """
         held = sum(map(len, settlement.uncounted.values())) + sum(not key.counted for key in settlement.stuck)
         held += sum(len(finding.rows) for finding in settlement.destinations.values())
         held += sum(map(len, settlement.on_hold.values()))
@@ -94,6 +123,9 @@ class Metrics:
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)
+        began_us = [row.scheduled_for or row.created_at for row in settlement.delivered]
+        failed = counts["retried"] + counts["dead"] + held
+        self.tallies.add(sink, tally_of(began_us, acknowledged_us - EPOCH_2000_US, failed))
 
     def expired(self, sink: str, messages: int) -> None:
         """Count messages that expired outside of a claim."""

@@ -59,7 +59,8 @@ with holds as materialized (
               then (select h.id from holds h
                      where relay.matches(o.kind, o.key, o.headers, h.kind_like, h.key, h.header, h.header_values)
                      limit 1) end as hold,
-         case when o.expires_at <= statement_timestamp() then true end as expired
+         case when o.expires_at <= statement_timestamp() then true end as expired,
+         case when o.due_at > o.created_at and o.last_error is null then o.due_at end as scheduled_for
     from relay.outbox o
    where o.ctid = any((select ctids from picked)::tid[]) and o.id not in (select unnest(since.ids) from since)
 ), claim as (

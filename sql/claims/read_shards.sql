@@ -65,7 +65,8 @@ select f.ctid, f.id,
             then (select h.id from holds h
                    where relay.matches(f.kind, f.key, f.headers, h.kind_like, h.key, h.header, h.header_values)
                    limit 1) end,
-       case when f.expires_at <= statement_timestamp() then true end, f.shard,
+       case when f.expires_at <= statement_timestamp() then true end,
+       case when f.due_at > f.created_at and f.last_error is null then f.due_at end, f.shard,
        case when f.key is not null and exists (select from relay.stuck_keys k where k.sink = %(sink)s)
             then (select k.upto from relay.stuck_keys k
                    where k.sink = %(sink)s and k.key_hash = relay.hash_of(f.key, null)

@@ -15,7 +15,7 @@ select o.*
  cross join lateral (
        select null::tid, null::bigint, null::text, null::text, null::json, null::bytea, null::jsonb, null::uuid,
               null::integer, null::timestamptz, null::uuid[], null::integer, null::smallint, null::bigint, null::text,
-              null::bigint, null::boolean, slice.shard, null::bigint, null::timestamptz
+              null::bigint, null::boolean, null::timestamptz, slice.shard, null::bigint, null::timestamptz
        union all
        (select r.ctid, r.id, r.kind, case when size.fits then r.key end,
                case when size.fits then r.payload end,
@@ -27,7 +27,7 @@ select o.*
                     then (select h.id from holds h
                            where relay.matches(r.kind, r.key, r.headers, h.kind_like, h.key, h.header, h.header_values)
                            limit 1) end,
-               case when r.expires_at <= statement_timestamp() then true end, null,
+               case when r.expires_at <= statement_timestamp() then true end, null, null,
                case when (select hashes <> '{}' from stuck) and r.key is not null
                      and ((select cardinality(hashes) = %(few)s from stuck)
                           or relay.hash_of(r.key, null) in (select unnest(hashes) from stuck))

@@ -8,7 +8,6 @@ import tomllib
 from collections.abc import Iterator
 from importlib.metadata import entry_points
 from pathlib import Path
-from typing import cast
 
 import pytest
 from prometheus_client import Counter
@@ -18,8 +17,7 @@ from relay.cli import COMMANDS
 from relay.config.adoptions import AdoptKeys
 from relay.config.registry import GROUP, LIBRARIES, load_library, load_sink
 from relay.config.settings import DatabaseSettings, LogSettings, Route, SinkKeys
-from relay.database.connection import Database
-from relay.telemetry.backlog import Backlog
+from relay.telemetry.gauges import METRICS
 from relay.telemetry.metrics import Metrics
 from tests.unit.commands.test_cli import call
 from tests.unit.configured import write
@@ -167,11 +165,10 @@ def test_alerts_name_metrics() -> None:
         .partition("**Logging**")[0]
     )
     metrics = Metrics()
-    Backlog(cast("Database", None), "nobody", metrics.registry, lambda _: True)
     known = {one.name + "_total" * (one.type == Counter._type) for one in metrics.registry.collect()}
     used = set(re.findall(r"\brelay_\w+", text))
     assert used
-    assert used <= known
+    assert used <= known | set(METRICS)
 
 
 def log_calls() -> Iterator[tuple[str, str | None]]:

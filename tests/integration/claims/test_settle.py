@@ -118,4 +118,4 @@ def test_parked_message_whose_destination_is_forgotten_is_probed(worker: Worker)
     worker.insert(1)
     worker.settle(worker.claim(), Hold("missing", "topic"))
     worker.sink.sql("delete from relay.destinations")
-    assert DestinationWatch(worker.database, lambda _: None).unpark() == 1
+    assert DestinationWatch(worker.database).unpark() == 1

@@ -136,7 +136,7 @@ def test_operators_see_destination_reason_age_and_number(outbox: Outbox) -> None
         seen: Callable[[], Any] = lambda: json.loads(outbox.run_relay("status", "--json").stdout)["sinks"]["main"]  # noqa: E731
         wait_until(lambda: seen()["circuit"] == "closed", what="others being delivered")
         assert seen()["unavailable"]["queue-1"]["waiting"] >= 19
-        labels = {"sink": "main", "destination": "queue-1", "reason": "denied: AccessDenied"}
+        labels = {"sink": "main", "destination": "queue-1"}
         wait_until(lambda: relay.metric("relay_destination_waiting_messages", **labels) >= 19, timeout=30)
         assert relay.metric("relay_destination_unavailable_seconds", sink="main") > 0
         wait_until(lambda: relay.events("destination_waiting"), timeout=30)

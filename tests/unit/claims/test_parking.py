@@ -13,14 +13,14 @@ KNOWN = [KnownDestination("main", "only", "down", failures=1, by_circuit=True)]
 
 def test_workers_hear_which_destinations_their_circuit_probes() -> None:
     destinations = Mock()
-    DestinationWatch(MagicMock(), Mock()).note(KNOWN, {"main": destinations})
+    DestinationWatch(MagicMock()).note(KNOWN, {"main": destinations})
     destinations.refresh.assert_called_once_with({"only": "down"}, frozenset({"only"}))
 
 
 def test_what_waits_is_not_counted_in_every_round(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("relay.claims.parking.time", Mock(monotonic=lambda: 1.0))
-    show = Mock()
-    watch = DestinationWatch(MagicMock(), show)
+    database = MagicMock()
+    watch = DestinationWatch(database)
     watch.note(KNOWN, {})
     watch.note(KNOWN, {})
-    show.assert_called_once()
+    database.query.assert_called_once()

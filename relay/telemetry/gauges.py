@@ -1,0 +1,125 @@
+"""A reading in Prometheus' terms. Only the relay that took it has these series, and only while it is not stale."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.registry import Collector
+
+from relay.config.settings import UNROUTED
+from relay.telemetry.figures import STATES, UNKNOWN, Figures, Server, SinkFigures
+
+Sample = tuple[str, tuple[str, ...], float | None]
+"""The name of a metric, the values of its labels, and its value; None: it has no series."""
+
+METRICS: Final = {
+    "relay_backlog_messages": ("Messages by what they wait for.", "sink", "state"),
+    "relay_backlog_keys": ("Keys whose first message is not delivered.", "sink", "state"),
+    "relay_backlog_estimated": ("1 while the large numbers of the backlog come from a sample.", "sink"),
+    "relay_backlog_oldest_due_seconds": ("Age of the oldest due message.", "sink"),
+    "relay_sink_paused": ("1 while nothing is claimed for it.", "sink"),
+    "relay_sink_circuit_open": ("1 while a relay finds it unavailable.", "sink"),
+    "relay_sink_circuit_open_seconds": ("For how long it has been unavailable.", "sink"),
+    "relay_sink_relays": ("Relays that serve it.", "sink"),
+    "relay_destination_waiting_messages": ("Messages that wait for an unavailable destination.", "sink", "destination"),
+    "relay_destination_unavailable_seconds": ("For how long it has been unavailable.", "sink", "destination"),
+    "relay_table_live_tuples": ("Rows of a table of the relay.", "table"),
+    "relay_table_dead_tuples": ("Deleted rows that vacuum has not removed.", "table"),
+    "relay_table_size_bytes": ("Size of a table with its indexes.", "table"),
+    "relay_table_last_autovacuum_timestamp_seconds": ("When autovacuum last finished a table.", "table"),
+    "relay_database_oldest_snapshot_xids": ("Transaction ids since the oldest snapshot that holds vacuum back.",),
+    "relay_database_oldest_transaction_seconds": ("Age of the oldest transaction that holds vacuum back.",),
+    "relay_database_monitor_granted": ("1 if the relay may see the sessions of other roles.",),
+    "relay_database_connections": ("Connections to the server.",),
+    "relay_database_max_connections": ("Connections that the server allows to ordinary roles.",),
+    "relay_database_wal_bytes_total": ("WAL that the server has written.",),
+    "relay_database_notification_queue_ratio": ("Part of the notification queue that is in use.",),
+    "relay_database_replication_lag_seconds": ("How far the replay of a standby is behind.", "standby"),
+    "relay_database_replication_lag_bytes": ("WAL that a standby has not replayed.", "standby"),
+    "relay_database_slot_retained_bytes": ("WAL that a replication slot keeps.", "slot"),
+    "relay_database_slot_active": ("1 while a replication slot has a consumer.", "slot"),
+    "relay_figures_timestamp_seconds": ("When these gauges were read.",),
+    "relay_figures_duration_seconds": ("How long that took.",),
+    "relay_figures_missing_parts": ("Parts of that reading that failed.",),
+}
+"""The help text and the labels of each."""
+
+
+class Gauges(Collector):
+    """
+    Args:
+        current: gives this relay's reading, or None.
+    """
+
+    def __init__(self, current: Callable[[], Figures | None]) -> None:
+        self._current = current
+
+    def collect(self) -> Iterator[Metric]:
+        if (figures := self._current()) is None:
+            return
+        # Long names are cut, so two may be the same; Prometheus takes each series once.
+        values: defaultdict[str, dict[tuple[str, ...], float]] = defaultdict(dict)
+        for name, labels, value in _samples(figures):
+            if value is not None:
+                values[name].setdefault(labels, value)
+        for name, series in values.items():
+            text, *names = METRICS[name]
+            family = (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, labels=names)
+            for labels, value in series.items():
+                family.add_metric(labels, value)
+            yield family
+
+
+def _samples(figures: Figures) -> Iterator[Sample]:
+    reading = figures.reading
+    yield "relay_figures_timestamp_seconds", (), figures.at
+    yield "relay_figures_duration_seconds", (), reading.seconds
+    yield "relay_figures_missing_parts", (), len(reading.problems)
+    yield "relay_backlog_messages", (UNROUTED, UNROUTED), reading.unrouted
+    for sink in reading.sinks:
+        yield from _of_sink(sink, figures.at)
+    for one in reading.destinations:
+        yield "relay_destination_waiting_messages", (one.sink, one.name), one.waiting
+        yield "relay_destination_unavailable_seconds", (one.sink, one.name), one.seconds
+    for table in reading.tables:
+        yield "relay_table_live_tuples", (table.name,), table.live_rows
+        yield "relay_table_dead_tuples", (table.name,), table.dead_rows
+        yield "relay_table_size_bytes", (table.name,), table.bytes
+        yield "relay_table_last_autovacuum_timestamp_seconds", (table.name,), table.autovacuum_at
+    if reading.server is not None:
+        yield from _of_server(reading.server)
+
+
+def _of_sink(sink: SinkFigures, now: float) -> Iterator[Sample]:
+    name = (sink.name,)
+    for state in STATES:
+        yield "relay_backlog_messages", (sink.name, state), getattr(sink, state)
+    if sink.name == UNKNOWN:
+        return
+    yield "relay_backlog_keys", (sink.name, "stuck"), sink.stuck_keys
+    yield "relay_backlog_keys", (sink.name, "blocked"), sink.blocked_keys
+    yield "relay_backlog_estimated", name, sink.estimated
+    yield "relay_backlog_oldest_due_seconds", name, sink.oldest_due_seconds
+    yield "relay_sink_paused", name, sink.paused is not None
+    yield "relay_sink_circuit_open", name, sink.circuit is not None
+    yield "relay_sink_circuit_open_seconds", name, now - (sink.circuit_since or now)
+    yield "relay_sink_relays", name, sink.relays
+
+
+def _of_server(server: Server) -> Iterator[Sample]:
+    yield "relay_database_oldest_snapshot_xids", (), server.oldest_snapshot_xids
+    yield "relay_database_oldest_transaction_seconds", (), server.oldest_transaction_seconds
+    yield "relay_database_monitor_granted", (), server.sees_all
+    yield "relay_database_connections", (), server.connections
+    yield "relay_database_max_connections", (), server.max_connections
+    yield "relay_database_wal_bytes_total", (), server.wal_bytes
+    yield "relay_database_notification_queue_ratio", (), server.notification_queue
+    for standby in server.standbys:
+        yield "relay_database_replication_lag_seconds", (standby.name,), standby.lag_seconds
+        yield "relay_database_replication_lag_bytes", (standby.name,), standby.lag_bytes
+    for slot in server.slots:
+        yield "relay_database_slot_retained_bytes", (slot.name,), slot.retained_bytes
+        yield "relay_database_slot_active", (slot.name,), slot.active
