@@ -9,10 +9,11 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from psycopg.sql import SQL, Identifier
 
 from tests.servers.base import free_port, wait_until
 from tests.servers.packages import run_quietly
-from tests.servers.postgres import DEFAULT_VERSION, new_cluster, new_database, with_database
+from tests.servers.postgres import DEFAULT_VERSION, migrate, new_cluster, new_database, with_database
 
 SETTINGS: dict[str, str | int] = {
     "wal_level": "logical",
@@ -22,6 +23,7 @@ SETTINGS: dict[str, str | int] = {
     "wal_retrieve_retry_interval": "100ms",
     "wal_keep_size": "1GB",
 }
+TEMPLATE = "relay_template"
 STANDBY_NAME = "standby1"
 """The standby's `application_name` on the primary."""
 
@@ -69,19 +71,21 @@ def pair_servers() -> Iterator[Callable[[int], Pair]]:
         def servers(version: int) -> Pair:
             if version not in pairs:
                 pairs[version] = stack.enter_context(new_pair(version))
+                # Not by `relay_template`, which may drop its databases after these servers have stopped.
+                with psycopg.connect(pairs[version].primary, autocommit=True) as conn:
+                    conn.execute(SQL("create database {}").format(Identifier(TEMPLATE)))
+                migrate(with_database(pairs[version].primary, TEMPLATE))
             return pairs[version]
 
         yield servers
 
 
 @pytest.fixture
-def pair(
-    request: pytest.FixtureRequest, pair_servers: Callable[[int], Pair], relay_template: Callable[[str], str]
-) -> Iterator[Pair]:
+def pair(request: pytest.FixtureRequest, pair_servers: Callable[[int], Pair]) -> Iterator[Pair]:
     """A database of this test's own, with the relay's schema, on a primary and its standby. An indirect parameter
     chooses the version. Other tests use the servers afterwards: drop your slots and prepared transactions."""
     servers = pair_servers(getattr(request, "param", DEFAULT_VERSION))
-    with new_database(servers.primary, relay_template(servers.primary)) as url:
+    with new_database(servers.primary, TEMPLATE) as url:
         own = replace(servers, primary=url, standby=with_database(servers.standby, url.rpartition("/")[2]))
         own.catch_up()
         yield own
