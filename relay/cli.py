@@ -46,6 +46,7 @@ COMMANDS: Final = {
     "resume": Lazy("pause:resume", "Resume deliveries to a sink."),
     "keys": Lazy("keys:keys", "List and release keys that wait for an earlier message."),
     "audit": Lazy("waiting.audit:audit", "List who changed what, and why."),
+    "watchdog": Lazy("on_call.watchdog:watchdog", "End sessions that hold vacuum back for too long."),
     "replay": Lazy("history.replay:replay", "Send delivered messages again, or seed a new sink with them."),
     "trace": Lazy("history.trace:trace", "Show what became of a message, or of the messages of a key."),
     "adopt": Lazy("adopt:adopt", "Look at other libraries' queues before their jobs are moved."),

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from typing import Any, LiteralString, NamedTuple
-from uuid import uuid4
+from uuid import UUID, uuid4
 
 from psycopg import Connection
 
@@ -39,14 +39,17 @@ class Run(NamedTuple):
 
 
 @contextmanager
-def acting(command: str, chosen: Mapping[str, Any], reason: str | None = None) -> Iterator[None]:
+def acting(
+    command: str, chosen: Mapping[str, Any], reason: str | None = None, *, run: UUID | None = None
+) -> Iterator[None]:
     """Inside the block, `record` writes changes as those of this command.
 
     Args:
         chosen: its arguments and options; they must hold no payload and no secret.
+        run: identifies this run; default: a random one.
     """
     text = json.dumps(chosen, default=str, ensure_ascii=False)
-    before = _action.set({"run": uuid4(), "command": command, "filter": text, "reason": reason})
+    before = _action.set({"run": run or uuid4(), "command": command, "filter": text, "reason": reason})
     try:
         yield
     finally:

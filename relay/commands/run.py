@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
+
 import click
 
 from relay.commands import Globals
@@ -22,6 +24,7 @@ def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None,
 
     A first SIGTERM or Ctrl-C finishes what is claimed; a second one gives it back and leaves at once.
     """
+    from relay.config.on_call.watchdog import runs_with_relay
     from relay.process.service import Service
     from relay.telemetry.logs import configure
     from sinks.quantities import parse_duration
@@ -35,4 +38,9 @@ def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None,
     except ValueError as error:
         raise UsageError(f'--grace: expected {error}, got "{grace}"') from error
     configure(settings.log)
-    Service(settings, options.usable, sinks, drain=drain, http=http, grace=grace_s).run()
+    with ExitStack() as beside:
+        if runs_with_relay(settings.sources):
+            from relay.watchdog.running import watching
+
+            beside.enter_context(watching(settings))
+        Service(settings, options.usable, sinks, drain=drain, http=http, grace=grace_s).run()

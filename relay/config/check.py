@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
@@ -168,11 +168,13 @@ def _expected(model: type[BaseModel], error: ErrorDetails) -> str:
 
 def _fields(model: type[BaseModel], loc: KeyPath) -> Mapping[str, FieldInfo]:
     """The fields of the model at `loc` inside `model`; none where that is no model."""
-    for part in loc:
-        field = fields_of(model).get(str(part))
-        if field is None or not (isinstance(field.annotation, type) and issubclass(field.annotation, BaseModel)):
+    for part in (part for part in loc if isinstance(part, str)):
+        field = fields_of(model).get(part)
+        inner = field.annotation if field else None
+        inner = get_args(inner)[0] if get_origin(inner) is tuple else inner
+        if not (isinstance(inner, type) and issubclass(inner, BaseModel)):
             return {}
-        model = field.annotation
+        model = inner
     return fields_of(model)
 
 

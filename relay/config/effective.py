@@ -49,11 +49,11 @@ def _dump(settings: Settings) -> dict[str, Any]:
 
 
 def _leaves(value: Any, path: KeyPath) -> Iterator[tuple[KeyPath, Any]]:
-    """What is not a table with something in it. Of the lists only `routes` is one of tables."""
+    """What is not a table with something in it. Of the lists only `routes` and the watchdog's rules hold tables."""
     if isinstance(value, dict) and (value or len(path) < 2):
         for key, inner in value.items():
             yield from _leaves(inner, (*path, key))
-    elif path == ("routes",):
+    elif path in (("routes",), ("watchdog", "rules")):
         for index, inner in enumerate(value):
             yield from _leaves(inner, (*path, index))
     else:

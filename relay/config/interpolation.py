@@ -61,7 +61,7 @@ def _escaped(text: str, before: str, after: str, path: KeyPath) -> str:
     scheme = _SCHEME.match(before)
     if scheme:
         return _in_url(text, before[scheme.end() :], after)
-    if path[:1] == ("database",) and _WORD.search(before):
+    if path[:1] in (("database",), ("watchdog",)) and _WORD.search(before):
         return re.sub(r"([\s'\\])", r"\\\1", text)
     return text
 

@@ -16,6 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
 from relay.config.check import build, check_sections, fields_of, plug_in
 from relay.config.env import ROUTES_FORM
+from relay.config.on_call.watchdog import WatchdogSettings, read_watchdog
 from relay.config.pace import window_problems
 from relay.config.registry import load_sink
 from relay.config.settings import (
@@ -49,6 +50,7 @@ class _Sections(BaseModel):
     adopt: dict[str, dict[str, Any]] = Field(default_factory=dict)
     cutover: dict[str, dict[str, Any]] = Field(default_factory=dict)
     log: dict[str, Any] = Field(default_factory=dict)
+    watchdog: dict[str, Any] = Field(default_factory=dict)
 
 
 def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -> Settings:
@@ -71,6 +73,8 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
     for name in sources.at("cutover") or ():
         if name not in parts["adopt"]:
             sources.problem(("cutover", name), f"a configured adoption ({nearest(name, parts['adopt'])})", f'"{name}"')
+    if brokers:
+        parts["watchdog"] = read_watchdog(sources)
     return Settings.model_validate(sources.checked(parts))
 
 
@@ -114,6 +118,7 @@ def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[st
     tables: dict[str, type[BaseModel]] = {"sinks": SinkKeys, "adopt": AdoptKeys, "cutover": CutoverSettings}
     known = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
     known["sinks"].append("url")
+    known["watchdog"] = list(fields_of(WatchdogSettings))
     sources = read_sources(config, env, known)
     check_sections(sources, _Sections)
     parts: dict[str, Any] = {"sources": sources}

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
 from relay.config.adoptions import AdoptionSettings
+from relay.config.on_call.watchdog import WatchdogSettings
 from relay.config.pace import Rate, Window
 from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
@@ -218,6 +219,8 @@ class Settings(BaseSettings):
     adopt: dict[str, AdoptionSettings] = Field(default_factory=dict)
     broken_adoptions: dict[str, list[str]] = Field(default_factory=dict)
     """As `broken`."""
+    watchdog: WatchdogSettings = Field(default_factory=WatchdogSettings)
+    """Only `load` reads it, to check and show it. The watchdog itself uses `load_watchdog`."""
 
 
 def share_gaps(routes: Sequence[Route]) -> list[str]:

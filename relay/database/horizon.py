@@ -41,6 +41,12 @@ class Holder(NamedTuple):
     client: str | None
     """The IP address of the client."""
     backend_type: str | None
+    began: int | None = None
+    """The start of `seconds`, in microseconds since 2000. With `pid` it identifies the transaction of a session."""
+    xid: str | None = None
+    """Its transaction id if it has one, else the oldest id that its snapshot needs."""
+    state_seconds: float | None = None
+    """Since a session began or finished its last statement."""
 
 
 class Horizon(NamedTuple):

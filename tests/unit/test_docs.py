@@ -15,6 +15,7 @@ from pydantic import BaseModel
 
 from relay.cli import COMMANDS
 from relay.config.adoptions import AdoptKeys
+from relay.config.on_call.watchdog import Rule, WatchdogSettings
 from relay.config.registry import GROUP, LIBRARIES, load_library, load_sink
 from relay.config.settings import DatabaseSettings, LogSettings, Route, SinkKeys
 from relay.telemetry.gauges import METRICS
@@ -128,6 +129,8 @@ def test_no_sink_type_is_forgotten() -> None:
         ("`[[routes]]`", Route),
         ("`[adopt.NAME]`", AdoptKeys),
         ("`[log]`", LogSettings),
+        ("`[watchdog]`", WatchdogSettings),
+        ("`[[watchdog.rules]]`", Rule),
     ],
 )
 def test_every_key_is_documented(title: str, model: type[BaseModel]) -> None:

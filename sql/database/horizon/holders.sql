@@ -14,7 +14,8 @@ with sessions as (
          greatest(age(backend_xid), age(backend_xmin)) as xid_age,
          case when not feeds_standby then xact_start end as since,
          backend_xid is not null as writes,
-         pid, usename::text as role, application_name, datname::text as database, state, client_addr, backend_type
+         pid, usename::text as role, application_name, datname::text as database, state, client_addr, backend_type,
+         coalesce(backend_xid, backend_xmin) as xid, state_change
     from sessions
    where (backend_xid is not null
           or backend_xmin is not null and (datname = current_database() or feeds_standby or pg_is_in_recovery()))
@@ -23,15 +24,17 @@ with sessions as (
   union all
   select 'slot', s.slot_name::text, age(s.xmin), null, false,
          s.active_pid, a.usename::text, a.application_name, s.database::text,
-         case when s.active then 'active' else 'inactive' end, a.client_addr, a.backend_type
+         case when s.active then 'active' else 'inactive' end, a.client_addr, a.backend_type, s.xmin, null
     from pg_replication_slots s left join sessions a on a.pid = s.active_pid
    where s.xmin is not null
   union all
-  select 'prepared', gid, age(transaction), prepared, true, null, owner::text, null, database::text, 'prepared', null, null
+  select 'prepared', gid, age(transaction), prepared, true, null, owner::text, null, database::text, 'prepared', null, null,
+         transaction, null
     from pg_prepared_xacts
    where not pg_is_in_recovery()
 )
-select kind, name, xid_age, extract(epoch from greatest(clock_timestamp(), since) - since)::float8, writes,
-       pid, role, application_name, database, state, host(client_addr), backend_type
+select kind, name, xid_age, extract(epoch from clock_timestamp() - since)::float8, writes,
+       pid, role, application_name, database, state, host(client_addr), backend_type,
+       since, xid::text, extract(epoch from clock_timestamp() - state_change)::float8
   from holders
  where not pg_is_in_recovery() or current_setting('hot_standby_feedback')::boolean

@@ -1,0 +1,1 @@
+"""Commands for the person on call. Read `watchdog.py` first."""

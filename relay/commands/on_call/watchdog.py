@@ -1,0 +1,75 @@
+"""`relay watchdog`."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+import click
+
+from relay.commands import Globals
+from relay.commands.common import print_json
+from relay.errors import RelayError, UsageError
+from relay.tables import print_table
+
+if TYPE_CHECKING:
+    from relay.watchdog.watchdog import Look, Verdict
+
+TITLES = ("SERVER", "PID", "ROLE", "APPLICATION", "STATE", "HELD", "RULE", "ACTION")
+STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT}
+
+
+@click.command()
+@click.option("--once", is_flag=True, help="Look once, list the sessions that are over their limit, and exit.")
+@click.option("--dry-run", is_flag=True, help="End no session, whatever is configured.")
+@click.option("--json", "as_json", is_flag=True, help="With --once: one JSON document, a list.")
+@click.pass_obj
+def watchdog(options: Globals, once: bool, dry_run: bool, as_json: bool) -> None:
+    """End sessions that hold vacuum back for longer than [[watchdog.rules]] allow.
+
+    It only reports them until [watchdog] has dry_run = false. It never ends a backup, a replication sender, autovacuum,
+    or a session of a role with more rights than its own.
+    """
+    from relay.config.on_call.watchdog import load_watchdog
+    from relay.telemetry.logs import configure
+    from relay.watchdog.running import new_watchdog, watching
+
+    if as_json and not once:
+        raise UsageError("--json: expected --once with it")
+    base = options.base()
+    settings = load_watchdog(base.sources)
+    if not settings.rules:
+        raise UsageError('expected [[watchdog.rules]], such as one with role = "app" and limit = "5m", got none')
+    settings = settings.model_copy(update={"dry_run": dry_run or settings.dry_run})
+    configure(base.log)
+    if once:
+        with closing(new_watchdog(base, settings)) as dog:
+            _report(dog.look(), as_json=as_json)
+        return
+    # Before the thread starts, which inherits it: then a signal waits for this thread, and interrupts no look.
+    signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+    with watching(base, settings):
+        signal.sigwait(STOP_SIGNALS)
+
+
+def _report(look: Look, *, as_json: bool) -> None:
+    """Print the verdicts. Raises `RelayError` afterwards if a server could not be watched."""
+    from relay.watchdog.ending import described
+
+    if as_json:
+        print_json([{**described(late), "action": action, "reason": reason} for late, action, reason in look.verdicts])
+    elif look.verdicts:
+        print_table(TITLES, [_row(verdict) for verdict in look.verdicts])
+    elif not look.failures:
+        click.echo("no session is over its limit")
+    if look.failures:
+        raise RelayError("; ".join(f"{server}: {reason}" for server, reason in look.failures.items()))
+
+
+def _row(verdict: Verdict) -> list[str]:
+    late, action, reason = verdict
+    one = late.session
+    who = (one.server, one.pid, one.role, one.application, one.state)
+    done = f"{action}: {reason}" if reason else action
+    return [*(str(cell or "-") for cell in who), f"{late.held:,.0f}s", str(late.rule_index), done]

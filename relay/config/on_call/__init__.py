@@ -1,0 +1,1 @@
+"""The sections of the configuration for the person on call. Read `watchdog.py` first."""

@@ -1,0 +1,69 @@
+"""Ends one session: at most once, only in the transaction that was judged, and only with a row in the audit log."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from uuid import UUID, uuid5
+
+import psycopg
+import structlog
+
+from relay.admin.audit import acting, record
+from relay.database.connection import Database
+from relay.statements import statement
+from relay.watchdog.rules import Overdue
+
+log = structlog.get_logger("relay")
+
+COMMAND: Final = "relay watchdog"
+"""In the audit log, also for a watchdog inside `relay run`. The unique index `audit_watchdog_once` names it."""
+_RUNS: Final = UUID("6f1c2a0e-5d43-4b7a-9c58-0b7e3d92a4f1")
+
+
+def described(late: Overdue) -> dict[str, Any]:
+    """What the log and the audit log say of a session. Its query is not among it."""
+    who = ("server", "pid", "role", "application", "database", "client", "state", "xid_age")
+    return {
+        **{name: getattr(late.session, name) for name in who},
+        "held_s": round(late.held, 1),
+        "limit_s": late.rule.limit,
+        "rule": late.rule_index,
+    }
+
+
+def end_session(primary: Database, server: Database, late: Overdue) -> bool:
+    """End a session of `server`, which may be the primary itself. Write the audit log on the primary.
+
+    Returns:
+        False if the session has changed since the look, or if another watchdog has ended it. Nothing is written then.
+
+    Raises:
+        DatabaseUnavailable, ActionRequired: as of `Database.query`.
+    """
+    run = uuid5(_RUNS, f"{late.session.pid} {late.session.began}")
+    ended = False
+    with acting(COMMAND, described(late), "held vacuum back", run=run), primary.transaction() as conn:
+        try:
+            # A signal cannot be taken back, so the row comes first. Here a second watchdog waits for the first.
+            record(conn, 1)
+        except psycopg.errors.UniqueViolation:
+            raise psycopg.Rollback from None
+        sql, same = statement("watchdog/end_session"), _unchanged(late)
+        ended = (conn.execute(sql, same).fetchall() if server is primary else server.query(sql, same)) == [(True,)]
+        if not ended:
+            raise psycopg.Rollback
+        # Before the commit, which may fail.
+        log.warning("session ended: it held vacuum back", code="session_ended", **described(late))
+    return ended
+
+
+def _unchanged(late: Overdue) -> dict[str, Any]:
+    """What must still be true. A busy session changes its state all the time: that counts only if the rule asks."""
+    session, rule = late.session, late.rule
+    return {
+        "pid": session.pid,
+        "began": session.began,
+        "xid": session.xid,
+        "state": None if rule.state == "any" else session.state,
+        "application": None if rule.application == "*" else session.application,
+    }

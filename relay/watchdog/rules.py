@@ -1,0 +1,77 @@
+"""Which sessions are over their limit: the rule that applies, and for how long a session has held vacuum back."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
+
+from relay.config.on_call.watchdog import Rule
+from relay.database.horizon import Holder
+
+
+class Overdue(NamedTuple):
+    """A session that is over the limit of its rule."""
+
+    session: Holder
+    held: float
+    """Seconds."""
+    rule: Rule
+    rule_index: int
+
+
+class Stopwatch:
+    """Measures for how long the sessions of one server have held vacuum back.
+
+    The age of a transaction does not say it: at `read committed` a reader takes a new snapshot for each statement, and
+    nobody can see the isolation level of another session. So a reader is measured from its last change of state, or
+    from the first look that saw its present snapshot. A writer is measured from the start of its transaction.
+
+    Args:
+        clock: gives seconds.
+    """
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._since: dict[tuple[object, ...], float] = {}
+
+    def read(self, holders: Iterable[Holder]) -> list[tuple[Holder, float]]:
+        """The sessions among the holders of one look, each with its seconds. All others are forgotten."""
+        now = self._clock()
+        sessions = {(one.pid, one.began, one.xid): one for one in holders if one.kind == "session" and one.began}
+        self._since = {key: self._since.get(key, now) for key in sessions}
+        return [(one, max(_shown_by_server(one), now - self._since[key])) for key, one in sessions.items()]
+
+
+def _shown_by_server(session: Holder) -> float:
+    transaction = session.seconds or 0.0
+    return transaction if session.writes else min(transaction, session.state_seconds or 0.0)
+
+
+def overdue(sessions: Iterable[tuple[Holder, float]], rules: Sequence[Rule], database: str) -> Iterator[Overdue]:
+    """The sessions that are over the limit of the first rule that matches them.
+
+    Args:
+        sessions: as `Stopwatch.read` gives them.
+        database: the name of the outbox's database, for rules that name none.
+    """
+    for session, held in sessions:
+        index = next((index for index, rule in enumerate(rules) if _applies(rule, session, database)), None)
+        if index is not None and held > rules[index].limit:
+            yield Overdue(session, held, rules[index], index)
+
+
+def _applies(rule: Rule, session: Holder, database: str) -> bool:
+    # Also "idle in transaction (aborted)": after an error in a savepoint, the transaction still holds.
+    state = "idle in transaction" if str(session.state).startswith("idle") else "active"
+    return (
+        matches(rule.role, session.role)
+        and matches(rule.application, session.application)
+        and rule.state in ("any", state)
+        and (matches(rule.database, session.database) if rule.database else session.database == database)
+    )
+
+
+def matches(pattern: str, name: str | None) -> bool:
+    """Whether a name fits a pattern in which only `*` and `?` are special. A missing name is an empty one."""
+    return fnmatchcase(name or "", pattern.replace("[", "[[]"))
