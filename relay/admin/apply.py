@@ -17,7 +17,7 @@ from relay.adopt.moving import like
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
 from relay.database.locks import Say, with_patience
-from relay.database.schema import set_missing
+from relay.database.schema import set_identities
 from relay.errors import ActionRequired, RelayError
 from relay.process.late_routes import route_again
 from relay.statements import statement
@@ -56,7 +56,7 @@ def apply(
 
 def reroute(database: Database) -> Iterator[int]:
     """Route messages that had no route and have one by now. Yields how many, a batch at a time, each committed."""
-    set_missing(database)
+    set_identities(database)
     after: int | None = 0
     while after is not None:
         rows = database.query(statement("admin/apply/unrouted_ready"), {"after": after, "messages": BATCH_MESSAGES})

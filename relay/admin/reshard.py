@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from relay.admin import audit
 from relay.database.connection import Database
 from relay.database.locks import Say, with_patience
-from relay.database.schema import set_missing
+from relay.database.schema import set_identities
 from relay.errors import ActionRequired
 from relay.process.store import Store
 from relay.statements import statement
@@ -48,7 +48,7 @@ def begin(database: Database, sink: str, shards: int, *, say: Say, audited: bool
         shards: 0: without order.
         audited: False if the caller has recorded its own change.
     """
-    set_missing(database)
+    set_identities(database)
 
     def work() -> int | None:
         with database.transaction() as conn:

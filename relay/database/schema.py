@@ -31,6 +31,8 @@ log = structlog.get_logger("relay")
 
 LOOK_S = 1.0
 SAY_S = 30.0
+TURN_S = 10.0
+"""So long a command waits while a relay sets an identity."""
 
 
 def check_version(database: Database) -> None:
@@ -111,10 +113,8 @@ def _renew(database: Database, say: Say) -> None:
     """Grant what the two roles need, whenever they were made; and give rows the identity that publications need."""
     with _migrating(database, say) as conn:
         conn.execute(statement("database/grants"), prepare=False)
-    while (done := database.query(statement("database/set_identities"), {"back": True})[0][0]) is not None:
-        if not done:
-            say(f"rows keep the identity that they have, as a table is locked by: {holders(database)}; run it again")
-            return
+    if not set_identities(database, back=True):
+        say(f"rows keep the identity that they have, as a table is locked by: {holders(database)}; run it again")
 
 
 def _refuse_hidden(database: Database) -> None:
@@ -134,15 +134,23 @@ def _repair_indexes(database: Database, say: Say) -> None:
         database.connection().execute(SQL(sql).format(index=Identifier(name)))
 
 
-def set_missing(database: Database) -> None:
-    """Give every table the identity that it needs, unless it is locked: for commands, which may run without relays.
+def set_identities(database: Database, *, back: bool = False) -> bool:
+    """Give every table the identity that it needs: for commands, which may run without relays. False: one is locked.
+
+    Args:
+        back: also take the full identity where no publication needs it.
 
     Raises:
         DatabaseUnavailable: try again later.
         RelayError: this role may not.
     """
-    while database.query(statement("database/set_identities"), {"back": False})[0][0]:
-        pass
+    give_up_at = time.monotonic() + TURN_S
+    for ((done,),) in iter(lambda: database.query(statement("database/set_identities"), {"back": back}), []):
+        if done is None and time.monotonic() < give_up_at:
+            time.sleep(0.05)
+        elif not done:
+            return False
+    return True
 
 
 class Identities:
@@ -157,8 +165,10 @@ class Identities:
         """Look, if it is time. Waits for two seconds where a table is locked."""
         if time.monotonic() < self._look_at:
             return
-        while (done := self._database.query(statement("database/set_identities"), {"back": False})[0][0]) is not None:
-            if done:
+        while (rows := self._database.query(statement("database/set_identities"), {"back": False})) and rows != [
+            (None,)
+        ]:
+            if rows == [(True,)]:
                 log.info("replica identity is full now, because a publication needs it", code="replica_identity_set")
                 continue
             if time.monotonic() >= self._say_at:

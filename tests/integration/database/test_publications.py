@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -43,10 +44,22 @@ def test_nothing_stops_when_a_publication_is_made_while_relays_run(outbox: Outbo
             outbox.wait_until_empty()
             assert outbox.sql("select is_full from relay.identities where name = 'outbox'") == [(True,)], name
             outbox.sql("drop publication p")
-            migrate(outbox.url)
-            assert outbox.sql("select name from relay.identities where is_full") == [], name
+            # It gives up where a relay's statement holds the table for more than 200 ms.
+            wait_until(lambda: _migrates_back(outbox), timeout=60, what=f"the default identity after {name}")
         assert relay.metric("relay_lease_lost_total") == 0
     assert len(outbox.broker.deliveries()) == 50 * (1 + len(PUBLICATIONS)), "nothing was sent twice"
+
+
+def test_migrate_waits_for_a_relay_that_is_setting_an_identity(outbox: Outbox) -> None:
+    outbox.sql("alter table relay.outbox replica identity full")
+    asked = "select 1 from pg_stat_activity where datname = current_database() and query ~ 'identities.back'"
+    with psycopg.connect(outbox.url) as other, ThreadPoolExecutor() as pool:
+        other.execute("select relay.set_identities()")
+        migration = pool.submit(migrate, outbox.url)
+        wait_until(lambda: migration.done() or outbox.sql(f"{asked} and pid <> pg_backend_pid()"), what="its first try")
+        other.rollback()
+        migration.result()
+    assert outbox.sql("select name from relay.identities where is_full") == []
 
 
 @every_postgres
@@ -62,6 +75,11 @@ def test_a_table_that_is_locked_at_that_moment_delays_and_loses_no_claim(outbox:
         outbox.wait_until_empty()
         assert relay.metric("relay_lease_lost_total") == 0
     assert len(outbox.broker.deliveries()) == 21
+
+
+def _migrates_back(outbox: Outbox) -> bool:
+    migrate(outbox.url)
+    return not outbox.sql("select name from relay.identities where is_full")
 
 
 def _says_who_locks(events: list[dict[str, object]], writer: psycopg.Connection) -> bool:
