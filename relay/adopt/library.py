@@ -17,7 +17,8 @@ that mean themselves are doubled. Ids are text on our side, whatever they are in
     hold, and what the mover may not have: `queues` (text[]; null = all), `kinds` (text[] of patterns of LIKE; null =
     all), `staying` (text[] of ids), unless `scheduled` (boolean) what is not due yet, and jobs whose
     `relay.bucket_of(key, id, null)` is not below `share` (100 = all). Answers the columns of `TAKEN`, in the order in
-    which the jobs should run. With `Library.run_at`, `{is_due}` is the condition on the time of job `j`.
+    which the jobs should run. With `Library.run_at`, `{is_due}` is the condition on the time of job `j`. If it reads
+    jobs before it locks them, it reads `spare` more, which others may hold.
 `finish`: leaves in the table what the library leaves after a success of the jobs with these `ids` (text[]). It changes,
     or returns, as many rows as there are ids, or the whole batch is rolled back. It may be several statements, such as
     one by which the library's triggers see a job begin: `finishing`. Triggers of the table run in it, with the rights

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import psycopg
@@ -83,6 +84,7 @@ class Mover:
         self._staying = Staying(adoption.name)
         self._head_start = HeadStart(adoption, database)
         self._reserved = 0
+        self._was_full = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
         self._look_s = 0.0
@@ -183,7 +185,16 @@ class Mover:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
             if conn.execute(statement("adopt/turn"), asked).fetchone() != (True,):
                 return None, None
-            return None, move(conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
+            return None, self._move(conn, limit)
+
+    def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
+        """After a full batch, look only a little past the jobs that others hold: a long look is most of the cost."""
+        look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
+        batch = look(spare=3 * limit) if self._was_full else Batch()
+        if not (batch.moved or batch.left):
+            batch = look()
+        self._was_full = batch.moved == limit
+        return batch
 
     def _watch(self) -> None:
         if not self._course.may_return or time.monotonic() < self._watch_at:

@@ -62,11 +62,13 @@ def move(
     staying: Sequence[str],
     course: Course = ALL,
     limits: SinkLimits | None = None,
+    spare: int = 1000,
 ) -> Batch:
     """Move up to so many jobs, in the transaction that is open on `conn`.
 
     Args:
         staying: ids of jobs that are left out.
+        spare: so many of the first jobs in line may be locked by others.
 
     Raises:
         psycopg.Error: nothing of it may be committed.
@@ -75,7 +77,8 @@ def move(
     library: Library = adoption.at
     batch = Batch()
     moves = []
-    for job in take(conn, adoption, limit, staying, course.share):
+    asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": course.share}
+    for job in take(conn, adoption, asked):
         if isinstance(job, Left):
             batch.left.append(job)
             continue
@@ -96,12 +99,10 @@ def move(
     return batch
 
 
-def take(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, staying: Sequence[str], share: int
-) -> Iterator[Job | Left]:
+def take(conn: psycopg.Connection[Any], adoption: AdoptionSettings, asked: Mapping[str, Any]) -> Iterator[Job | Left]:
     """Lock due jobs by the library's own rule; those that fit a batch."""
-    asked = {"limit": limit, "staying": list(staying), "share": share, "scheduled": adoption.scheduled == "now"}
-    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, "bytes": adoption.batch_bytes})
+    configured = {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes}
+    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **configured})
 
 
 def read_jobs(

@@ -20,7 +20,7 @@ from typing import Any
 import psycopg
 
 from relay.adopt.catalog import problems
-from relay.adopt.moving import move
+from relay.adopt.moving import move, take
 from relay.adopt.testing.cutover import CutoverContract
 from relay.adopt.testing.native import LATER_S, Conn
 
@@ -76,6 +76,14 @@ class LibraryContract(CutoverContract):
             self.complete(conn, held)
             self.move_all(mover)
         assert self.ids(conn) == ids[1:]
+
+    def test_jobs_behind_those_that_a_frozen_relay_holds_are_taken(self, url: str, conn: Conn) -> None:
+        ids = self.add(conn, 12)
+        with self.mover(url, batch_messages=1) as mover, closing(psycopg.connect(url)) as frozen:
+            mover.round()
+            assert len(list(take(frozen, mover.adoption, {"limit": 10, "spare": 0, "staying": [], "share": 100}))) == 10
+            mover.round()
+        assert self.ids(conn) == [ids[0], ids[-1]]
 
     def test_native_workers_and_relays_share_the_jobs_and_run_none_twice(self, url: str, conn: Conn) -> None:
         ids = set(self.add(conn, 120))

@@ -15,7 +15,7 @@ with recursive names(queue) as (
          and j.queue || ':' || j.seq || ':' || j.id <> all (%(staying)s::text[])
          and (%(share)s = 100 or relay.bucket_of(null, j.queue || ':' || j.seq || ':' || j.id, null) < %(share)s)
        order by j.priority, j.seq
-       limit %(limit)s + 1000)  -- others may hold the first ones
+       limit %(limit)s + %(spare)s)  -- others may hold the first ones
      union all
      (select j.ctid, j.priority, j.seq
         from {jobs} j
@@ -25,7 +25,7 @@ with recursive names(queue) as (
          and j.queue || ':' || j.seq || ':' || j.id <> all (%(staying)s::text[])
          and (%(share)s = 100 or relay.bucket_of(null, j.queue || ':' || j.seq || ':' || j.id, null) < %(share)s)
        order by j.process_at_ms
-       limit %(limit)s + 1000)
+       limit %(limit)s + %(spare)s)
    ) c
    where strpos(n.queue, ':') = 0
      and (%(queues)s::text[] is null or n.queue = any (%(queues)s::text[]))

@@ -22,7 +22,7 @@ with locked as materialized (
              and j.id <> all (%(staying)s::text[]::uuid[])
              and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
            order by j.priority nulls last, j.created_at
-           limit %(limit)s + 1000) c  -- others may hold the first ones
+           limit %(limit)s + %(spare)s) c  -- others may hold the first ones
    where pg_try_advisory_xact_lock(('x' || substr(md5(%(table)s::text || '-' || c.id::text), 1, 16))::bit(64)::bigint)
      and pg_try_advisory_xact_lock(hashtext(%(table)s::text || '-' || c.id::text)::bigint)
    limit %(limit)s

@@ -19,7 +19,7 @@ with recursive names(name) as (
         and j.id || '/' || j.name <> all (%(staying)s::text[])
         and (%(share)s = 100 or relay.bucket_of(j.group_id, j.id || '/' || j.name, null) < %(share)s)
       order by j.priority desc, j.created_on
-      limit %(limit)s + 1000  -- others may hold the first ones
+      limit %(limit)s + %(spare)s  -- others may hold the first ones
    ) c
    where (%(queues)s::text[] is null or n.name = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or n.name like any (%(kinds)s::text[]))

@@ -25,11 +25,11 @@ with recursive names(queue) as (
                 and j.id <> all (%(staying)s::text[]::bigint[])
                 and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
               order by j.priority, j.run_at, j.id
-              limit %(limit)s + 1000  -- others may hold the first ones
+              limit %(limit)s + %(spare)s  -- others may hold the first ones
            ) d
            where %(queues)s::text[] is null or n.queue = any (%(queues)s::text[])
            order by d.priority, d.run_at, d.id
-           limit %(limit)s + 1000) c
+           limit %(limit)s + %(spare)s) c
    where pg_try_advisory_xact_lock(c.id)
    limit %(limit)s
 )

@@ -26,7 +26,7 @@ with recursive lanes(state, queue) as (
         and j.id <> all (%(staying)s::text[]::bigint[])
         and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
       order by j.priority, j.scheduled_at, j.id
-      limit %(limit)s + 1000  -- others may hold the first ones
+      limit %(limit)s + %(spare)s  -- others may hold the first ones
    ) c
    where l.state in ('available', 'scheduled', 'retryable')
      and (%(queues)s::text[] is null or l.queue = any (%(queues)s::text[]))

@@ -11,7 +11,7 @@ with first as materialized (
      and (%(share)s = 100 or relay.bucket_of({key}, t.{id}::text, null) < %(share)s)
      and ({key} is null or {key} <> all (array(select {key} from {jobs} t where {running} and {key} is not null)))
    order by {order}
-   limit %(limit)s + 1000  -- others may hold the first ones
+   limit %(limit)s + %(spare)s  -- others may hold the first ones
 ), locked as materialized (
   -- Lazily, so that no more rows are locked than are looked at.
   select f.key as of_key, j.*

@@ -74,7 +74,7 @@ class TestBullMq(StandIn):
     def test_a_job_that_a_worker_claims_meanwhile_is_not_locked(self, url: str, conn: Conn) -> None:
         """Else the worker could not complete it before the relay's batch ends. The cursor keeps the older snapshot."""
         first, second = self.add(conn, 2)
-        asked = {"limit": 5, "staying": [], "share": 100, "scheduled": False, "queues": None, "kinds": None}
+        asked = {"limit": 5, "spare": 0, "staying": [], "share": 100, "scheduled": False, "queues": None, "kinds": None}
         with self.mover(url) as mover, psycopg.connect(url) as moving, moving.cursor("taken") as taken:
             taken.execute(mover.adoption.at.statement("take"), asked)
             assert self.claim(conn) == first
