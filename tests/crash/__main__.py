@@ -11,9 +11,10 @@ import random
 import secrets
 import tempfile
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
 
 from benchmarks.report import Report
@@ -122,11 +123,17 @@ def disturb(relays: Relays, database: FaultProxy, sinks: list[Broker], chance: r
 def count(report: Report, sink: Broker, written: set[int]) -> None:
     """Compare what a broker holds with what was committed."""
     held = sink.held()
-    copies = Counter(copy.number for copy in held)
-    second = sum(copies.values()) - len(copies)
+    copies = defaultdict[int, list[float]](list)
+    for copy in held:
+        copies[copy.number].append(copy.at)
+    gaps = sorted(second - first for times in copies.values() for first, second in pairwise(times))
+    late = [gap for gap in gaps if gap >= sink.forgets_s]
     report.add(f"{sink.name}: lost", len(written - copies.keys()), "messages", at_most=0)
     report.add(f"{sink.name}: never committed", len(copies.keys() - written), "messages", at_most=0)
-    report.add(f"{sink.name}: second copies", second, "messages", at_most=0 if sink.exact else None)
+    report.add(f"{sink.name}: second copies", len(gaps) - len(late), "messages", at_most=0 if sink.exact else None)
+    if late:
+        versus = f"{late[0]:.0f} to {late[-1]:.0f} s later"
+        report.add(f"{sink.name}: copies after it forgot the first", len(late), "messages", versus=versus)
     if sink.ordered:
         report.add(f"{sink.name}: out of order", out_of_order(held), "messages", at_most=0)
 

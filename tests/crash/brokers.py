@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
@@ -23,18 +24,22 @@ class Copy(NamedTuple):
 
     number: int
     key: str
+    at: float = 0.0
+    """When the broker took it, in seconds since 1970, where that matters."""
 
 
 class Broker(ABC):
     """One sink of the test.
 
     `exact`: second copies are a fault. `ordered`: a key's first copies must rise. `send_s`: seconds for a send.
+    `forgets_s`: a second copy that comes so many seconds after the one before it is no fault.
     """
 
     name: str
     exact: bool
     ordered: bool
     send_s: int = 1
+    forgets_s: float = math.inf
 
     @abstractmethod
     def configuration(self) -> str:
@@ -164,6 +169,7 @@ class SqsBroker(Broker):
     name = "sqs"
     ordered = True
     exact = True
+    forgets_s = 300
 
     def __init__(self, server: elasticmq.ElasticMq) -> None:
         self._server = server
@@ -175,7 +181,10 @@ class SqsBroker(Broker):
         )
 
     def held(self) -> list[Copy]:
-        return [_copy(message["Body"]) for message in self._server.take(self._queue)]
+        return [
+            _copy(message["Body"])._replace(at=int(message["Attributes"]["SentTimestamp"]) / 1000)
+            for message in self._server.take(self._queue)
+        ]
 
 
 @contextmanager
