@@ -130,7 +130,9 @@ class Store:
         return self._is_idle(sinks)
 
     def _is_idle(self, sinks: Sequence[str]) -> bool:
-        return bool(self.database.query(statement("process/is_drained"), {"sinks": list(sinks)})[0][0])
+        # Holds first: their release makes messages due.
+        ((_, _, ended_holds),) = self.database.query(statement("waiting/due"))
+        return not ended_holds and self.database.query(statement("process/is_drained"), {"sinks": list(sinks)})[0][0]
 
     def known_sinks(self) -> dict[str, KnownSink]:
         """Every applied sink, by name."""

@@ -2,14 +2,8 @@
 select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and o.run_at is null)
    and not exists (select from relay.outbox o where o.run_at <= now() and o.run_at < 'infinity' and o.sink = any(%(sinks)s))
    and not exists (select from relay.stuck_keys k where k.retry_at <= now() and k.sink = any(%(sinks)s))
-   and not exists (select from relay.holds h where h.until <= now())
    and not exists (select from relay.withdrawn w where w.nth > 0 and w.sink = any(%(sinks)s))
    and not exists (select from relay.claims c where c.sink = any(%(sinks)s))
    and not exists (select from relay.outbox o
                     where o.sink = any(%(sinks)s) and o.run_at = 'infinity' and o.destination is not null)
    and not exists (select from relay.stuck_keys k where k.sink = any(%(sinks)s) and k.destination is not null)
-   -- A settle can park messages for a hold that is deleted by then.
-   and not exists (select from relay.outbox o
-                    where o.hold is not null and o.hold <> all(array(select h.id from relay.holds h where h.until > now())))
-   and not exists (select from relay.stuck_keys k
-                    where k.hold is not null and k.hold <> all(array(select h.id from relay.holds h where h.until > now())))

@@ -38,6 +38,7 @@ batch_messages = {BATCH}
 type = "memory"
 order = "key"
 shards = 16
+history = "1d"
 batch_messages = {BATCH}
 
 [[routes]]
@@ -103,7 +104,7 @@ HOT = {
         "deregister",
     ),
     *("read_head", "read_size", "read_message", "note_arrived"),
-    "unrouted_part",
+    *("unrouted_part", "write"),
     *("due", "lock_expired", "unclaimed", "wake_keys", "release"),
 }
 COUNTS_ALL = {"status"}
