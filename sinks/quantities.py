@@ -61,6 +61,22 @@ def format_size(size: int) -> str:
     return _spell(Decimal(size), ("GiB", "MiB", "KiB", "GB", "MB", "KB"), _BYTES, smallest="B")
 
 
+def about_duration(seconds: float) -> str:
+    """Rounded, for people: 5400.0 is `"90 min"`."""
+    for name, length in (("days", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:.0f} {name}"
+    return f"{seconds:.0f} s"
+
+
+def about_size(size: int) -> str:
+    """Rounded, for people: 1572864 is `"1.5 MiB"`."""
+    for name in ("GiB", "MiB", "KiB"):
+        if size >= _BYTES[name.lower()]:
+            return f"{size / _BYTES[name.lower()]:.1f} {name}"
+    return f"{size} bytes"
+
+
 def _amount(value: object, units: Mapping[str, Decimal]) -> Decimal | None:
     """The value in seconds or bytes; None where it is no such quantity. A number without a unit counts as it is."""
     if isinstance(value, bool) or not isinstance(value, (int, float, str)):

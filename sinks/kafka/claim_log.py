@@ -175,10 +175,15 @@ class ClaimLog:
 
     def _check_options(self) -> None:
         """Say where somebody else made it, and otherwise than it should be."""
-        options = self._admin.options(self.topic) or {}
-        for option, expected in CONFIG.items():
-            found = options.get(option, expected)
-            longer = option == "retention.ms" and (int(found) == -1 or int(found) >= RETENTION_MS)
-            if found != expected and not longer:
-                template = "topic %s: %s is %s; expected %s"
-                log.warning(template, self.topic, option, found, expected, code="kafka_claim_log_options")
+        for option, found, expected in wrong_options(self._admin.options(self.topic) or {}):
+            template = "topic %s: %s is %s; expected %s"
+            log.warning(template, self.topic, option, found, expected, code="kafka_claim_log_options")
+
+
+def wrong_options(options: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
+    """Name, value and expected value of each setting of a claims topic that is not as it should be."""
+    for option, expected in CONFIG.items():
+        found = options.get(option, expected)
+        longer = option == "retention.ms" and (int(found) == -1 or int(found) >= RETENTION_MS)
+        if found != expected and not longer:
+            yield option, found, expected

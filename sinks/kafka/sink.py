@@ -10,13 +10,16 @@ Delivery is at least once: a message whose report never came is sent again, unde
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from typing import Final
 from uuid import UUID, uuid4
 
 from sinks.base import BadOption, Batch, Message, Outcome, Reject, Sink, SinkConfig, Unsendable, never
+from sinks.doctor import Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import UNREPORTED, Deadline, KafkaClient, Record, Refused, Report
+from sinks.kafka.doctor import Examination
 from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
 from sinks.kafka.reader import Lag, Reader
@@ -30,7 +33,7 @@ PRODUCERS_A_SEND: Final = 4
 """After this number of fatal errors, `send` leaves the rest to the next one."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured):
+class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Examined):
     """Produces to Kafka."""
 
     Options = KafkaOptions
@@ -48,7 +51,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured):
         """librdkafka's options as they are now: the relay's own and the user's over them."""
         self.largest = int(self.options["message.max.bytes"])
         self._classifier = classifier = ReportClassifier(self.options)
-        claims = config.options.claims_topic.replace("{sink}", config.name)
+        self._claims = claims = config.options.claims_topic.replace("{sink}", config.name)
         self._sender = TransactionalSender(classifier, config.name, claims) if self.fenced else PlainSender(classifier)
 
     @property
@@ -112,6 +115,12 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured):
     def load(self, wanted: Wanted) -> Load:
         self._lag = self._lag or Lag(self.options, self.config)
         return Load(self._lag.depth())
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        with closing(Examination(self.options, Deadline(seconds, never))) as cluster:
+            yield from cluster.topics(backlog, stamps_written=self.config.options.timestamp == "written")
+            if self.fenced:
+                yield from cluster.transactions(self.config.name, self._claims)
 
     def _state(self, batch: Batch) -> BatchState:
         # By the database's clock: a wrong one here must not make Kafka refuse a record, or delete it too early.

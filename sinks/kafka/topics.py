@@ -42,6 +42,11 @@ class Topic(NamedTuple):
     partitions: int
     writable: bool
     """Whether we may write to it, as far as Kafka tells."""
+    readable: bool = True
+    replicas: int = 1
+    """Of the partition that has the fewest."""
+    in_sync: int = 1
+    """Replicas in sync, of the partition with a leader that has the fewest."""
 
 
 class Admin:
@@ -59,7 +64,7 @@ class Admin:
         """Ask for a sign of life. What librdkafka remembers of a cluster would be none. Raises `SinkUnavailable` if no
         answer."""
         with as_outage():
-            _answer(self._admin().describe_cluster(request_timeout=_seconds(deadline)), deadline)
+            answer_of(self._admin().describe_cluster(request_timeout=_seconds(deadline)), deadline)
 
     def wait(self, deadline: Deadline) -> None:
         """Until it makes sense to ask again."""
@@ -72,22 +77,20 @@ class Admin:
         options = {"request_timeout": _seconds(deadline), "include_authorized_operations": True}
         for name, future in self._admin().describe_topics(asked, **options).items():
             try:
-                topic = _answer(future, deadline)
+                topic = answer_of(future, deadline)
             except KafkaException as error:
                 if error_of(error).name() in _NO_ANSWER:
                     raise SinkUnavailable(describe(error_of(error)), unknown=False) from error
                 found[name] = error_of(error)
             else:
-                led = [one.id for one in topic.partitions if one.leader is not None and one.leader.id >= 0]
-                writable = not topic.authorized_operations or AclOperation.WRITE in topic.authorized_operations
-                found[name] = Topic(str(topic.topic_id), led, len(topic.partitions), writable)
+                found[name] = _topic(topic)
         return found
 
     def create(self, name: str, partitions: int, options: Mapping[str, str], deadline: Deadline) -> None:
         """Make a topic with the cluster's own number of replicas. Raises `SinkUnavailable` if that fails."""
         topic = NewTopic(name, num_partitions=partitions, replication_factor=-1, config=dict(options))
         try:
-            _answer(self._admin().create_topics([topic])[name], deadline)
+            answer_of(self._admin().create_topics([topic])[name], deadline)
         except KafkaException as error:
             if error_of(error).name() != "TOPIC_ALREADY_EXISTS":
                 reason = f"topic {name} is missing and cannot be made: {describe(error_of(error))}"
@@ -110,7 +113,7 @@ class Admin:
         while True:
             try:
                 futures = self._admin().list_offsets(asked, request_timeout=_seconds(deadline))
-                return int(_answer(futures[where], deadline).offset)
+                return int(answer_of(futures[where], deadline).offset)
             except KafkaException as error:
                 if error_of(error).name() not in _MOVES or deadline.over:
                     raise SinkUnavailable(f"topic {topic}: {describe(error_of(error))}", unknown=False) from error
@@ -149,20 +152,20 @@ class Topics:
         self._available.update(topic for topic in asked if topic not in errors)
         self._unavailable.difference_update(self._available)
         self._hold(state, errors)
-        return any(_is_denied(errors.get(topic)) for topic in now)
+        return any(is_denied(errors.get(topic)) for topic in now)
 
     def hold_denied(self, state: BatchState) -> None:
         """Decide the messages whose topics must not be written to, when reports do not tell which these are. Raises
         `SinkUnavailable` if no broker answers."""
         topics = sorted({state.record(position).topic for position in state.outcomes.undecided()})
         errors = self._described(topics, state.deadline)
-        self._hold(state, {topic: error for topic, error in errors.items() if _is_denied(error)})
+        self._hold(state, {topic: error for topic, error in errors.items() if is_denied(error)})
 
     def _hold(self, state: BatchState, errors: Mapping[str, Any]) -> None:
         self._available.difference_update(errors)
         self._unavailable.update(errors)
         self._denied &= self._unavailable
-        self._denied.update(topic for topic, error in errors.items() if _is_denied(error))
+        self._denied.update(topic for topic, error in errors.items() if is_denied(error))
         for position in state.outcomes.undecided() if errors else ():
             topic = state.record(position).topic
             if topic in errors:
@@ -196,7 +199,21 @@ class Topics:
         return errors
 
 
-def _is_denied(error: Any) -> bool:
+def _topic(said: Any) -> Topic:
+    led = [one for one in said.partitions if one.leader is not None and one.leader.id >= 0]
+    allowed = said.authorized_operations or (AclOperation.WRITE, AclOperation.READ)
+    return Topic(
+        str(said.topic_id),
+        [one.id for one in led],
+        len(said.partitions),
+        writable=AclOperation.WRITE in allowed,
+        readable=AclOperation.READ in allowed,
+        replicas=min((len(one.replicas) for one in said.partitions), default=0),
+        in_sync=min((len(one.isr) for one in led), default=0),
+    )
+
+
+def is_denied(error: Any) -> bool:
     return error is not None and error.code() == KafkaError.TOPIC_AUTHORIZATION_FAILED
 
 
@@ -204,7 +221,7 @@ def _seconds(deadline: Deadline) -> float:
     return max(0.1, deadline.left)
 
 
-def _answer(future: Future[Any], deadline: Deadline) -> Any:
+def answer_of(future: Future[Any], deadline: Deadline) -> Any:
     """Raises `KafkaException` if Kafka or librdkafka refuses, `SinkUnavailable` if no answer comes in time."""
     while True:
         try:

@@ -164,6 +164,10 @@ class Cluster:
         """The nodes that serve slots."""
         return {each.owner for each in self._ranges}
 
+    def primaries(self, slot: int | None) -> list[RedisConnection]:
+        """The connections to the node that serves a slot, or to all that serve any."""
+        return [self._connection(node) for node in sorted(self.nodes) if slot is None or node == self.owner(slot)]
+
     def call(self, slot: int, *requests: bytes) -> list[Any]:
         """As `RedisConnection.call`, to the node that serves a slot."""
         for _ in range(REDIRECTS):

@@ -14,13 +14,15 @@ of the next call does not tell what became of the first.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 from typing import Any, ClassVar, TypeVar
 
 from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
+from sinks.doctor import Backlog, Examined, Finding
 from sinks.receipts import Counting, Receipt, digest
 from sinks.redis.connection import Argument, request
+from sinks.redis.doctor.checks import examine_server
 from sinks.redis.plan import Plan, Push
 from sinks.redis.sentinels import SentinelFence
 from sinks.redis.server import ServerFence
@@ -31,7 +33,7 @@ from sinks.window import Load, Measured, Wanted
 RedisOptionsT_co = TypeVar("RedisOptionsT_co", bound=RedisOptions, covariant=True)
 
 
-class RedisSink(Sink[RedisOptionsT_co], Measured):
+class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
     """Everything about a sink in Redis but what is pushed."""
 
     Options: ClassVar[type[SinkOptions]] = RedisOptions
@@ -89,6 +91,12 @@ class RedisSink(Sink[RedisOptionsT_co], Measured):
         if not most:
             raise SinkUnavailable("INFO does not say how much memory Redis may use: set maxmemory", unknown=False)
         return int(info["used_memory"]) / most
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        self.open()
+        servers = self.fence.primaries(self.sole_destination)
+        for connection in servers:
+            yield from examine_server(connection, backlog, 1 / len(servers))
 
     def _read(self, command: str, key: str, *arguments: Argument) -> Any:
         return self.fence.read(key, request(command, key, *arguments))

@@ -69,12 +69,16 @@ class ServerFence:
     def open(self) -> None:
         self.find()
         self.connection.open()
-        if _info(self.connection, "cluster").get("cluster_enabled"):
+        if read_info(self.connection, "cluster").get("cluster_enabled"):
             raise SinkUnavailable(self._cluster_refusal, unknown=False)
         self.largest_argument = check_server(self.connection)
 
     def close(self) -> None:
         self.connection.drop()
+
+    def primaries(self, key: str | None) -> list[RedisConnection]:
+        """The servers that take writes to a key, or to any key. Only while it is open."""
+        return [self.connection]
 
     def read(self, key: str, packed: bytes) -> Any:
         """The answer to a request about one key. Raises `SinkUnavailable` if there is none."""
@@ -104,7 +108,7 @@ class ServerFence:
         """Raises `SinkUnavailable` if this number of confirmations is not enough any more."""
 
 
-def _info(connection: RedisConnection, section: str) -> dict[str, Any]:
+def read_info(connection: RedisConnection, section: str) -> dict[str, Any]:
     """Empty where a managed server hides it."""
     try:
         return redis.Redis(connection_pool=connection.pool).info(section)
@@ -115,7 +119,7 @@ def _info(connection: RedisConnection, section: str) -> dict[str, Any]:
 def check_server(connection: RedisConnection) -> int:
     """Warn of a server that may evict what it acknowledged; how many bytes one argument may have there, or by default
     where a managed server hides it."""
-    warn_of_eviction(str(_info(connection, "memory").get("maxmemory_policy", "unknown")))
+    warn_of_eviction(str(read_info(connection, "memory").get("maxmemory_policy", "unknown")))
     try:
         found = redis.Redis(connection_pool=connection.pool).config_get("proto-max-bulk-len")
         return int(found["proto-max-bulk-len"] or LARGEST_ARGUMENT)
@@ -131,7 +135,12 @@ def warn_of_eviction(policy: str) -> None:
     if policy == "unknown":
         log.info(text, policy, "it should be noeviction, or Redis may drop what it acknowledged", code="redis_eviction")
     elif policy != "noeviction":
-        risk = "delivered messages may be dropped"
-        if policy.startswith("volatile-"):
-            risk = "marks of unsettled batches may go, and with them the protection against duplicates"
-        log.warning(text, policy, f"under memory pressure {risk}; use noeviction", code="redis_eviction")
+        advice = f"under memory pressure {eviction_risk(policy)}; use noeviction"
+        log.warning(text, policy, advice, code="redis_eviction")
+
+
+def eviction_risk(policy: str) -> str:
+    """What a policy other than `noeviction` may remove."""
+    if policy.startswith("volatile-"):
+        return "marks of unsettled batches may go, and with them the protection against duplicates"
+    return "delivered messages may be dropped"

@@ -23,7 +23,7 @@ import redis
 
 from sinks.base import BadOption, Batch, Hold, Message, Outcome, SinkConfig, SinkUnavailable
 from sinks.redis.cluster import Cluster, Tags, one_slot, slot_of
-from sinks.redis.connection import request
+from sinks.redis.connection import RedisConnection, request
 from sinks.redis.errors import client_refused
 from sinks.redis.plan import Part, Plan
 from sinks.redis.script import ask, mark_key
@@ -65,6 +65,9 @@ class SlotFence:
 
     def close(self) -> None:
         self._cluster.drop()
+
+    def primaries(self, key: str | None) -> list[RedisConnection]:
+        return self._cluster.primaries(None if key is None else slot_of(key))
 
     def read(self, key: str, packed: bytes) -> Any:
         return self._cluster.call(slot_of(key), packed)[0]

@@ -83,6 +83,14 @@ class SqsClient:
         url, count = self.queue(name).result().url, "ApproximateNumberOfMessages"
         return int(self._ask(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=[count])["Attributes"][count])
 
+    def url_of(self, name: str) -> str:
+        """The URL of the queue with this name, ARN or URL. Raises `SqsError`."""
+        return name if "://" in name else str(self._ask(self.boto.get_queue_url, **names_of(name))["QueueUrl"])
+
+    def attributes(self, url: str) -> dict[str, str]:
+        """All attributes of a queue. Raises `SqsError`."""
+        return dict(self._ask(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=["All"])["Attributes"])
+
     def credentials(self) -> Future[None]:
         """Done once there are credentials that do not expire now: renewing them can take long."""
         return self._executor.submit(self._renew)
@@ -136,7 +144,7 @@ class SqsClient:
         raise refused_by(parsed)
 
     def _look_up(self, name: str) -> Queue:
-        url = name if "://" in name else str(self._ask(self.boto.get_queue_url, **names_of(name))["QueueUrl"])
+        url = self.url_of(name)
         queue = Queue(url, self._size_limit or self._limit_of(url), time.monotonic() + FRESH_S)
         self._queues[name] = queue
         return queue

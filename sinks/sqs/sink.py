@@ -7,19 +7,21 @@ carries the same `message_id`. What a message looks like there is in `entries.py
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit
 
 from sinks.base import BadOption, Batch, Message, Outcome, Sink, SinkConfig, SinkUnavailable
+from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.sqs.batch_sender import BatchSender
 from sinks.sqs.client import SqsClient
+from sinks.sqs.doctor import examine_queue
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
 from sinks.sqs.errors import SqsError
 from sinks.sqs.options import LARGEST, SqsOptions, check_options
 from sinks.window import Load, Measured, Wanted
 
 
-class SqsSink(Sink[SqsOptions], Measured):
+class SqsSink(Sink[SqsOptions], Measured, Examined):
     """Ten messages a call, several calls in flight. boto3's own retries are off: the relay alone sends again."""
 
     Options = SqsOptions
@@ -72,6 +74,12 @@ class SqsSink(Sink[SqsOptions], Measured):
             return Load(sum(map(self._open().depth, {*wanted.queues} or {self.sole_destination or ""})))
         except SqsError as error:
             raise SinkUnavailable(str(error), unknown=False) from error
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        if not backlog.destinations:
+            yield NOT_CHECKED.found("queues: messages choose theirs, and none waits")
+        for name in backlog.destinations:
+            yield from examine_queue(self._open(), self.config, name, backlog)
 
     def close(self) -> None:
         if self._client is not None:

@@ -1,0 +1,73 @@
+"""What a cluster would allow a sink, found out without trying it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from confluent_kafka import KafkaException
+from confluent_kafka.admin import (
+    AclBindingFilter,
+    AclOperation,
+    AclPermissionType,
+    ConfigResource,
+    NewTopic,
+    ResourcePatternType,
+    ResourceType,
+)
+
+from sinks.kafka.client import Deadline
+from sinks.kafka.errors import as_outage, error_of
+from sinks.kafka.topics import Admin, answer_of, is_denied
+
+
+class Access(Admin):
+    """Every method raises `SinkUnavailable` if Kafka does not answer."""
+
+    @property
+    def principal(self) -> str | None:
+        """The sink's name in ACLs; None if only the broker knows it, as with certificates and tokens."""
+        user = self._options.get("sasl.username")
+        return f"User:{user}" if user else None
+
+    def creates_topics(self, deadline: Deadline) -> bool:
+        """Whether the cluster creates a topic that a producer asks for. False also if it does not tell."""
+        with as_outage():
+            node = answer_of(self._admin().describe_cluster(), deadline).nodes[0]
+        broker = ConfigResource(ResourceType.BROKER, str(node.id))
+        try:
+            settings = answer_of(self._admin().describe_configs([broker])[broker], deadline)
+        except KafkaException:
+            return False
+        return "auto.create.topics.enable" in settings and settings["auto.create.topics.enable"].value == "true"
+
+    def may_create(self, name: str, partitions: int, options: Mapping[str, str], deadline: Deadline) -> bool:
+        """Whether `create` would be allowed."""
+        topic = NewTopic(name, num_partitions=partitions, replication_factor=-1, config=dict(options))
+        with as_outage(f"topic {name} is missing and cannot be made: "):
+            try:
+                answer_of(self._admin().create_topics([topic], validate_only=True)[name], deadline)
+            except KafkaException as error:
+                if is_denied(error_of(error)):
+                    return False
+                if error_of(error).name() != "TOPIC_ALREADY_EXISTS":
+                    raise
+        return True
+
+    def may_transact(self, prefix: str, deadline: Deadline) -> bool | None:
+        """Whether transactional ids with this prefix may write; None if the ACLs cannot be read.
+
+        To try it would register an id in the cluster.
+        """
+        with as_outage():
+            cluster = answer_of(self._admin().describe_cluster(include_authorized_operations=True), deadline)
+            rights = cluster.authorized_operations or ()
+            if AclOperation.CLUSTER_ACTION in rights:  # a super user, or a cluster without ACLs
+                return True
+            if AclOperation.DESCRIBE not in rights or self.principal is None:
+                return None
+            ids = ResourceType.TRANSACTIONAL_ID, f"{prefix}0", ResourcePatternType.MATCH
+            anybody = None, None, AclOperation.ANY, AclPermissionType.ANY
+            acls = answer_of(self._admin().describe_acls(AclBindingFilter(*ids, *anybody)), deadline)
+        ours = [acl for acl in acls if acl.principal in (self.principal, "User:*")]
+        verdicts = {acl.permission_type for acl in ours if acl.operation in (AclOperation.WRITE, AclOperation.ALL)}
+        return verdicts == {AclPermissionType.ALLOW}

@@ -1,0 +1,172 @@
+"""What `relay doctor` checks in Kafka: the topics that a sink needs, their replicas and retention, and its ACLs."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Generator, Iterator, Mapping
+from typing import Any, Final
+
+from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.kafka.access import Access
+from sinks.kafka.claim_log import CONFIG, NEW_PARTITIONS, wrong_options
+from sinks.kafka.client import Deadline
+from sinks.kafka.errors import describe, missing
+from sinks.kafka.topics import Topic, is_denied
+from sinks.quantities import about_duration
+
+
+def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
+    return Kind(code, level, why, fix, f"docs/doctor/kafka/{code}.md")
+
+
+MISSING: Final = _kind(
+    "kafka_topic_missing",
+    "problem",
+    "The messages for this topic wait in the outbox until it exists.",
+    "Create the topic, or correct the sink's topic template.",
+)
+DENIED: Final = _kind(
+    "kafka_denied",
+    "problem",
+    "The messages that need this permission wait in the outbox until it is granted.",
+    "Add the ACL for the sink's user.",
+)
+OFFLINE: Final = _kind(
+    "kafka_partition_offline",
+    "problem",
+    "A partition without a leader takes no records, so the messages of its keys wait.",
+    "Start the brokers that hold its replicas.",
+)
+NOT_IN_SYNC: Final = _kind(
+    "kafka_not_in_sync",
+    "problem",
+    "Kafka refuses writes to these partitions, or keeps fewer copies than the topic asks for.",
+    "Start the missing brokers. If the topic has fewer replicas than min.insync.replicas, add replicas or lower it.",
+)
+ONE_COPY: Final = _kind(
+    "kafka_one_copy",
+    "advice",
+    "Kafka may acknowledge a message that only one broker has. If that broker loses it, nobody has it.",
+    "Use three replicas and min.insync.replicas = 2.",
+)
+EXPIRES: Final = _kind(
+    "kafka_expires_on_arrival",
+    "problem",
+    'With timestamp = "written", retention counts from the insert. Kafka may delete these records before they are read.',
+    'Raise retention.ms until consumers have caught up, or set timestamp = "sent".',
+)
+RETENTION: Final = _kind(
+    "kafka_retention",
+    "advice",
+    "The backlog arrives at once. If consumers need longer for it than the retention, they miss records.",
+    "Raise retention.ms until consumers have caught up, or give the sink a window.",
+)
+CLAIMS: Final = _kind(
+    "kafka_claims_topic",
+    "problem",
+    "If Kafka removes the record of a claim too early, its messages may arrive twice after a crash.",
+    "Give the topic the settings with which the relay creates it.",
+)
+
+
+class Examination:
+    """One look at a cluster. `options`: of the sink's producers. Every method may raise `SinkUnavailable`."""
+
+    def __init__(self, options: Mapping[str, Any], deadline: Deadline) -> None:
+        self._options = options
+        self._deadline = deadline
+        self._admin = Access(options)
+
+    def close(self) -> None:
+        self._admin.close()
+
+    def topics(self, backlog: Backlog, *, stamps_written: bool) -> Iterator[Finding]:
+        """Of the topics for messages. `stamps_written`: a record's timestamp is the time of the insert."""
+        self._admin.ask(self._deadline)
+        if not backlog.destinations:
+            yield NOT_CHECKED.found("topics: messages choose theirs, and none waits")
+            return
+        found = self._admin.describe(backlog.destinations, self._deadline)
+        absent = [name for name, topic in found.items() if not isinstance(topic, Topic) and missing(topic)]
+        if absent and not self._creates_topics():
+            for name in absent:
+                yield MISSING.found(f'topic "{name}" does not exist', self._tool("topics", "--create", "--topic", name))
+        for name in sorted(found.keys() - absent):
+            settings = yield from self._topic(name, found[name], ("Write",))
+            if settings:
+                yield from self._retention(name, settings, backlog.age, stamps_written)
+
+    def transactions(self, sink: str, name: str) -> Iterator[Finding]:
+        """Of what `exactly_once` needs. `name`: of the claims topic."""
+        topic = self._admin.describe([name], self._deadline)[name]
+        if isinstance(topic, Topic) or not missing(topic):
+            settings = yield from self._topic(name, topic, ("Write", "Read"))
+            for option, found, expected in wrong_options(settings):
+                what = f'topic "{name}" has {option} = {found}; expected {expected}'
+                yield CLAIMS.found(what, self._alter(name, option, expected))
+        elif not self._admin.may_create(name, NEW_PARTITIONS, CONFIG, self._deadline):
+            yield DENIED.found(f'topic "{name}" is missing, and Create is denied', self._allow("Create", "--topic", name))
+        prefix = f"outbox-relay.{sink}."
+        allowed = self._admin.may_transact(prefix, self._deadline)
+        if allowed is None:
+            what = f'the ACL of transactional ids "{prefix}*": that needs a SASL user with Describe on the cluster'
+            yield NOT_CHECKED.found(what, self._allow("Describe", "--cluster"))
+        elif not allowed:
+            command = self._allow("Write", "--transactional-id", prefix, "--resource-pattern-type", "prefixed")
+            yield DENIED.found(f'no ACL allows Write on transactional ids "{prefix}*"', command)
+
+    def _creates_topics(self) -> bool:
+        asks = str(self._options.get("allow.auto.create.topics", True)).lower() == "true"
+        return asks and self._admin.creates_topics(self._deadline)
+
+    def _topic(self, name: str, topic: Any, needs: tuple[str, ...]) -> Generator[Finding, None, Mapping[str, str]]:
+        """Checks what every topic needs. Returns its settings; none if they cannot be read."""
+        if not isinstance(topic, Topic) and not is_denied(topic):
+            yield MISSING.found(f'topic "{name}": {describe(topic)}', self._describe(name))
+            return {}
+        allowed = {"Write": topic.writable, "Read": topic.readable} if isinstance(topic, Topic) else {}
+        for operation in needs:
+            if not allowed.get(operation):
+                yield DENIED.found(f'{operation} on topic "{name}" is denied', self._allow(operation, "--topic", name))
+        if not isinstance(topic, Topic):
+            return {}
+        if offline := topic.partitions - len(topic.led):
+            what = f'topic "{name}", partitions without a leader: {offline} of {topic.partitions}'
+            yield OFFLINE.found(what, self._describe(name))
+        settings = self._admin.options(name, max(0.1, self._deadline.left))
+        if settings is None:
+            what = f'retention and min.insync.replicas of topic "{name}": that needs DescribeConfigs'
+            yield NOT_CHECKED.found(what, self._allow("DescribeConfigs", "--topic", name))
+            return {}
+        yield from self._replicas(name, topic, int(settings.get("min.insync.replicas", 1)))
+        return settings
+
+    def _replicas(self, name: str, topic: Topic, least: int) -> Iterator[Finding]:
+        if topic.led and topic.in_sync < least:
+            what = f'topic "{name}" has min.insync.replicas = {least}, and a partition with {topic.in_sync} in sync'
+            yield NOT_IN_SYNC.found(what, self._describe(name))
+        elif least < 2:
+            what = f'topic "{name}" has min.insync.replicas = {least} and replication factor {topic.replicas}'
+            command = self._alter(name, "min.insync.replicas", "2") if topic.replicas > 2 else self._describe(name)
+            yield ONE_COPY.found(what, command)
+
+    def _retention(self, name: str, settings: Mapping[str, str], age: float, stamps_written: bool) -> Iterator[Finding]:
+        kept = int(settings.get("retention.ms", -1)) / 1000
+        if kept >= 0 and age > kept / 2 and "delete" in settings.get("cleanup.policy", "delete"):
+            kind = EXPIRES if stamps_written and settings.get("message.timestamp.type") != "LogAppendTime" else RETENTION
+            what = f'topic "{name}" keeps records for {about_duration(kept)}; a message waits for {about_duration(age)}'
+            yield kind.found(what, self._alter(name, "retention.ms", str(round((kept + 2 * age) * 1000))))
+
+    def _describe(self, name: str) -> str:
+        return self._tool("topics", "--describe", "--topic", name)
+
+    def _alter(self, name: str, option: str, value: str) -> str:
+        return self._tool("configs", "--alter", "--topic", name, "--add-config", f"{option}={value}")
+
+    def _allow(self, operation: str, *resource: str) -> str:
+        user = self._admin.principal or "User:NAME"
+        return self._tool("acls", "--add", "--allow-principal", user, "--operation", operation, *resource)
+
+    def _tool(self, name: str, *arguments: str) -> str:
+        brokers = str(self._options.get("bootstrap.servers", ""))
+        return shlex.join([f"kafka-{name}.sh", "--bootstrap-server", brokers, *arguments])

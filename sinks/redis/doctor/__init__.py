@@ -1,0 +1,1 @@
+"""What `relay doctor` checks in Redis. Read `checks.py`."""

@@ -1,0 +1,94 @@
+"""Whether a server keeps what it acknowledges, and has room for what waits. `INFO` tells all of it."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.quantities import about_size
+from sinks.redis.connection import RedisConnection
+from sinks.redis.server import eviction_risk, read_info
+
+FULL: Final = 0.9
+"""Of `maxmemory`."""
+OVERHEAD: Final = 150
+"""Bytes beside a payload, about: id, kind and time of an entry, or the attributes of a job."""
+
+
+def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
+    return Kind(code, level, why, fix, f"docs/doctor/redis/{code}.md")
+
+
+EVICTION: Final = _kind(
+    "redis_eviction",
+    "problem",
+    "The relay deletes a message when Redis has acknowledged it. If Redis evicts it, nobody has it.",
+    "Set maxmemory-policy to noeviction, also in redis.conf. Keep caches on another server.",
+)
+PERSISTENCE: Final = _kind(
+    "redis_persistence",
+    "advice",
+    "After a crash, Redis has lost the messages since its last snapshot, and the relay has deleted them.",
+    "Turn the append-only file on, also in redis.conf.",
+)
+SAVE_FAILED: Final = _kind(
+    "redis_save_failed",
+    "problem",
+    "Redis refuses writes while it cannot save, or loses them at its next restart.",
+    "Read the log of Redis. Free its disk or correct the permissions of its folder, then save again.",
+)
+MEMORY: Final = _kind(
+    "redis_memory",
+    "problem",
+    "A full Redis refuses writes, also those of consumers, or evicts messages.",
+    "Raise maxmemory if the host has the memory, add consumers, or give the sink a window.",
+)
+REPLICA: Final = _kind(
+    "redis_replica",
+    "problem",
+    "A replica refuses writes, or loses them at its next synchronization.",
+    "Point the sink's url at the primary, or at the sentinels.",
+)
+
+
+def examine_server(connection: RedisConnection, backlog: Backlog, share: float) -> Iterator[Finding]:
+    """`share`: the part of the backlog that goes to this server. Raises `SinkUnavailable` if it cannot be reached."""
+    connection.open()
+    options = connection.pool.connection_kwargs
+    host, port = options.get("host", "localhost"), options.get("port", 6379)
+    name = options.get("path") or f"{host}:{port}"
+    cli = shlex.join(["redis-cli", *(["-s", name] if "path" in options else ["-h", host, "-p", str(port)])])
+    info = read_info(connection, "default")
+    if hidden := [field for field in ("maxmemory_policy", "maxmemory", "aof_enabled", "role") if field not in info]:
+        what = f"Redis at {name} does not tell {', '.join(hidden)}: the sink's user needs the command INFO"
+        user = shlex.quote(options.get("username") or "default")
+        yield NOT_CHECKED.found(what, f"{cli} acl setuser {user} +info")
+    yield from _losses(info, name, cli)
+    yield from _memory(info, name, cli, backlog, share)
+
+
+def _losses(info: Mapping[str, Any], name: str, cli: str) -> Iterator[Finding]:
+    if info.get("role") == "slave":
+        primary = f"{info.get('master_host')}:{info.get('master_port')}"
+        yield REPLICA.found(f"Redis at {name} is a replica of {primary}", f"{cli} role")
+    policy = info.get("maxmemory_policy", "noeviction")
+    if policy != "noeviction":
+        what = f"Redis at {name} has maxmemory-policy {policy}: under memory pressure {eviction_risk(policy)}"
+        yield EVICTION.found(what, f"{cli} config set maxmemory-policy noeviction")
+    if info.get("aof_enabled") == 0:
+        yield PERSISTENCE.found(f"Redis at {name} has no append-only file", f"{cli} config set appendonly yes")
+    for field, again in (("rdb_last_bgsave_status", "bgsave"), ("aof_last_write_status", "bgrewriteaof")):
+        if info.get(field, "ok") != "ok":
+            yield SAVE_FAILED.found(f"Redis at {name} could not write to disk ({field})", f"{cli} {again}")
+
+
+def _memory(info: Mapping[str, Any], name: str, cli: str, backlog: Backlog, share: float) -> Iterator[Finding]:
+    most, used = info.get("maxmemory") or info.get("total_system_memory"), info.get("used_memory", 0)
+    coming = 0 if backlog.has_window else round(share * (backlog.size + OVERHEAD * backlog.messages))
+    if most and used + coming > FULL * most:
+        what = f"Redis at {name} uses {about_size(used)} of {about_size(most)}"
+        if coming:
+            what += f", and the messages that wait need about {about_size(coming)}"
+        yield MEMORY.found(what, f"{cli} config set maxmemory {2 * (used + coming) // 2**20 + 1}mb")

@@ -1,0 +1,175 @@
+"""What `relay doctor` checks in SQS: the queues that a sink needs, their limits, and what becomes of failed messages."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from sinks.base import SinkConfig, SinkUnavailable
+from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.quantities import about_duration, about_size
+from sinks.sqs.client import SqsClient
+from sinks.sqs.errors import Cause, Refused, SqsError
+from sinks.sqs.options import LARGEST, SqsOptions
+
+MOST_IN_FLIGHT: Final = 120_000
+"""Messages of a queue that consumers may have received and not deleted: a quota of AWS."""
+SHORTEST_VISIBILITY_S: Final = 5
+LONGEST_RETENTION_S: Final = 14 * 86_400
+
+
+def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
+    return Kind(code, level, why, fix, f"docs/doctor/sqs/{code}.md")
+
+
+MISSING: Final = _kind(
+    "sqs_queue_missing",
+    "problem",
+    "The messages for this queue wait in the outbox until it exists.",
+    "Create the queue, or correct the sink's queue, region or account.",
+)
+DENIED: Final = _kind(
+    "sqs_denied",
+    "problem",
+    "The relay cannot find the queue, so its messages wait in the outbox.",
+    "Allow sqs:GetQueueUrl for the sink's identity, or give the sink the queue's URL.",
+)
+SIZE: Final = _kind(
+    "sqs_size_limit",
+    "problem",
+    "A message that is larger than the queue's limit becomes dead.",
+    "Raise MaximumMessageSize, up to 1 MiB. For larger payloads, send a reference. Remove a size_limit that is too high.",
+)
+IN_FLIGHT: Final = _kind(
+    "sqs_in_flight",
+    "problem",
+    "At this quota, consumers receive no more messages.",
+    "Let consumers delete the messages that they have processed, or ask AWS for a higher quota.",
+)
+RETENTION: Final = _kind(
+    "sqs_retention",
+    "advice",
+    "The backlog arrives at once. If consumers need longer for it than the retention, SQS deletes messages.",
+    "Raise MessageRetentionPeriod, or give the sink a window.",
+)
+VISIBILITY: Final = _kind(
+    "sqs_visibility",
+    "problem",
+    "If a consumer needs longer for a message, SQS gives it to another consumer too.",
+    "Set VisibilityTimeout above the longest time that a consumer needs.",
+)
+NO_DEAD_LETTERS: Final = _kind(
+    "sqs_no_dead_letter_queue",
+    "advice",
+    "A message on which consumers fail returns until SQS deletes it. In a FIFO queue it blocks its group.",
+    "Create a dead-letter queue, and name its ARN in the queue's RedrivePolicy.",
+)
+DEAD_LETTERS: Final = _kind(
+    "sqs_dead_letter_policy",
+    "problem",
+    "Failed messages are not kept, or one lost receive is enough to give a message up.",
+    "Create the dead-letter queue, and allow several receives.",
+)
+UNORDERED: Final = _kind(
+    "sqs_unordered",
+    "advice",
+    "The relay sends the messages of a key in order, but a standard queue does not keep that order.",
+    'Use a FIFO queue, or remove order = "key".',
+)
+
+
+def examine_queue(client: SqsClient, config: SinkConfig[SqsOptions], name: str, backlog: Backlog) -> Iterator[Finding]:
+    """`name`: a name, a URL or an ARN. Raises `SinkUnavailable` if SQS does not answer, or refuses the account."""
+    try:
+        yield from _Queue(client, config, name).examine(backlog)
+    except SqsError as error:
+        raise SinkUnavailable(str(error), unknown=False) from error
+
+
+class _Queue:
+    def __init__(self, client: SqsClient, config: SinkConfig[SqsOptions], name: str) -> None:
+        self._client = client
+        self._config = config
+        self._given = name
+        self._name = name.rpartition("/")[2].rpartition(":")[2]
+        self._url = ""
+
+    def examine(self, backlog: Backlog) -> Iterator[Finding]:
+        try:
+            self._url = self._client.url_of(self._given)
+            attributes = self._client.attributes(self._url)
+        except Refused as error:
+            yield self._refusal(error)
+            return
+        yield from self._limits(attributes, backlog)
+        yield from self._consumers(attributes)
+        yield from self._dead_letters(json.loads(attributes.get("RedrivePolicy") or "{}"))
+
+    def _refusal(self, error: Refused) -> Finding:
+        if error.cause is Cause.MISSING:
+            return MISSING.found(f'queue "{self._name}" does not exist', self._create(self._name))
+        if error.cause is not Cause.DENIED:
+            raise error
+        if self._url:
+            return NOT_CHECKED.found(f'the attributes of queue "{self._name}": that needs sqs:GetQueueAttributes')
+        return DENIED.found(f'queue "{self._name}": {error}', "aws sts get-caller-identity")
+
+    def _limits(self, attributes: Mapping[str, str], backlog: Backlog) -> Iterator[Finding]:
+        limit = int(attributes.get("MaximumMessageSize", LARGEST))
+        # With several queues, the largest message may be for another one.
+        largest = backlog.largest if len(backlog.destinations) == 1 or backlog.largest > LARGEST else 0
+        for size, of in ((largest, "a message that waits has"), (self._config.options.size_limit, "size_limit is")):
+            if size and size > limit:
+                what = f'queue "{self._name}" takes {about_size(limit)}; {of} {about_size(size)}'
+                yield SIZE.found(what, self._set(MaximumMessageSize=LARGEST))
+        kept = int(attributes.get("MessageRetentionPeriod", LONGEST_RETENTION_S))
+        if backlog.age > kept / 2:
+            what = f'queue "{self._name}" keeps messages for {about_duration(kept)}'
+            command = self._set(MessageRetentionPeriod=LONGEST_RETENTION_S)
+            yield RETENTION.found(f"{what}; a message waits for {about_duration(backlog.age)}", command)
+
+    def _consumers(self, attributes: Mapping[str, str]) -> Iterator[Finding]:
+        in_flight = int(attributes.get("ApproximateNumberOfMessagesNotVisible", 0))
+        if in_flight > 0.9 * MOST_IN_FLIGHT:
+            what = f'queue "{self._name}" has {in_flight:,} messages in flight; AWS allows {MOST_IN_FLIGHT:,}'
+            look = self._aws("get-queue-attributes", "--queue-url", self._url, "--attribute-names", "All")
+            yield IN_FLIGHT.found(what, look)
+        visibility = int(attributes.get("VisibilityTimeout", SHORTEST_VISIBILITY_S))
+        if visibility < SHORTEST_VISIBILITY_S:
+            what = f'queue "{self._name}" hides a received message for {visibility} s'
+            yield VISIBILITY.found(what, self._set(VisibilityTimeout=30))
+        if self._config.ordered and not self._name.endswith(".fifo"):
+            what = f'the sink has order = "key", and "{self._name}" is a standard queue'
+            yield UNORDERED.found(what, self._create(f"{self._name}.fifo"))
+
+    def _dead_letters(self, policy: Mapping[str, str]) -> Iterator[Finding]:
+        arn = policy.get("deadLetterTargetArn")
+        better = self._set(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn or "ARN", "maxReceiveCount": 5}))
+        if not arn:
+            yield NO_DEAD_LETTERS.found(f'queue "{self._name}" has no dead-letter queue', better)
+            return
+        if int(policy.get("maxReceiveCount", 10)) < 2:
+            yield DEAD_LETTERS.found(f'queue "{self._name}" gives a message up after one receive', better)
+        target = arn.rpartition(":")[2]
+        try:
+            # SQS demands that it is in the account of its queue, whose URL differs by the name only.
+            self._client.attributes(f"{self._url.rpartition('/')[0]}/{target}")
+        except Refused as error:
+            what = f'the dead-letter queue "{target}" of queue "{self._name}"'
+            if error.cause is Cause.MISSING:
+                yield DEAD_LETTERS.found(f"{what} does not exist", self._create(target))
+            else:
+                yield NOT_CHECKED.found(f"{what}: that needs sqs:GetQueueAttributes on it ({error})")
+
+    def _create(self, name: str) -> str:
+        fifo = ["--attributes", "FifoQueue=true"] if name.endswith(".fifo") else []
+        return self._aws("create-queue", f"--queue-name={name}", *fifo)
+
+    def _set(self, **attributes: str | int) -> str:
+        values = json.dumps({name: str(value) for name, value in attributes.items()})
+        return self._aws("set-queue-attributes", "--queue-url", self._url, "--attributes", values)
+
+    def _aws(self, *arguments: str) -> str:
+        return shlex.join(["aws", "sqs", *arguments, "--region", self._client.boto.meta.region_name])
