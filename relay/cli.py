@@ -37,6 +37,7 @@ COMMANDS: Final = {
     "config": Lazy("config:config", "Check or show the configuration."),
     "run": Lazy("run:run", "Deliver messages until stopped."),
     "status": Lazy("status:status", "Show the backlog of each sink."),
+    "doctor": Lazy("on_call.doctor:doctor", "Check the database, the configuration and the brokers."),
     "messages": Lazy("waiting.messages:messages", "List, show, cancel or reschedule messages that wait."),
     "hold": Lazy("waiting.holds:hold", "Stop messages of a kind, a key or a header."),
     "holds": Lazy("waiting.holds:holds", "List the holds that are in force."),

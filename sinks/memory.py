@@ -6,9 +6,10 @@ What was sent stays, by sink name, until `forget` is called. A test can decide t
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkOptions
+from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
 
 Hook = Callable[[Message], Outcome | None]
@@ -41,7 +42,7 @@ class MemoryOptions(SinkOptions):
     """False: messages are dropped as soon as they are taken, so that a benchmark's memory stays flat."""
 
 
-class MemorySink(Sink[MemoryOptions]):
+class MemorySink(Sink[MemoryOptions], Examined):
     """Takes everything, unless a hook says otherwise."""
 
     Options = MemoryOptions
@@ -53,6 +54,9 @@ class MemorySink(Sink[MemoryOptions]):
             taken = [m for m, outcome in zip(batch.messages, outcomes, strict=True) if isinstance(outcome, Delivered)]
             _delivered[self.config.name].extend(taken)
         return outcomes
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        return iter(())  # There is no broker.
 
     def _decide(self, hook: Hook, messages: Sequence[Message]) -> list[Outcome]:
         outcomes = BatchOutcomes(messages, ordered=self.config.ordered)

@@ -186,21 +186,26 @@ def read_traffic(database: Database) -> Traffic:
     return Traffic(*database.query(statement("admin/status/traffic"))[0])
 
 
+def problem_statements() -> list[str]:
+    """The names of the statements of `find_problems`; `relay doctor` runs them too."""
+    return sorted(f"admin/findings/{file.stem}" for file in (folder() / "admin" / "findings").glob("*.sql"))
+
+
 def find_problems(database: Database) -> list[str]:
     """What `relay status --check` looks for in the database, beside what `Status` says: every line found.
 
-    Each is one statement without parameters, `sql/admin/findings/NAME.sql`. It answers one column, a line for each
-    thing found that says what is wrong, since when where that is known, and what to do.
+    Each is one statement without parameters, `sql/admin/findings/NAME.sql`. It answers a row for each
+    thing found: what is wrong, since when where that is known, and what to do. The command may be a second column.
 
     Raises:
         DatabaseUnavailable: try again later.
     """
     found: list[str] = []
-    for name in sorted(file.stem for file in (folder() / "admin" / "findings").glob("*.sql")):
+    for name in problem_statements():
         try:
-            found += [line for (line,) in database.query(statement(f"admin/findings/{name}"))]
+            found += [": ".join(row).removesuffix(";") for row in database.query(statement(name))]
         except DatabaseUnavailable:
             raise
         except RelayError as error:
-            found.append(f"could not look for {name.replace('_', ' ')}: {error}")
+            found.append(f"could not look for {name.rpartition('/')[2].replace('_', ' ')}: {error}")
     return found

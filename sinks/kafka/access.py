@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from confluent_kafka import KafkaException
 from confluent_kafka.admin import (
@@ -66,7 +67,7 @@ class Access(Admin):
             if AclOperation.DESCRIBE not in rights or self.principal is None:
                 return None
             ids = ResourceType.TRANSACTIONAL_ID, f"{prefix}0", ResourcePatternType.MATCH
-            anybody = None, None, AclOperation.ANY, AclPermissionType.ANY
+            anybody: tuple[Any, ...] = None, None, AclOperation.ANY, AclPermissionType.ANY
             acls = answer_of(self._admin().describe_acls(AclBindingFilter(*ids, *anybody)), deadline)
         ours = [acl for acl in acls if acl.principal in (self.principal, "User:*")]
         verdicts = {acl.permission_type for acl in ours if acl.operation in (AclOperation.WRITE, AclOperation.ALL)}

@@ -52,7 +52,7 @@ ONE_COPY: Final = _kind(
 EXPIRES: Final = _kind(
     "kafka_expires_on_arrival",
     "problem",
-    'With timestamp = "written", retention counts from the insert. Kafka may delete these records before they are read.',
+    'With timestamp = "written", retention counts from the insert. Kafka may delete these records unread.',
     'Raise retention.ms until consumers have caught up, or set timestamp = "sent".',
 )
 RETENTION: Final = _kind(
@@ -105,7 +105,9 @@ class Examination:
                 what = f'topic "{name}" has {option} = {found}; expected {expected}'
                 yield CLAIMS.found(what, self._alter(name, option, expected))
         elif not self._admin.may_create(name, NEW_PARTITIONS, CONFIG, self._deadline):
-            yield DENIED.found(f'topic "{name}" is missing, and Create is denied', self._allow("Create", "--topic", name))
+            yield DENIED.found(
+                f'topic "{name}" is missing, and Create is denied', self._allow("Create", "--topic", name)
+            )
         prefix = f"outbox-relay.{sink}."
         allowed = self._admin.may_transact(prefix, self._deadline)
         if allowed is None:
@@ -153,7 +155,9 @@ class Examination:
     def _retention(self, name: str, settings: Mapping[str, str], age: float, stamps_written: bool) -> Iterator[Finding]:
         kept = int(settings.get("retention.ms", -1)) / 1000
         if kept >= 0 and age > kept / 2 and "delete" in settings.get("cleanup.policy", "delete"):
-            kind = EXPIRES if stamps_written and settings.get("message.timestamp.type") != "LogAppendTime" else RETENTION
+            kind = (
+                EXPIRES if stamps_written and settings.get("message.timestamp.type") != "LogAppendTime" else RETENTION
+            )
             what = f'topic "{name}" keeps records for {about_duration(kept)}; a message waits for {about_duration(age)}'
             yield kind.found(what, self._alter(name, "retention.ms", str(round((kept + 2 * age) * 1000))))
 

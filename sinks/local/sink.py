@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from dataclasses import dataclass
 from typing import Any, Final
 
 from sinks import base
+from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
 from sinks.local.handlers import Handler, Kinds, LocalOptions, NotImportable, described, load, log
 from sinks.local.process import InProcess
@@ -48,7 +49,7 @@ class _Job:
         return time.monotonic() + STARTING_S if began is None else began + timeout
 
 
-class LocalSink(base.Sink[LocalOptions]):
+class LocalSink(base.Sink[LocalOptions], Examined):
     """Calls a function for each message."""
 
     Options = LocalOptions
@@ -72,6 +73,9 @@ class LocalSink(base.Sink[LocalOptions]):
 
     def fingerprint(self) -> str:
         return "local " + ",".join(f"{kind}={name}" for kind, name in sorted(self._options.handlers.items()))
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        return iter(())  # There is no broker, and importing the handlers would run the application's code.
 
     def open(self) -> None:
         if self._idle:

@@ -1,4 +1,4 @@
-"""What `relay doctor` checks in SQS: the queues that a sink needs, their limits, and what becomes of failed messages."""
+"""What `relay doctor` checks in SQS: the queues that a sink needs, their limits and their dead-letter policies."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ SIZE: Final = _kind(
     "sqs_size_limit",
     "problem",
     "A message that is larger than the queue's limit becomes dead.",
-    "Raise MaximumMessageSize, up to 1 MiB. For larger payloads, send a reference. Remove a size_limit that is too high.",
+    "Raise MaximumMessageSize, up to 1 MiB. For larger payloads, send a reference. Remove a higher size_limit.",
 )
 IN_FLIGHT: Final = _kind(
     "sqs_in_flight",

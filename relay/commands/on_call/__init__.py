@@ -1,1 +1,1 @@
-"""Commands for the person on call. Read `watchdog.py` first."""
+"""Commands for the person on call. Read `doctor.py` first."""

@@ -7,8 +7,9 @@ with gap as (
                       where r.lo <= b.bucket and b.bucket < r.hi
                         and (r.kind = p.kind or p.kind like r.kind_like and position('?' in r.kind) = 0))
 )
-select format('routes of kind "%s" leave buckets out: %s; these messages go to no sink: add a route, then: relay apply',
-              kind, string_agg(buckets, ', ' order by first))
+select format('routes of kind "%s" leave buckets out: %s; these messages go to no sink: add a route and apply it',
+              kind, string_agg(buckets, ', ' order by first)),
+       'relay apply'
   from (select kind, min(bucket) as first, format('[%s, %s]', min(bucket), max(bucket) + 1) as buckets
           from gap group by kind, island) gaps
  group by kind

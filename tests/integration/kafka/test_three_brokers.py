@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from sinks.base import DELIVERED, Hold
+from sinks.doctor import Backlog
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
 from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
@@ -24,9 +25,15 @@ def three() -> Iterator[KafkaCluster]:
         yield cluster
 
 
+def diagnosed(cluster: KafkaCluster, *topics: str) -> list[str]:
+    """The codes of what `relay doctor` finds."""
+    return [one.kind.code for one in make(cluster.client).examine(Backlog(destinations=topics), 60)]
+
+
 def test_leader_is_killed_wiped_and_brought_back_under_load(three: KafkaCluster) -> None:
     topics = {once: three.new_topic(partitions=3, replicas=3, min_insync_replicas=2) for once in (False, True)}
     weak = three.new_topic(replicas=3, min_insync_replicas=3)
+    single = three.new_topic(partitions=3)
     messages = [message(number, key=f"key-{number % 30}") for number in range(200_000)]
     stop = threading.Event()
 
@@ -52,6 +59,9 @@ def test_leader_is_killed_wiped_and_brought_back_under_load(three: KafkaCluster)
             assert isinstance(held, Hold)
             assert held.destination == weak
             assert delivered == DELIVERED
+            assert diagnosed(three, topics[False]) == []
+            wait_until(lambda: diagnosed(three, weak) == ["kafka_not_in_sync"], what="the doctor's finding")
+            wait_until(lambda: "kafka_partition_offline" in diagnosed(three, single), what="the doctor's finding")
             victim.forget(topics[False])
             victim.start()
             for topic in topics.values():

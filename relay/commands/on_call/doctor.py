@@ -1,0 +1,91 @@
+"""`relay doctor`."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from relay.commands import Globals
+from relay.commands.common import print_json
+from relay.commands.parameters import duration
+from relay.errors import CheckFailed, UsageError
+from relay.tables import counted, one_line, shown
+
+if TYPE_CHECKING:
+    from sinks.doctor import Finding
+
+SECTIONS: Final = {"problem": "findings", "advice": "advice", "unchecked": "unchecked"}
+"""The levels in the order in which they are shown, each with its key in JSON."""
+COLOURS: Final = {"problem": "red", "advice": "yellow", "unchecked": "cyan"}
+
+
+@click.command(context_settings={"show_default": True})
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.option("--strict", is_flag=True, help="Exit code 3 also for advice, and for what could not be checked.")
+@click.option("--max-age", type=duration, default="5m", help="Longest that a transaction may hold vacuum back.")
+@click.option(
+    "--max-xids",
+    type=click.IntRange(1),
+    default=1_000_000,
+    help="The same in transaction ids, where no time is known: slots and the feedback of standbys.",
+)
+@click.option("--timeout", type=duration, default="10s", help="For each statement, and for each broker.")
+@click.pass_obj
+def doctor(options: Globals, as_json: bool, strict: bool, max_age: float, max_xids: int, timeout: float) -> None:
+    """Check the database, the configuration and the brokers. It changes nothing.
+
+    Each finding says what is wrong, why it matters, what to do, and the command. The exit code is 3 if there is a
+    problem. For the backlog, dead messages and open circuits, use: relay status --check
+    """
+    from relay.doctor.report import examine
+    from relay.doctor.vacuum import Limits
+
+    if not timeout:
+        raise UsageError("expected a --timeout above zero, got 0")
+    # What sinks and their libraries would log is among the findings.
+    logging.basicConfig(handlers=None if options.debug else [logging.NullHandler()])
+    found = examine(options.usable(), lambda: options.settings(brokers=False), Limits(max_age, max_xids), timeout)
+    by_level = {level: [one for one in found if one.kind.level == level] for level in SECTIONS}
+    if as_json:
+        print_json({key: [*map(_facts, by_level[level])] for level, key in SECTIONS.items()})
+    else:
+        for level in SECTIONS:
+            for one in by_level[level]:
+                _print(one)
+        problems, advice, unchecked = map(len, by_level.values())
+        click.echo(f"{counted(problems, 'problem')}, {counted(advice, 'piece')} of advice, {unchecked} not checked")
+    if failed := found if strict else by_level["problem"]:
+        raise CheckFailed(f"found: {', '.join(dict.fromkeys(one.kind.code for one in failed))}")
+
+
+def _facts(finding: Finding) -> dict[str, Any]:
+    kind = finding.kind
+    return {
+        "code": kind.code,
+        "sink": finding.sink,
+        "what": finding.what,
+        "why": kind.why,
+        "fix": kind.fix,
+        "command": finding.command,
+        "language": finding.command and _language(finding.command),
+        "page": kind.page,
+    }
+
+
+def _language(command: str) -> str:
+    return "sql" if command.endswith(";") else "shell"
+
+
+def _print(finding: Finding) -> None:
+    kind = finding.kind
+    title = click.style(f"{kind.level.upper()} {shown(kind.code)}", fg=COLOURS[kind.level], bold=True)
+    sink = f'sink "{finding.sink}": ' if finding.sink else ""
+    click.echo(f"{title}: {one_line(sink + finding.what)}")
+    lines = {"why": kind.why, "fix": kind.fix}
+    if finding.command:
+        lines[_language(finding.command)] = finding.command
+    for label, text in {**lines, "page": kind.page}.items():
+        click.echo(f"  {label + ':':7}{shown(text)}")
+    click.echo()

@@ -1,0 +1,42 @@
+"""What is due for a sink, from a sample: a backlog of millions costs as much as one of a hundred thousand."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+from uuid import UUID
+
+from relay.database.connection import Database
+from relay.statements import statement
+from sinks.base import Message, Sink, Unsendable, read_headers
+from sinks.doctor import Backlog
+
+
+def read_backlog(database: Database, sink: Sink) -> Backlog:
+    """Payloads stay in the server. Raises as `Database.query` does."""
+    name = {"sink": sink.config.name}
+    first = database.query(statement("doctor/first_in_line"), name)
+    ((messages,),) = database.query(statement("doctor/estimate_due"), name)
+    known = database.query(statement("doctor/destinations"), name)
+    sizes = [size for *_, size, _ in first] or [0]
+    examples = [(kind, key, headers) for kind, key, headers, *_ in first]
+    examples += [(kind, None, b"{}") for kind, _ in known if kind]
+    destinations = [*(held for _, held in known if held), *_destinations(sink, examples)]
+    return Backlog(
+        messages=messages,
+        size=messages * sum(sizes) // len(sizes),
+        largest=max(sizes),
+        age=max((age for *_, age in first), default=0.0),
+        destinations=tuple(dict.fromkeys(destinations)),
+    )
+
+
+def _destinations(sink: Sink, examples: list[tuple[Any, ...]]) -> Iterable[str]:
+    for kind, key, headers in examples:
+        # What has no destination, or headers that cannot be read, becomes dead with its own error.
+        with suppress(Unsendable, ValueError, RecursionError):
+            # Binary jsonb begins with the number of its format.
+            message = Message(0, kind, key, b"", None, read_headers(headers.lstrip(b"\x01")), UUID(int=0), 1, 0)
+            if destination := sink.destination(message):
+                yield destination

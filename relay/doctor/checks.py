@@ -1,0 +1,125 @@
+"""All checks, one after the other. A check that fails is a finding, and does not stop the others.
+
+Most checks are one statement without parameters, named as its code. It answers a row for each thing that it finds: what
+is wrong, and the command that corrects it. A third column replaces the code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from typing import Final
+
+from relay.admin.status import problem_statements
+from relay.config.masking import mask_url
+from relay.database.connection import Database
+from relay.database.schema import check_version, invalid_indexes
+from relay.doctor import connection, vacuum
+from relay.doctor.kinds import KINDS
+from relay.doctor.vacuum import Limits
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch
+from relay.statements import folder, statement
+from sinks.doctor import NOT_CHECKED, Finding
+
+Check = Callable[[], Iterable[Finding]]
+
+OF_CATALOGS: Final = ("doctor/vacuum", "doctor/server", "doctor/schema")
+"""Folders whose statements read system catalogs only, so they work with any schema, and with none."""
+OF_TABLES: Final = "doctor/messages"
+ROW_SECURITY: Final = "admin/findings/row_security"
+"""Of the statements of `relay status --check`, the one that must run also if the schema is unusable: it tells why."""
+
+
+class Examination:
+    """The findings of one database, as they are collected.
+
+    Args:
+        database: its time-out bounds each statement.
+    """
+
+    def __init__(self, database: Database) -> None:
+        self.database = database
+        self.findings: list[Finding] = []
+        self.reachable = True
+        self.has_schema = False
+        """Whether the schema is this release's, and this role may use it."""
+
+    def begin(self) -> None:
+        """Find out what can be checked."""
+        if self._answers():
+            self.run("the schema's version", self._schema)
+
+    def run(self, name: str, check: Check) -> None:
+        """Collect what a check finds. Does nothing if the database is gone, which is a finding already."""
+        if not self.reachable:
+            return
+        try:
+            self.findings.extend(check())
+        except RelayError as error:
+            longer = "relay doctor --timeout 1m" if isinstance(error, DatabaseUnavailable) else None
+            self.findings.append(KINDS["check_failed"].found(f"could not check {name}: {mask_url(str(error))}", longer))
+            # Else each further check would wait for a server that is gone.
+            self._answers()
+
+    def run_statements(self, names: Iterable[str]) -> None:
+        for name in names:
+            self.run(name.rpartition("/")[2].replace("_", " "), partial(self._rows, name))
+
+    def _rows(self, name: str) -> Iterator[Finding]:
+        kind = KINDS.get(name.rpartition("/")[2])
+        for what, *more in self.database.query(statement(name)):
+            if kind is None:
+                yield KINDS["status_check"].found(": ".join(filter(None, [what, *more])), "relay status --check")
+            else:
+                command, *code = more
+                yield (KINDS[code[0]] if code else kind).found(what, command)
+
+    def _answers(self) -> bool:
+        try:
+            self.database.query(statement("database/backend_pid"))
+        except RelayError as error:
+            self.findings.append(connection.unreachable(error))
+            self.reachable = self.has_schema = False
+        return self.reachable
+
+    def _schema(self) -> Iterator[Finding]:
+        try:
+            check_version(self.database)
+        except SchemaMismatch as error:
+            what, _, command = str(error).rpartition("; ")
+            yield KINDS["schema_version"].found(what, command.rpartition(": ")[2])
+        except ActionRequired as error:
+            yield KINDS["schema_unusable"].found(str(error))
+        else:
+            self.has_schema = True
+            return
+        yield NOT_CHECKED.found("routes, publications, messages and the configuration: they need a usable schema")
+
+
+def examine_database(
+    database: Database, standbys: Mapping[str, Database] | None = None, limits: Limits | None = None
+) -> Examination:
+    """Run every check that needs nothing but connections; `findings` has the result. No check counts the backlog.
+
+    Args:
+        standbys: by name.
+    """
+    examination = Examination(database)
+    examination.begin()
+    examination.run("what holds vacuum back", partial(vacuum.holders, database, standbys or {}, limits or Limits()))
+    examination.run("the clock", partial(connection.clock, database))
+    examination.run("indexes", partial(_indexes, database))
+    examination.run_statements([*_statements(*OF_CATALOGS), ROW_SECURITY])
+    if examination.has_schema:
+        shared = [name for name in problem_statements() if name != ROW_SECURITY]
+        examination.run_statements([*_statements(OF_TABLES), *shared])
+    return examination
+
+
+def _statements(*folders: str) -> list[str]:
+    return [f"{name}/{file.stem}" for name in folders for file in sorted((folder() / name).glob("*.sql"))]
+
+
+def _indexes(database: Database) -> Iterator[Finding]:
+    for name in invalid_indexes(database):
+        yield KINDS["index_invalid"].found(f"index relay.{name} was left half-built", "relay migrate")

@@ -1,0 +1,72 @@
+"""The configuration of this host, compared with the database and with what running relays say."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Final
+
+from relay.admin.difference import difference
+from relay.config.settings import Settings
+from relay.database.connection import Database
+from relay.doctor.kinds import KINDS
+from relay.errors import ConfigError, UsageError
+from relay.statements import statement
+from sinks.doctor import NOT_CHECKED, Finding
+
+DRY_RUN: Final = "relay apply --dry-run"
+CHECK: Final = "relay config check"
+
+
+def invalid(settings: Settings) -> Iterator[Finding]:
+    """Sinks and adoptions that a relay would leave out."""
+    for name, problems in settings.broken.items():
+        what = f"its broker was not checked: {'; '.join(problems)}"
+        yield KINDS["configuration_invalid"].found(what, CHECK)._replace(sink=name)
+    for name, problems in settings.broken_adoptions.items():
+        yield KINDS["configuration_invalid"].found(f'adoption "{name}": {"; ".join(problems)}', CHECK)
+
+
+def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Finding]:
+    """What `relay apply` would change.
+
+    Args:
+        read: gives the configuration as `relay apply` reads it.
+    """
+    try:
+        settings = read()
+        if not settings.sinks:
+            yield from _without_sinks(database)
+            return
+        changes = difference(database.query, settings)
+    except UsageError as error:
+        problems = error.problems if isinstance(error, ConfigError) else [str(error)]
+        yield KINDS["configuration_invalid"].found(f"relay apply would refuse it: {'; '.join(problems)}", CHECK)
+        return
+    sinks = {row.name for change in changes.sinks for row in change if row}
+    routes = {f"{row.kind} → {row.sink}" for change in changes.routes for row in change if row}
+    if names := [*(f"sink {name}" for name in sorted(sinks)), *(f"route {name}" for name in sorted(routes))]:
+        yield KINDS["configuration_differs"].found(f"the file and the database differ in: {', '.join(names)}", DRY_RUN)
+
+
+def _without_sinks(database: Database) -> Iterator[Finding]:
+    if database.query(statement("admin/apply/configured_sinks")):
+        yield NOT_CHECKED.found("brokers and the configuration: it has no sinks here", "relay doctor --config FILE")
+    else:
+        yield KINDS["configuration_differs"].found("neither the database nor the configuration has sinks", "relay init")
+
+
+def other_relays(database: Database, settings: Settings) -> Iterator[Finding]:
+    """Relays that run with other sinks than this configuration has, or deliver one of them elsewhere."""
+    if not settings.sinks and not settings.broken:
+        return
+    for name, destination, hosts in database.query(statement("doctor/serving")):
+        if name in settings.sinks:
+            with closing(settings.sinks[name].sink_class(settings.sinks[name].config)) as sink:
+                ours = sink.fingerprint()
+            if destination not in (None, ours):
+                what = f'relays on {hosts} deliver sink "{name}" to {destination}; this configuration says {ours}'
+                yield KINDS["two_configurations"].found(what, "relay status")
+        elif name not in settings.broken:
+            what = f'relays on {hosts} have a sink "{name}", which this configuration lacks'
+            yield KINDS["two_configurations"].found(what, "relay audit")

@@ -1,0 +1,67 @@
+"""The way to the database: poolers, notifications, and the clocks at both ends."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Iterator
+from typing import Final
+
+import psycopg
+
+from relay.config.masking import mask_url
+from relay.database.connection import Database
+from relay.database.failures import translated
+from relay.doctor.kinds import KINDS
+from relay.errors import RelayError
+from relay.statements import statement
+from sinks.doctor import Finding
+from sinks.quantities import about_duration
+
+LARGEST_SKEW_S: Final = 5.0
+SHOW_URLS: Final = "relay config show"
+
+
+def unreachable(error: RelayError) -> Finding:
+    """The finding for a database that does not run the simplest statement."""
+    # PgBouncer's own words.
+    if "statement pooling mode" in str(error):
+        what = "the URL leads through a pooler in statement mode, so nothing else in the database was checked"
+        return KINDS["pooler_statement_mode"].found(what, SHOW_URLS)
+    return KINDS["database_unreachable"].found(mask_url(str(error)), SHOW_URLS)
+
+
+def clock(database: Database) -> Iterator[Finding]:
+    """Compare this host's clock with the server's. The time that the answer takes does not count as skew."""
+    before = time.time()
+    ((_, theirs),) = database.query(statement("doctor/whoami"))
+    after = time.time()
+    for skew, side in ((before - theirs, "ahead of"), (theirs - after, "behind")):
+        if skew > LARGEST_SKEW_S:
+            what = f"the clock of this host is {about_duration(skew)} {side} the database's"
+            yield KINDS["clock_skew"].found(what, "timedatectl set-ntp true")
+
+
+def notifications(database: Database, listener: Database, origin: str, seconds: float) -> Iterator[Finding]:
+    """Notify as a writer does, on a channel that nobody else knows, and listen as a relay does.
+
+    Args:
+        origin: where the listener's URL is configured.
+        seconds: how long to wait for the notification.
+    """
+    channel = f"relay_probe_{secrets.token_hex(4)}"
+    try:
+        conn = listener.connection()
+        if listener.pooled:
+            yield KINDS["pooler"].found(f"{origin} leads through a pooler", SHOW_URLS)
+            return
+        conn.execute(statement("process/listen_probe").replace("$probe", channel).encode())
+        database.query(statement("process/notify_probe"), {"channel": channel})
+        if list(conn.notifies(timeout=seconds, stop_after=1)):
+            return
+        reason = f"a probe did not arrive within {seconds:g} s"
+    except RelayError as error:
+        reason = str(error)
+    except psycopg.Error as error:
+        reason = str(translated(error))
+    yield KINDS["notifications_lost"].found(f"notifications do not reach {origin}: {mask_url(reason)}", SHOW_URLS)

@@ -1,0 +1,22 @@
+"""The kinds of findings that are not about one broker, from `kinds.toml`."""
+
+from __future__ import annotations
+
+import tomllib
+from importlib import resources
+from typing import Final
+
+from sinks.doctor import NOT_CHECKED, Kind
+
+
+def _read() -> dict[str, Kind]:
+    areas = tomllib.loads(resources.files("relay.doctor").joinpath("kinds.toml").read_text(encoding="utf-8"))
+    return {
+        code: Kind(code, page=f"docs/doctor/{area}/{code}.md", **said)
+        for area, kinds in areas.items()
+        for code, said in kinds.items()
+    }
+
+
+KINDS: Final = {NOT_CHECKED.code: NOT_CHECKED, **_read()}
+"""By code."""

@@ -1,0 +1,45 @@
+"""The whole of `relay doctor`: the database, the configuration, the brokers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from functools import partial
+from typing import Any
+
+from relay.config.settings import Settings
+from relay.database.connection import Database
+from relay.doctor import configuration, connection
+from relay.doctor.brokers import examine_brokers
+from relay.doctor.checks import examine_database
+from relay.doctor.vacuum import Limits
+from sinks.doctor import Finding
+
+
+def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits, timeout: float) -> list[Finding]:
+    """Every finding. What cannot be reached or checked is a finding too, so it raises no `RelayError`.
+
+    Args:
+        settings: as a relay reads them.
+        to_apply: gives the configuration as `relay apply` reads it.
+        timeout: seconds for each statement, and for each broker.
+    """
+    with ExitStack() as stack:
+
+        def connect(url: Callable[[], str], **options: Any) -> Database:
+            database = Database(url, timeout=timeout, name="relay doctor", brief=True, **options)
+            return stack.enter_context(closing(database))
+
+        is_pooled = settings.database.listen_url is not None
+        database = connect(settings.database_url, pooled=is_pooled, origin=settings.database_origin())
+        standbys = {name: connect(url) for name, url in settings.standby_urls().items()}
+        examination = examine_database(database, standbys, limits)
+        if settings.database.notify:
+            listener = connect(partial(settings.database_url, listen=True))
+            origin = settings.database_origin(listen=True)
+            examination.run("notifications", partial(connection.notifications, database, listener, origin, timeout))
+        if examination.has_schema:
+            examination.run("the configuration", partial(configuration.applied, database, to_apply))
+            examination.run("other relays", partial(configuration.other_relays, database, settings))
+        brokers = examine_brokers(examination, settings.sinks.values(), timeout)
+    return [*examination.findings, *configuration.invalid(settings), *brokers]

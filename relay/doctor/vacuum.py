@@ -1,0 +1,87 @@
+"""Which of the holders of old rows are old enough to be findings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from psycopg.sql import SQL, Composable, Identifier, Literal
+
+from relay.config.masking import mask_url
+from relay.database.connection import Database
+from relay.database.horizon import PRIMARY, Holder, Horizon, read_horizon
+from relay.doctor.kinds import KINDS
+from relay.statements import statement
+from sinks.doctor import NOT_CHECKED, Finding
+from sinks.quantities import about_duration
+
+
+class Limits(NamedTuple):
+    """From when on a holder is a finding."""
+
+    seconds: float = 300.0
+    xids: int = 1_000_000
+    """Transaction ids, for a holder whose time nobody knows: a slot, a standby, a session that we may not see."""
+
+
+def holders(database: Database, standbys: Mapping[str, Database], limits: Limits) -> Iterator[Finding]:
+    """Raises as `Database.query` does."""
+    horizon = read_horizon(database, standbys)
+    for holder in horizon.holders:
+        if _is_old(holder, horizon, limits):
+            yield _finding(holder)
+    for name, reason in horizon.unread.items():
+        yield KINDS["check_failed"].found(f"could not check standby {name}: {mask_url(reason)}")
+    feeding = [one.name for one in horizon.holders if one.server == PRIMARY and _is_feedback(one)]
+    if len(feeding) > len(standbys):
+        what = f"sessions on standbys: database.standbys lists {len(standbys)}, and feedback comes from: "
+        yield NOT_CHECKED.found(what + ", ".join(feeding))
+    if not horizon.sees_all:
+        role = Identifier(database.query(statement("doctor/whoami"))[0][0])
+        what = "since when the sessions of other roles hold vacuum back: that needs pg_read_all_stats"
+        yield NOT_CHECKED.found(what, _sql("grant_statistics", role=role))
+
+
+def _is_feedback(holder: Holder) -> bool:
+    return holder.kind == "standby" or (holder.kind == "slot" and holder.state == "active" and not holder.database)
+
+
+def _is_old(holder: Holder, horizon: Horizon, limits: Limits) -> bool:
+    if holder.seconds is not None:
+        return holder.seconds >= limits.seconds
+    if holder.kind == "slot" and holder.state == "inactive":
+        return True
+    # While a transaction with an id is open, every snapshot is as old as that id. Only the cause is a finding.
+    follows = not holder.writes and any(one.writes and one.xid_age == holder.xid_age for one in horizon.holders)
+    return holder.xid_age >= limits.xids and not follows
+
+
+def _finding(holder: Holder) -> Finding:
+    since = f"{holder.xid_age:,} transaction ids"
+    if holder.seconds is not None:
+        since = f"{about_duration(holder.seconds)} ({since})"
+    held = f"has held vacuum back for {since}: {_who(holder)}"
+    if holder.kind == "prepared":
+        command = _sql("rollback_prepared", gid=Literal(holder.name))
+        return KINDS["prepared_transaction"].found(f'prepared transaction "{holder.name}" {held}', command)
+    if _is_feedback(holder):
+        return KINDS["standby_feedback"].found(f'{holder.kind} "{holder.name}" {held}', _sql("oldest_sessions"))
+    if holder.kind == "slot":
+        command = _sql("drop_slot", slot=Literal(holder.name))
+        return KINDS["replication_slot"].found(f'slot "{holder.name}" {held}', command)
+    command = _sql("end_session", pid=Literal(holder.pid), xids=Literal(holder.xid_age))
+    if holder.server == PRIMARY:
+        return KINDS["old_transaction"].found(f"session {holder.pid} {held}", command)
+    return KINDS["old_standby_transaction"].found(f"session {holder.pid} on standby {holder.server} {held}", command)
+
+
+def _who(holder: Holder) -> str:
+    facts = {"role": holder.role, "application": holder.application, "database": holder.database}
+    named = [f'{name} "{value}"' for name, value in facts.items() if value]
+    return ", ".join(filter(None, [*named, holder.client and f"client {holder.client}", holder.state]))
+
+
+def _sql(name: str, **values: Composable) -> str:
+    """A statement for a person to run, on one line."""
+    lines = [line.strip() for line in statement(f"doctor/commands/{name}").splitlines() if not line.startswith("--")]
+    return SQL(" ".join(lines)).format(**values).as_string() + ";"

@@ -1,0 +1,91 @@
+"""What the doctor finds in real Redis servers."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.doctor.system import System
+from tests.servers.base import LOCALHOST, free_port, wait_until
+from tests.servers.redis import DEFAULT_VERSION, RedisServer, run_redis, run_redis_cluster
+
+
+@pytest.fixture
+def server(system: System) -> Iterator[RedisServer]:
+    with run_redis(DEFAULT_VERSION, "--appendonly", "yes") as one:
+        system.configure(type="sidekiq", url=one.url)
+        yield one
+
+
+def tell(server: RedisServer, *command: Any) -> Any:
+    with server.client(60) as client:
+        return client.execute_command(*command)
+
+
+def cures(system: System, server: RedisServer, code: str, containing: str = "", **database: Any) -> None:
+    words = shlex.split(system.doctor(**database).one(code, containing)["command"])
+    assert words[:5] == ["redis-cli", "-h", LOCALHOST, "-p", str(server.port)]
+    tell(server, *words[5:])
+    assert system.doctor(**database).all(code, containing) == []
+
+
+def test_eviction_and_persistence(system: System, server: RedisServer) -> None:
+    assert [one for one in system.doctor().everything if one["sink"]] == []
+    tell(server, "CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+    cures(system, server, "redis_eviction", "delivered messages may be dropped")
+    tell(server, "CONFIG", "SET", "appendonly", "no")
+    cures(system, server, "redis_persistence")
+
+
+def test_memory_against_what_waits(system: System, server: RedisServer) -> None:
+    tell(server, "CONFIG", "SET", "maxmemory", "8mb")
+    system.insert(100, size=10_000)
+    assert system.doctor().problems == set()
+    system.insert(900, size=10_000)
+    system.configure(type="sidekiq", url=server.url, window={"memory": "70%"})
+    assert system.doctor().problems == set(), "a window keeps the backlog in the outbox"
+    system.configure(type="sidekiq", url=server.url)
+    cures(system, server, "redis_memory", "of 8.0 MiB, and the messages that wait need about 9.7 MiB")
+
+
+def test_save_that_failed(system: System, server: RedisServer, tmp_path: Path) -> None:
+    wait_until(lambda: not tell(server, "INFO")["aof_rewrite_in_progress"])
+    (gone := tmp_path / "gone").mkdir()
+    tell(server, "CONFIG", "SET", "dir", str(gone))
+    gone.rmdir()
+    tell(server, "BGSAVE")
+    wait_until(lambda: tell(server, "INFO")["rdb_last_bgsave_status"] == "err")
+    system.doctor().one("redis_save_failed")
+    tell(server, "CONFIG", "SET", "save", "3600 1")
+    system.doctor().one("broker_unreachable", "MISCONF")
+    tell(server, "CONFIG", "SET", "save", "")
+
+
+def test_replica(system: System, server: RedisServer) -> None:
+    tell(server, "REPLICAOF", LOCALHOST, free_port())
+    system.doctor().one("redis_replica")
+
+
+def test_user_without_info(system: System, server: RedisServer) -> None:
+    tell(server, "ACL", "SETUSER", "relay", "on", ">hunter2", "+ping")
+    system.configure(type="celery", url=server.url.replace("//", "//relay:hunter2@"))
+    assert "hunter2" not in str(system.doctor())
+    cures(system, server, "not_checked", "needs the command INFO")
+
+
+def test_server_that_is_down(system: System) -> None:
+    system.configure(type="redis-stream", url=f"redis://:hunter2@{LOCALHOST}:{free_port()}")
+    report = system.doctor()
+    assert report.problems == {"broker_unreachable"}
+    assert "hunter2" not in str(report)
+
+
+def test_every_primary_of_a_cluster(system: System) -> None:
+    with run_redis_cluster(nodes=2) as nodes:
+        system.configure(type="redis-stream", url=nodes[0].cluster_url, stream="{kind}")
+        tell(nodes[1], "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+        cures(system, nodes[1], "redis_eviction", "marks of unsettled batches")

@@ -1,0 +1,91 @@
+"""Roles' time-outs, sequences, time zone, encoding, poolers and notifications."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.integration.doctor.system import HOSTILE, System, quoted
+from tests.servers.pgbouncer import run_pgbouncer
+from tests.servers.postgres import with_database
+
+
+def test_role_timeouts(system: System) -> None:
+    system.role(HOSTILE, "in role relay_writer")
+    system.role("unrelated")
+    system.role("limited", "in role relay_worker")
+    system.sql("alter role limited set transaction_timeout = '1min'")
+    system.role("exempt", "in role relay_worker")
+    system.sql(
+        "alter role exempt set idle_in_transaction_session_timeout = 1000;"
+        " alter role exempt set statement_timeout = 1000"
+    )
+    system.sql(f"alter role exempt in database {system.url.rpartition('/')[2]} set statement_timeout = 0")
+    assert [one["what"] for one in system.doctor().all("role_timeouts")] == [
+        "role exempt has no statement_timeout",
+        "role postgres has no idle_in_transaction_session_timeout",
+        f"role {quoted(HOSTILE)} has no idle_in_transaction_session_timeout and no statement_timeout",
+    ]
+    system.cures("role_timeouts", quoted(HOSTILE))
+
+
+def test_sequences(system: System) -> None:
+    table = f"public.{quoted(HOSTILE)}"
+    system.sql(
+        f"create table {table} (id serial); create table wide (id bigserial); alter table wide alter id type int;"
+        " create sequence round maxvalue 10 cycle; select setval('round', 9);"
+        " create sequence falling as smallint increment -1; select setval('falling', -100);"
+        " select setval('wide_id_seq', 1000000000)"
+    )
+    assert system.doctor().problems == set()
+    system.sql("select setval(pg_get_serial_sequence(%s, 'id'), 1100000000)", table)
+    url = system.role("worker", "in role relay_worker")
+    system.cures("not_checked", "sequences of schema public", url=url)
+    system.cures("sequence_half_used", "is at 1100000000; its limit is 2147483647", url=url)
+    system.sql("select setval('wide_id_seq', 2000000000), setval('falling', -30000)")
+    system.cures("sequence_half_used", "wide_id_seq")
+    system.cures("sequence_half_used", "falling")
+    system.sql("select setval('relay.outbox_id_seq', 5000000000000000000)")
+    system.doctor().one("sequence_half_used", "relay.outbox_id_seq")
+
+
+def test_time_zone(system: System) -> None:
+    system.sql(f"alter database {system.url.rpartition('/')[2]} set timezone = 'Europe/Berlin'")
+    system.cures("time_zone", "Europe/Berlin")
+    system.role(HOSTILE)
+    system.sql(f"alter role {quoted(HOSTILE)} set timezone = 'Asia/Tokyo'")
+    system.cures("time_zone", "Asia/Tokyo")
+
+
+def test_encoding_of_a_database_without_the_schema(quiet_server: str, tmp_path: Path) -> None:
+    system = System(with_database(quiet_server, "latin"), tmp_path)
+    system.sql("create database latin template template0 encoding 'LATIN1'", url=quiet_server)
+    system.configure(applied=False)
+    report = system.doctor()
+    assert report.problems == {"schema_version"}
+    report.one("not_checked", "they need a usable schema")
+    system.cures("schema_version", 'there is no schema "relay"')
+    system.follow(report.one("encoding", "LATIN1"))
+    assert system.sql("show server_encoding", url=with_database(quiet_server, "latin_utf8")) == [("UTF8",)]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("mode", ["transaction", "session"])
+def test_pooler(system: System, mode: str) -> None:
+    with run_pgbouncer("1.24", system.url, pool_mode=mode, pool_size=5) as (pooled, _):
+        assert system.doctor(url=pooled).problems == {"pooler"}
+        system.doctor(url=pooled, listen_url=pooled).one("pooler")
+        assert system.doctor(url=pooled, listen_url=system.url).problems == set()
+        assert system.doctor(url=pooled, notify=False).problems == set()
+
+
+@pytest.mark.full
+def test_pooler_in_statement_mode(system: System) -> None:
+    with run_pgbouncer("1.24", system.url, pool_mode="statement") as (pooled, _):
+        assert system.doctor(url=pooled).problems == {"pooler_statement_mode"}
+
+
+def test_notifications_that_do_not_arrive(system: System, quiet_server: str) -> None:
+    system.doctor("--timeout", "2s", listen_url=quiet_server).one("notifications_lost", "did not arrive")
+    system.doctor(listen_url=with_database(quiet_server, "mistyped")).one("notifications_lost", "does not exist")
