@@ -7,7 +7,7 @@ Every role sees who holds, and how many transaction ids ago. The state and the t
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from relay.database.connection import Database
 from relay.errors import RelayError
@@ -85,12 +85,16 @@ def read_horizon(primary: Database, standbys: Mapping[str, Database] | None = No
 def holders(database: Database, server: str = PRIMARY) -> list[Holder]:
     """The holders that one server knows, the oldest first, in one statement. Raises as `Database.query` does."""
     rows = database.query(statement("database/horizon/holders"))
-    return sorted((Holder(server, *row) for row in rows), key=_oldest_first)
+    return sorted((Holder(server, *map(_decoded, row)) for row in rows), key=_oldest_first)
 
 
 def is_standby(database: Database) -> bool:
     """Whether the server is in recovery. Raises as `Database.query` does."""
     return bool(database.query(statement("database/horizon/server"))[0][0])
+
+
+def _decoded(value: Any) -> Any:
+    return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
 def _oldest_first(holder: Holder) -> tuple[int, bool, float]:

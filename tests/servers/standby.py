@@ -37,6 +37,13 @@ class Pair:
     programs: Path
     """The folder with `pg_dump` and `pg_basebackup`; version 14 has neither."""
 
+    def advance(self) -> None:
+        """Make every later snapshot of the primary newer than every earlier one, also if autovacuum writes just now."""
+        with psycopg.connect(self.primary, autocommit=True) as primary:
+            ((xid,),) = primary.execute("select pg_current_xact_id()::text")
+            passed = "select where pg_snapshot_xmin(pg_current_snapshot()) > %s::xid8"
+            wait_until(lambda: primary.execute(passed, [xid]).rowcount, what="the end of older transactions")
+
     def catch_up(self) -> None:
         """Wait until the standby has replayed all that the primary has committed."""
         with psycopg.connect(self.primary) as primary:

@@ -33,8 +33,9 @@ with sessions as (
     from pg_prepared_xacts
    where not pg_is_in_recovery()
 )
-select kind, name, xid_age, extract(epoch from clock_timestamp() - since)::float8, writes,
-       pid, role, application_name, database, state, host(client_addr), backend_type,
+-- As bytes: a name has the encoding of the database in which it was given, and may be invalid here.
+select kind, textsend(name), xid_age, extract(epoch from clock_timestamp() - since)::float8, writes,
+       pid, textsend(role), application_name, textsend(database), state, host(client_addr), backend_type,
        since, xid::text, extract(epoch from clock_timestamp() - state_change)::float8
   from holders
  where not pg_is_in_recovery() or current_setting('hot_standby_feedback')::boolean

@@ -40,10 +40,12 @@ def test_only_sessions_that_hold_this_database_are_listed_the_oldest_first(pair:
         session(elsewhere, "t-snapshot elsewhere", SNAPSHOT),
         session(pair.primary, "t-no snapshot", "begin; select 1"),
         session(pair.primary, "t-reader", SNAPSHOT) as reader,
-        session(pair.primary, "t-committed", "select pg_current_xact_id()"),
-        session(elsewhere, "t-writer elsewhere", WRITE),
-        session(pair.primary, "t-behind the writer", SNAPSHOT),
+        session(elsewhere, "t-writer elsewhere", "begin") as writer,
+        session(pair.primary, "t-behind the writer", "select") as behind,
     ):
+        pair.advance()
+        writer.execute("select pg_current_xact_id()")
+        behind.execute(SNAPSHOT)
         found = [one for one in read(pair.primary).holders if str(one.application).startswith("t-")]
         assert [one.application for one in found] == ["t-reader", "t-writer elsewhere", "t-behind the writer"]
         first = found[0]
@@ -76,6 +78,17 @@ def test_a_prepared_transaction_and_a_slot_are_found(pair: Pair) -> None:
             conn.execute("rollback prepared 'forgotten'")
             follow("")
             wait_until(lambda: conn.execute("select pg_drop_replication_slot('replica')"))
+
+
+def test_a_name_in_the_encoding_of_another_database_hides_nobody(pair: Pair) -> None:
+    with session(pair.primary, "setup", "create database latin encoding 'LATIN1' template template0") as admin:
+        with session(with_database(pair.primary, "latin"), "setup", "begin") as conn:
+            conn.execute("select pg_current_xact_id(); prepare transaction 'müller'")
+            try:
+                assert "m\N{REPLACEMENT CHARACTER}ller" in [one.name for one in read(pair.primary).holders]
+            finally:
+                conn.execute("rollback prepared 'müller'")
+        admin.execute("drop database latin with (force)")
 
 
 def test_a_plain_role_sees_who_holds_but_not_since_when(pair: Pair) -> None:

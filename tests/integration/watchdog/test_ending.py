@@ -89,7 +89,7 @@ def test_a_busy_reader_is_ended_only_if_it_keeps_one_snapshot(scene: Scene) -> N
     watchdog = scene.watchdog({"limit": "1h"}, clock=lambda: now)
 
     def work() -> None:
-        scene.admin.execute("select pg_current_xact_id()")
+        scene.pair.advance()
         keeps.execute("select 1")
         renews.execute("close all; declare c cursor for select 1")
 

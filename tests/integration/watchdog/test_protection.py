@@ -15,6 +15,7 @@ from relay.statements import statement
 from tests.integration.watchdog.conftest import AT_ONCE, Scene, every_catalog, is_alive, outcomes, pid_of
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs
+from tests.servers.standby import STANDBY_NAME
 
 BACKUP_ROLE = "role may take backups"
 LOOKS_LIKE, BELONGS = "looks like a backup", "may belong to a backup"
@@ -120,7 +121,7 @@ def test_pg_dump_is_spared_under_any_name(scene: Scene, tmp_path: Path) -> None:
 def test_a_session_can_pose_as_a_backup_but_protects_no_other_role_and_no_older_snapshot(scene: Scene) -> None:
     scene.role("other")
     older = scene.session()
-    scene.admin.execute("select pg_current_xact_id()")
+    scene.pair.advance()
     poser, other = scene.session(application_name="pg_dump"), scene.session("other")
     wanted = {pid_of(older): "ended", pid_of(poser): LOOKS_LIKE, pid_of(other): "ended"}
     assert outcomes(scene.watchdog()) == wanted
@@ -139,12 +140,10 @@ def test_replication_senders_and_pg_basebackup_are_spared(scene: Scene) -> None:
     everything = scene.watchdog(AT_ONCE | {"database": "*"}, role="postgres")
     # It stops when its pipe is full.
     with program(scene, "pg_basebackup", "-d", scene.pair.primary, "-D-", "-Ft", "-Xnone", "-cfast"):
-        pids(scene, "pid in (select pid from pg_stat_progress_basebackup)")
+        (backup,) = pids(scene, "pid in (select pid from pg_stat_progress_basebackup)")
         assert pid_of(logical) in [one.pid for one in holders(scene.database())]
         assert outcomes(everything) == {}, "PostgreSQL shows no transaction of a sender, so none is over a limit"
-        senders = pids(scene, "backend_type = 'walsender'")
-        assert len(senders) == 3, "the backup, the standby and the logical one"
-        for pid in senders:
+        for pid in (backup, pid_of(logical), *pids(scene, f"application_name = '{STANDBY_NAME}'")):
             assert scene.database().query(statement("watchdog/protection"), {"pid": pid}) == [("replication sender",)]
 
 
