@@ -49,6 +49,6 @@ EXPOSE 8080
 
 # Whether the process works, not whether its brokers do: a restart would heal nothing there.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=5s \
-  CMD ["python", "-c", "from os import environ; from urllib.request import urlopen; urlopen(f'http://127.0.0.1:{environ[\"HEALTH_PORT\"]}/healthz', timeout=4)"]
+  CMD ["python", "-c", "from os import environ; from urllib.request import urlopen; urlopen(f'http://127.0.0.1:{environ[\"HEALTH_PORT\"]}/livez', timeout=4)"]
 ENTRYPOINT ["entrypoint"]
 CMD ["sh", "-c", "exec relay run --http 0.0.0.0:$HEALTH_PORT"]

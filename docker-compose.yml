@@ -2,6 +2,8 @@
 #
 #   docker compose exec relay relay publish order.created '{"total": 9.90}' --key 42
 #   docker compose exec relay relay status
+#
+# With Prometheus (port 9090) and Grafana (port 3000): docker compose --profile monitoring up
 
 x-relay: &relay
   build: .
@@ -29,7 +31,7 @@ services:
       kafka: { condition: service_healthy }
       sqs: { condition: service_healthy }
     healthcheck:
-      # Healthy as long as it reaches the database.
+      # Healthy as long as one of its sinks can deliver.
       test:
         ["CMD", "python", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:8080/readyz', timeout=4)"]
       interval: 5s
@@ -93,6 +95,28 @@ services:
       interval: 2s
       timeout: 5s
       retries: 30
+
+  prometheus:
+    image: prom/prometheus:v3.5.0
+    profiles: [monitoring]
+    volumes:
+      - ./docker/prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ./relay/telemetry/monitoring/alerts.yml:/etc/prometheus/alerts.yml:ro
+    ports: ["127.0.0.1:9090:9090"]
+
+  grafana:
+    image: grafana/grafana:12.1.0
+    profiles: [monitoring]
+    environment:
+      # Everybody on this machine may look, without a login.
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/relay.json
+    volumes:
+      - ./docker/grafana-datasource.yml:/etc/grafana/provisioning/datasources/relay.yml:ro
+      - ./docker/grafana-dashboards.yml:/etc/grafana/provisioning/dashboards/relay.yml:ro
+      - ./relay/telemetry/monitoring/grafana.json:/etc/grafana/dashboards/relay.json:ro
+    ports: ["127.0.0.1:3000:3000"]
+    depends_on: [prometheus]
 
 volumes:
   postgres:

@@ -56,6 +56,7 @@ COMMANDS: Final = {
     "reshard": Lazy("reshard:reshard", "Change the number of a sink's shards."),
     "publish": Lazy("write:publish", "Write a message."),
     "enqueue": Lazy("write:enqueue", "Write a job."),
+    "monitoring": Lazy("on_call.monitoring:monitoring", "Print the alert rules or the Grafana dashboard."),
     "demo": Lazy("demo:demo", "See it all work on servers of its own."),
 }
 

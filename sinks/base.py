@@ -230,5 +230,9 @@ class Sink(ABC, Generic[OptionsT_co]):
             ClaimRevoked: somebody else owns these messages by now.
         """
 
+    def longest_send(self, batch: Batch) -> float:
+        """Seconds that `send` may take for this batch. If it takes much longer, `/livez` finds the relay stuck."""
+        return self.config.send_timeout
+
     def close(self) -> None:
         """Release connections. Never raises; may be called twice."""

@@ -16,7 +16,7 @@ from relay.errors import UsageError
 @click.option(
     "--drain", is_flag=True, help="Exit 0 once nothing is due or claimed; 1 where a sink could not be served."
 )
-@click.option("--http", metavar="ADDR:PORT", help="Serve /healthz, /readyz and /metrics.")
+@click.option("--http", metavar="ADDR:PORT", help="Serve /livez, /readyz and /metrics there, whatever [http] says.")
 @click.option("--grace", default="9s", show_default=True, help="How long a graceful stop may take.")
 @click.pass_obj
 def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None, grace: str) -> None:

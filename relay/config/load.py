@@ -16,6 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
 from relay.config.check import build, check_sections, fields_of, plug_in
 from relay.config.env import ROUTES_FORM
+from relay.config.on_call.http import HttpSettings
 from relay.config.on_call.watchdog import WatchdogSettings, read_watchdog
 from relay.config.pace import window_problems
 from relay.config.registry import load_sink
@@ -49,6 +50,7 @@ class _Sections(BaseModel):
     routes: list[dict[str, Any]] = Field(default_factory=list, description=ROUTES_FORM)
     adopt: dict[str, dict[str, Any]] = Field(default_factory=dict)
     cutover: dict[str, dict[str, Any]] = Field(default_factory=dict)
+    http: dict[str, Any] = Field(default_factory=dict)
     log: dict[str, Any] = Field(default_factory=dict)
     watchdog: dict[str, Any] = Field(default_factory=dict)
 
@@ -114,7 +116,7 @@ def reload_sink(settings: Settings, name: str) -> SinkSettings:
 
 def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[str, Any]]:
     """What `BaseSettings` are made of; problems are noted."""
-    sections: dict[str, type[BaseModel]] = {"database": DatabaseSettings, "log": LogSettings}
+    sections: dict[str, type[BaseModel]] = {"database": DatabaseSettings, "log": LogSettings, "http": HttpSettings}
     tables: dict[str, type[BaseModel]] = {"sinks": SinkKeys, "adopt": AdoptKeys, "cutover": CutoverSettings}
     known = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
     known["sinks"].append("url")

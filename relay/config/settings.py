@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
 from relay.config.adoptions import AdoptionSettings
+from relay.config.on_call.http import HttpSettings
 from relay.config.on_call.watchdog import WatchdogSettings
 from relay.config.pace import Rate, Window
 from relay.config.sources import Sources
@@ -183,6 +184,7 @@ class BaseSettings(Frozen):
 
     database: DatabaseSettings
     log: LogSettings
+    http: HttpSettings = HttpSettings()
     shards: dict[str, int]
     """Of each configured sink; 0 where it has no order. What is wrong with a sink is not looked at."""
     sources: Sources = Field(exclude=True, repr=False)

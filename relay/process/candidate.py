@@ -28,6 +28,8 @@ class Candidate:
         """Why it cannot be served, whatever other relays do."""
         self.waits: str | None = BEGINS
         """Why it is not served; None where it is, or may be."""
+        self.paused: str | None = None
+        """Why the database has it paused."""
         self.outdated = False
         """Whether its loops still have other settings."""
         self.loops: Loops | None = None

@@ -65,6 +65,7 @@ class Engine:
         self._leases = leases
         self._stopping = stopping
         self._metrics = metrics
+        self._traces = metrics.traces
         self._steps = Steps(self.name, stopping.wait_forced, self._unsettled)
         self._settled: list[UUID] = []
         """Tokens of settled claims, for the next batch: what the broker keeps of them may go."""
@@ -101,8 +102,8 @@ class Engine:
             return None
         self.claimed += 1
         self._claimed_at = time.monotonic()
-        self._metrics.claim_seconds.labels(self.name).observe(self._claimed_at - asked_at)
-        with self._leases.holding(claim, self._settings.lease, asked_at) as lease:
+        with self._leases.holding(claim, self._settings.lease, asked_at) as lease, self._traces.batch(claim, asked_at):
+            self._metrics.took("claim", self.name, asked_at)
             self._deliver(claim, lease)
         self._count_replaced_clients()
         return 0.0
@@ -152,13 +153,14 @@ class Engine:
         except SinkUnavailable as error:
             self._sender.close()
             self._sender.broken(error.reason)
+            self._traces.failed("sink_unavailable")
             self._release(claim, unknown=error.unknown, reason=error.reason)
             return
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything, and no message may stop the relay
             self._sender.close()
             self._crashed(claim, error)
             return
-        self._metrics.send_seconds.labels(self.name).observe(time.monotonic() - started)
+        self._metrics.took("send", self.name, started)
         if len(answer.outcomes) < len(batch.messages):
             # The sender takes that only where the lease is lost.
             self._lost(claim, "the lease ran out during the send")
@@ -200,7 +202,7 @@ class Engine:
         if certain and asked:
             # Where an answer was unknown, a copy of the request may still be under way: its mark must stay.
             self._settled.append(claim.token)
-        self._metrics.settle_seconds.labels(self.name).observe(time.monotonic() - answered_at)
+        self._metrics.took("settle", self.name, answered_at)
         self._metrics.settled(self.name, settlement, claim.claimed_us + round((answered_at - self._claimed_at) * 1e6))
         tell(self.name, settlement)
 
@@ -211,6 +213,7 @@ class Engine:
     def _crashed(self, claim: Claim, error: BaseException) -> None:
         """A sink raised what it should not. Who is guilty is known only once a message is claimed alone."""
         reason, place = describe_error(error), error_location(error)
+        self._traces.failed("sink_failed")
         log.error(
             "sink failed",
             code="sink_failed",
@@ -236,6 +239,7 @@ class Engine:
 
     def _lost(self, claim: Claim, how: str) -> None:
         self._metrics.lost.labels(self.name).inc()
+        self._traces.failed("claim_lost")
         log.warning(
             "claim lost", code="claim_lost", sink=self.name, token=str(claim.token), count=len(claim.messages), how=how
         )

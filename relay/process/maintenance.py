@@ -18,7 +18,7 @@ from relay.backoff import Backoff
 from relay.claims.parking import DestinationWatch
 from relay.claims.stuck import unpark_due_keys
 from relay.database.schema import Identities
-from relay.errors import RelayError
+from relay.errors import DatabaseUnavailable, RelayError
 from relay.process.handovers import Handovers
 from relay.process.late_routes import LateRoutes
 from relay.process.ledger import LedgerUpkeep
@@ -76,6 +76,8 @@ class Maintenance:
         self._since: Mapping[str, float] = {}
         self._look_at = 0.0
         self._shortest = SHORTEST_WAIT_S
+        self.outage: str | None = None
+        """Why its last round did not reach the database."""
 
     def run(self) -> None:
         backoff = Backoff(0.2, 5.0)
@@ -83,7 +85,9 @@ class Maintenance:
             try:
                 wait = self.tick()
                 backoff.reset()
+                self.outage = None
             except RelayError as error:
+                self.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
                 if backoff.failures == 0:
                     log.warning("maintenance failed", code="maintenance_failed", reason=str(error))
                 wait = backoff.next()

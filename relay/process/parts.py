@@ -22,6 +22,7 @@ from relay.process.leases import Leases
 from relay.process.poll import Poll
 from relay.process.stopping import Stopping
 from relay.telemetry.metrics import Metrics
+from relay.telemetry.traces import traces_from
 from sinks.base import Sink
 
 
@@ -37,11 +38,12 @@ class Loops:
         self.lease = lease
         self.polls = polls
         self._stopping = stopping
-        self._threads = [stopping.thread(f"sink {poll.engine.name}", poll.run) for poll in polls]
+        # Any of them may call the broker, twice within a lease.
+        self._threads = [stopping.thread(f"sink {poll.engine.name}", poll.run, slack=lease) for poll in polls]
 
     def add(self, name: str, run: Callable[[], None]) -> None:
         """One more thread that begins and ends with the loops."""
-        self._threads.append(self._stopping.thread(name, run))
+        self._threads.append(self._stopping.thread(name, run, slack=self.lease))
 
     def start(self) -> None:
         for thread in self._threads:
@@ -59,6 +61,10 @@ class Loops:
         for thread in self._threads:
             thread.join(max(0.0, deadline - time.monotonic()))
         return not any(thread.is_alive() for thread in self._threads)
+
+    def are_stuck(self, after: float) -> bool:
+        """Whether every worker is overdue by more than so many seconds."""
+        return all(thread.is_stuck(after) for thread in self._threads[: len(self.polls)])
 
     def healthy(self) -> bool:
         return self._stopping.is_set() or all(thread.is_alive() for thread in self._threads)
@@ -102,7 +108,7 @@ class Parts:
         self.worker = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(3)}"
         self.stopping = Stopping()
         self.leases = Leases()
-        self.metrics = Metrics()
+        self.metrics = Metrics(traces_from(os.environ))
 
     def database(
         self, what: str, timeout: float | None = None, *, brief: bool = False, listen: bool = False

@@ -10,6 +10,7 @@ import structlog
 
 from relay.process.engine import Engine
 from relay.process.stopping import Stopping
+from relay.pulse import beat
 
 log = structlog.get_logger("relay")
 
@@ -56,4 +57,5 @@ class Poll:
         if wait is None:
             idle_for = time.monotonic() - self._busy_at
             wait = min(max(SHORTEST_S, idle_for * IDLE_SHARE), LONGEST_S) * random.uniform(0.75, 1.0)
+        beat(wait)
         self._wake.wait(wait)

@@ -62,6 +62,10 @@ class Roster:
         return list(self._sinks)
 
     @property
+    def candidates(self) -> list[Candidate]:
+        return list(self._sinks.values())
+
+    @property
     def polls(self) -> list[Poll]:
         return [poll for loops in self._running() for poll in loops.polls]
 
@@ -111,6 +115,7 @@ class Roster:
             self._asked = False
             self._read_again()
         self._known = shards
+        self._parts.metrics.may_reap(known)
         self._try_broken()
         while self._round(known, register):
             pass
@@ -121,6 +126,7 @@ class Roster:
         """Look at each sink once; True where loops ended, so that others may begin."""
         for sink in self._sinks.values():
             sink.unfit = sink.broken or (unfit(sink.settings, known.get(sink.name)) if sink.settings else None)
+            sink.paused = known[sink.name].paused if sink.name in known else None
         # Said before the others are looked at: of two that begin at once, one sees the other.
         since = register()
         rivals = self._rivals()

@@ -15,6 +15,7 @@ from relay.errors import RelayError
 from relay.pace.pacer import Allowance, Pacer
 from relay.process.leases import Lease
 from relay.process.stopping import Stopping
+from relay.pulse import beat
 from sinks.base import Batch, Outcome, Sink, SinkUnavailable
 
 log = structlog.get_logger("relay")
@@ -69,6 +70,7 @@ class Sender:
         backoff = Backoff(0.05, 1.0)
         ask_until = time.monotonic() + self._settings.lease
         while True:
+            beat(self.sink.longest_send(batch))
             try:
                 if not self._open:
                     self.sink.open()

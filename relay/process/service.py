@@ -27,6 +27,7 @@ from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
 from relay.database.schema import check_version
 from relay.errors import DatabaseUnavailable, RelayError
+from relay.process.health.checks import Health
 from relay.process.leases import Heartbeat
 from relay.process.listener import Listener
 from relay.process.maintenance import Maintenance
@@ -63,7 +64,7 @@ class Service:
         load: reads the configuration again.
         only: names of the sinks to serve; empty = all.
         drain: stop once nothing is due or claimed.
-        http: where to serve health and metrics, as ``HOST:PORT``.
+        http: where to serve health and metrics, as ``HOST:PORT``; None: as the settings say.
         grace: seconds that a graceful stop may take.
     """
 
@@ -89,8 +90,10 @@ class Service:
         self._listener = Listener(self._parts, self._wake, self._roster.claims) if listens else None
         self._waiting = self._drained = self._busy = False
         self._last_claims = (time.monotonic(), 0)
-        self._threads: list[threading.Thread] = []
-        self._http = HttpServer(http, self._parts.metrics.registry, self._healthy, self._ready) if http else None
+        self._health = health = Health(self._parts, self._roster)
+        address, origin = (http, "--http") if http else (settings.http.address, "http.address")
+        registry = self._parts.metrics.registry
+        self._http = HttpServer(address, registry, health.live, health.ready, origin) if address else None
 
     def run(self) -> None:
         """Serve until told to stop.
@@ -150,6 +153,7 @@ class Service:
         maintenance = Maintenance(
             parts, self._store, self._roster, self._adoptions, wake=self._wake, is_idle=self._is_idle
         )
+        self._health.outage = lambda: maintenance.outage
         self._maintenance_thread = self._thread("maintenance", maintenance.run)
         for name, run in self._adoptions.threads():
             self._thread(name, run)
@@ -184,6 +188,7 @@ class Service:
         self._stopping.stop_at_once()
         self._maintenance_thread.join(2.0)
         self._figures.join(0.2)
+        self._parts.metrics.traces.close()
         log.info("relay stopped", code="relay_stopped", delivered=self._parts.metrics.delivered())
 
     def _give_back(self) -> None:
@@ -222,7 +227,7 @@ class Service:
     def _thread(self, name: str, run: Callable[[], None]) -> threading.Thread:
         thread = self._stopping.thread(name, run)
         thread.start()
-        self._threads.append(thread)
+        self._health.threads.append(thread)
         return thread
 
     def _wake(self) -> None:
@@ -236,9 +241,3 @@ class Service:
             self._busy = (claims - before) / (now - then) > BUSY_CLAIMS_PER_S
             self._last_claims = (now, claims)
         return not self._busy and self._listener is not None and self._listener.hears
-
-    def _healthy(self) -> bool:
-        return all(thread.is_alive() for thread in self._threads) and self._roster.healthy()
-
-    def _ready(self) -> bool:
-        return self._roster.began and all(poll.engine.database_error is None for poll in self._roster.polls)

@@ -4,6 +4,7 @@ thread. Where it was told to end with the work, `Drain` knows when that is.
 
 from __future__ import annotations
 
+import math
 import threading
 import weakref
 from collections.abc import Callable, Sequence
@@ -14,6 +15,7 @@ from relay.backoff import Backoff
 from relay.claims.parking import count_waiting
 from relay.errors import DatabaseUnavailable
 from relay.process.store import Store
+from relay.pulse import Watched, beat
 
 log = structlog.get_logger("relay")
 
@@ -52,17 +54,19 @@ class Stopping:
 
     def wait(self, seconds: float | None = None) -> bool:
         """Wait for the graceful stop; True where it came."""
+        beat(math.inf if seconds is None else seconds)
         return self._graceful.wait(seconds)
 
     def wait_forced(self, seconds: float | None = None) -> bool:
         """Wait for the stop at once; True where it came."""
+        beat(math.inf if seconds is None else seconds)
         return self._at_once.wait(seconds)
 
-    def thread(self, name: str, run: Callable[[], None]) -> threading.Thread:
+    def thread(self, name: str, run: Callable[[], None], slack: float = 0.0) -> Watched:
         """A thread that has not begun yet: it runs to its end, again and again until it has one.
 
         An unexpected exception, such as a lack of descriptors, must not end a thread for good: without heartbeats or
-        maintenance the process would look alive and serve nobody.
+        maintenance the process would look alive and serve nobody. `slack` is that of `Watched`.
         """
 
         def guarded() -> None:
@@ -75,7 +79,7 @@ class Stopping:
                 if self.wait_forced(backoff.next()):
                     return None
 
-        return threading.Thread(target=guarded, name=name, daemon=True)
+        return Watched(guarded, name, slack)
 
 
 class Drain:

@@ -168,6 +168,11 @@ class Counting:
         server.sees_all = horizon.sees_all
         server.oldest_snapshot_xids = max((one.xid_age for one in horizon.holders), default=0)
         server.oldest_transaction_seconds = max((one.seconds or 0.0 for one in horizon.holders), default=0.0)
+        server.mark = (server.next_xid, server.at)
         if self._before and (before := self._before.reading.server) and server.at > before.at:
+            # PostgreSQL does not say when a snapshot was taken. It is older than a reading whose ids it cannot see.
+            if horizon.holders and server.next_xid - server.oldest_snapshot_xids < before.mark[0]:
+                server.mark = before.mark
+            server.oldest_snapshot_seconds = server.at - server.mark[1]
             server.wal_bytes_per_second = max(server.wal_bytes - before.wal_bytes, 0) / (server.at - before.at)
         return server

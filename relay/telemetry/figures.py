@@ -109,6 +109,11 @@ class Server(BaseModel):
     slots: list[Slot]
     oldest_snapshot_xids: int = 0
     """Transaction ids since the oldest snapshot that holds vacuum back, whoever has it."""
+    oldest_snapshot_seconds: float = 0.0
+    """That snapshot is at least so old. Known of standbys and slots too, and without `pg_monitor`."""
+    next_xid: int = 0
+    mark: tuple[int, float] = (0, 0.0)
+    """`next_xid` and `at` of the earliest reading that the oldest snapshot has not passed."""
     oldest_transaction_seconds: float = 0.0
     """Of the transactions that hold vacuum back. Without `sees_all`, only of those of the relay's own role."""
     sees_all: bool = False

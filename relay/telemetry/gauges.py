@@ -31,6 +31,7 @@ METRICS: Final = {
     "relay_table_size_bytes": ("Size of a table with its indexes.", "table"),
     "relay_table_last_autovacuum_timestamp_seconds": ("When autovacuum last finished a table.", "table"),
     "relay_database_oldest_snapshot_xids": ("Transaction ids since the oldest snapshot that holds vacuum back.",),
+    "relay_database_oldest_snapshot_seconds": ("That snapshot is at least so old.",),
     "relay_database_oldest_transaction_seconds": ("Age of the oldest transaction that holds vacuum back.",),
     "relay_database_monitor_granted": ("1 if the relay may see the sessions of other roles.",),
     "relay_database_connections": ("Connections to the server.",),
@@ -111,6 +112,7 @@ def _of_sink(sink: SinkFigures, now: float) -> Iterator[Sample]:
 
 def _of_server(server: Server) -> Iterator[Sample]:
     yield "relay_database_oldest_snapshot_xids", (), server.oldest_snapshot_xids
+    yield "relay_database_oldest_snapshot_seconds", (), server.oldest_snapshot_seconds
     yield "relay_database_oldest_transaction_seconds", (), server.oldest_transaction_seconds
     yield "relay_database_monitor_granted", (), server.sees_all
     yield "relay_database_connections", (), server.connections

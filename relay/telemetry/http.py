@@ -1,23 +1,33 @@
-"""`/healthz`, `/readyz` and `/metrics` on one small server of its own thread."""
+"""`/livez` (also as `/healthz`), `/readyz` and `/metrics` on one small server of its own thread."""
 
 from __future__ import annotations
 
+import json
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from socketserver import ThreadingMixIn
-from typing import Any
+from typing import Any, NamedTuple
 from wsgiref.simple_server import WSGIRequestHandler, WSGIServer, make_server
 
 from prometheus_client import CollectorRegistry, make_wsgi_app
 
+from relay.config.on_call.http import split_address
 from relay.errors import UsageError
 
 MOST_CONNECTIONS = 32
 REQUEST_S = 5.0
 """From its first byte to its last: a client that drips bytes must not hold a thread."""
+
+
+class Verdict(NamedTuple):
+    """The answer of a check."""
+
+    good: bool
+    detail: Mapping[str, Any]
+    """Shown as JSON."""
 
 
 class _Server(ThreadingMixIn, WSGIServer):
@@ -88,38 +98,42 @@ class HttpServer:
 
     Args:
         address: ``HOST:PORT``, ``[::1]:PORT`` for IPv6; an empty host is every IPv4 address, port 0 a free one.
-        healthy: whether the process works at all.
-        ready: whether it can reach the database. A broker that is down does not make it unready.
+        origin: where the address is configured, for errors.
 
     Raises:
         UsageError: the address is malformed or taken.
     """
 
     def __init__(
-        self, address: str, registry: CollectorRegistry, healthy: Callable[[], bool], ready: Callable[[], bool]
+        self,
+        address: str,
+        registry: CollectorRegistry,
+        live: Callable[[], Verdict],
+        ready: Callable[[], Verdict],
+        origin: str = "--http",
     ) -> None:
-        host, colon, port = address.rpartition(":")
-        if not colon or not port.isdigit():
-            raise UsageError(f"--http: expected HOST:PORT, got {address}")
         metrics: Callable[..., Iterable[bytes]] = make_wsgi_app(registry)
-        checks = {"/healthz": healthy, "/readyz": ready}
+        checks = {"/livez": live, "/healthz": live, "/readyz": ready}
 
         def app(environ: dict[str, Any], start_response: Callable[..., Any]) -> Iterable[bytes]:
             path = environ["PATH_INFO"]
             if path == "/metrics":
                 return metrics(environ, start_response)
-            check = checks.get(path)
-            good = check is not None and check()
-            status = "404 Not Found" if check is None else "200 OK" if good else "503 Service Unavailable"
-            start_response(status, [("Content-Type", "text/plain; charset=utf-8")])
-            return [b"ok\n" if good else b"not ok\n"]
+            if path in checks:
+                good, detail = checks[path]()
+                status = "200 OK" if good else "503 Service Unavailable"
+            else:
+                status, good, detail = "404 Not Found", False, {"paths": [*checks, "/metrics"]}
+            start_response(status, [("Content-Type", "application/json"), ("Cache-Control", "no-store")])
+            return [json.dumps({"ok": good, **detail}).encode() + b"\n"]
 
         try:
-            server = _ServerV6 if ":" in host else _Server
-            self._server = make_server(host.strip("[]"), int(port), app, server, _Quiet)
-        except (OSError, OverflowError) as error:
-            reason = error.strerror if isinstance(error, OSError) else error
-            raise UsageError(f"--http: cannot listen on {address}: {reason}") from error
+            host, port = split_address(address)
+            self._server = make_server(host, port, app, _ServerV6 if ":" in host else _Server, _Quiet)
+        except ValueError as error:
+            raise UsageError(f"{origin}: expected {error}, got {address}") from error
+        except OSError as error:
+            raise UsageError(f"{origin}: cannot listen on {address}: {error.strerror}") from error
         self.port = self._server.server_port
         self._thread = threading.Thread(target=self._server.serve_forever, name="http", daemon=True)
         self._thread.start()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from importlib.metadata import version
 from itertools import accumulate
@@ -15,6 +16,7 @@ from prometheus_client.registry import Collector
 from relay.claims.settlement import Settlement
 from relay.database.connection import EPOCH_2000_US
 from relay.telemetry.tally import BOUNDS_S, Tally, tally_of
+from relay.telemetry.traces import Traces
 
 OUTCOMES = ("delivered", "retried", "held", "dead", "expired")
 STEP_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
@@ -48,9 +50,10 @@ class Tallies(Collector):
 
 
 class Metrics:
-    """Counters of one relay process."""
+    """Counters of one relay process. What they are told of a batch, its trace is told too."""
 
-    def __init__(self) -> None:
+    def __init__(self, traces: Traces | None = None) -> None:
+        self.traces = traces or Traces()
         self.registry = CollectorRegistry()
         counter, gauge = partial(Counter, registry=self.registry), partial(Gauge, registry=self.registry)
         histogram = partial(Histogram, registry=self.registry, buckets=STEP_BOUNDS_S)
@@ -63,9 +66,12 @@ class Metrics:
         self.clients_replaced = counter(
             "relay_clients_replaced", "Clients of brokers that failed for good and were replaced.", sink
         )
-        self.claim_seconds = histogram("relay_claim_seconds", "Time that a claim took which found messages.", sink)
-        self.send_seconds = histogram("relay_send_seconds", "Time that one batch took to send.", sink)
-        self.settle_seconds = histogram("relay_settle_seconds", "Time that one batch took to settle.", sink)
+        self._steps = {
+            step: histogram(f"relay_{step}_seconds", f"Time that it took to {step} one batch.", sink)
+            for step in ("claim", "send", "settle")
+        }
+        self.ready = gauge("relay_ready", "1 while /readyz answers 200.")
+        self.stuck = gauge("relay_stuck_threads", "Threads that have overrun their time limit.")
         self._success = gauge(
             "relay_last_delivery_timestamp_seconds", "When a message was last delivered, in seconds since 1970.", sink
         )
@@ -88,9 +94,20 @@ class Metrics:
             self._messages.labels(sink, outcome)
         for metric in (self.lost, self.reaped, self.clients_replaced, self.unsettled):
             metric.labels(sink)
-        for histogram in (self.claim_seconds, self.send_seconds, self.settle_seconds):
+        for histogram in self._steps.values():
             histogram.labels(sink)
         self.tallies.add(sink, Tally())
+
+    def may_reap(self, sinks: Iterable[str]) -> None:
+        """Any relay reaps for any sink, and Prometheus sees no increase in the first sample of a series."""
+        for sink in sinks:
+            self.reaped.labels(sink)
+
+    def took(self, step: str, sink: str, began: float) -> None:
+        """A step of a batch has ended: `claim`, `send` or `settle`. It began then, by `time.monotonic()`."""
+        seconds = time.monotonic() - began
+        self._steps[step].labels(sink).observe(seconds)
+        self.traces.step(step, seconds)
 
     def window(self, sink: str, figures: Mapping[str, float | None]) -> None:
         """Replace the figures of a sink's window by these."""
@@ -123,6 +140,7 @@ class Metrics:
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)
+        self.traces.settled(counts)
         began_us = [row.scheduled_for or row.created_at for row in settlement.delivered]
         failed = counts["retried"] + counts["dead"] + held
         self.tallies.add(sink, tally_of(began_us, acknowledged_us - EPOCH_2000_US, failed))

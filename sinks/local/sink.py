@@ -116,6 +116,10 @@ class LocalSink(base.Sink[LocalOptions], Examined):
                 job.worker.close()
             wait([job.future for job in jobs], STRAY_S)
 
+    def longest_send(self, batch: base.Batch) -> float:
+        # Jobs of one key run one after the other.
+        return len(batch.messages) * (self._options.timeout + STRAY_S)
+
     def close(self) -> None:
         for worker in self._idle:
             worker.close()

@@ -8,6 +8,7 @@ select json_build_object(
          'max_connections', current_setting('max_connections')::integer
                             - current_setting('superuser_reserved_connections')::integer,
          'wal_bytes', wal.lsn - '0/0',
+         'next_xid', pg_snapshot_xmax(pg_current_snapshot())::text::bigint,
          'notification_queue', pg_notification_queue_usage(),
          'standbys', array(select json_build_object(
                                     'name', left(r.application_name, 63),

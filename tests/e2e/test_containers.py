@@ -11,6 +11,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable
@@ -28,6 +29,7 @@ from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster
 from tests.servers.packages import maven_jars
 from tests.servers.postgres import find_programs
+from tests.servers.prometheus import promtool
 from tests.servers.redis import find_redis
 
 ROOT = Path(__file__).parents[2]
@@ -41,7 +43,12 @@ def compose() -> dict[str, Any]:
     command = [*loaded(debian_root("trixie", "docker-compose"), PLUGIN), "--project-directory", str(ROOT)]
     environment = {name: value for name, value in os.environ.items() if name != "POSTGRES_PASSWORD"}
     done = subprocess.run(
-        [*command, "config", "--format", "json"], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+        [*command, "--profile", "monitoring", "config", "--format", "json"],
+        cwd=ROOT,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert (done.returncode, done.stderr) == (0, "")
     config: dict[str, Any] = json.loads(done.stdout)
@@ -51,7 +58,8 @@ def compose() -> dict[str, Any]:
 @pytest.mark.full
 def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
     services = compose["services"]
-    assert services.keys() == {*LONG_RUNNING, "setup"}
+    assert services.keys() == {*LONG_RUNNING, "setup", "prometheus", "grafana"}
+    assert {name for name, service in services.items() if "profiles" in service} == {"prometheus", "grafana"}
     assert {name for name, service in services.items() if "healthcheck" in service} == LONG_RUNNING
     waits = {name: on["condition"] for name, on in services["relay"]["depends_on"].items()}
     healthy = dict.fromkeys(("redis", "kafka", "sqs"), "service_healthy")
@@ -67,8 +75,16 @@ def test_compose_starts_things_in_order(compose: dict[str, Any]) -> None:
 def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     mounts = [mount for service in compose["services"].values() for mount in service.get("volumes", ())]
     files = {Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}
-    assert files == {ROOT / "docker" / "relay.toml", ROOT / "docker" / "elasticmq.conf"}
-    assert all(file.is_file() for file in files)
+    shipped = {*(ROOT / "docker").iterdir(), *(ROOT / "relay" / "telemetry" / "monitoring").iterdir()}
+    assert files == shipped - {ROOT / "docker" / "entrypoint"}
+
+
+@pytest.mark.full
+def test_prometheus_takes_what_is_mounted(compose: dict[str, Any], tmp_path: Path) -> None:
+    for mount in compose["services"]["prometheus"]["volumes"]:
+        shutil.copy(mount["source"], tmp_path / Path(mount["target"]).name)
+    code, said = promtool("check", "config", str(tmp_path / "prometheus.yml"))
+    assert (code, "1 rule files found" in said) == (0, True), said
 
 
 def test_the_relay_s_configuration_is_right(tmp_path: Path) -> None:

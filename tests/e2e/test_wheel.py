@@ -118,6 +118,12 @@ def test_without_the_extra_the_command_says_what_to_install(installation: Instal
     assert (done.returncode, done.stdout, done.stderr) == (1, "", expected)
 
 
+@pytest.mark.parametrize(("what", "name"), [("alerts", "alerts.yml"), ("grafana", "grafana.json")])
+def test_it_brings_the_files_for_monitoring(whole: Installation, tmp_path: Path, what: str, name: str) -> None:
+    printed = whole.run("relay", ["monitoring", what], cwd=tmp_path, check=True).stdout
+    assert printed == (ROOT / "relay" / "telemetry" / "monitoring" / name).read_text()
+
+
 def test_every_extra_of_a_broker_brings_the_relay() -> None:
     extras = PROJECT["optional-dependencies"]
     assert PROJECT["dependencies"] == []

@@ -21,6 +21,7 @@ def test_a_slow_broker_pins_no_transaction(outbox: Outbox) -> None:
             for pid, age in outbox.sql(
                 "select pid, coalesce(extract(epoch from clock_timestamp() - xact_start), 0)::float8"
                 " from pg_stat_activity where datname = current_database() and application_name like 'outbox-relay%'"
+                " and application_name not like 'outbox-relay figures%'"
             ):
                 sessions.add(pid)
                 oldest = max(oldest, age)

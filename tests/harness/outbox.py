@@ -75,7 +75,7 @@ class Relay:
         return _get(self.port, path)[1]
 
     def healthy(self) -> bool:
-        return _get(self.port, "healthz")[0] == 200
+        return _get(self.port, "livez")[0] == 200
 
     def ready(self) -> bool:
         return _get(self.port, "readyz")[0] == 200
@@ -138,22 +138,27 @@ class Outbox:
         return {**scripted, **QUICK, **own}
 
     @contextmanager
-    def relay(self, *options: str, wait: bool = True, timeout: float = 60.0, **database: Any) -> Iterator[Relay]:
+    def relay(
+        self, *options: str, wait: bool = True, timeout: float = 60.0, port: int = 0, **database: Any
+    ) -> Iterator[Relay]:
         """`relay run` for the length of a `with` block.
 
         Args:
-            wait: until it is ready.
+            wait: until it has begun and reaches the database, whatever its brokers do.
             timeout: seconds until it must be.
+            port: where it serves HTTP; 0: any.
             database: keys of `[database]` that it sees differently.
         """
-        port = free_port()
+        port = port or free_port()
         environment = {**self.environment}
         environment["RELAY_DATABASE"] = json.dumps({**json.loads(environment["RELAY_DATABASE"]), **database})
         # As people start it: `python -m` would look for modules in the current directory first.
         argv = [str(Path(sys.executable).with_name("relay")), "run", "--http", f"{LOCALHOST}:{port}", *options]
 
         def ready() -> bool:
-            return _get(port, "readyz" if wait else "healthz")[0] == 200
+            said = json.loads(_get(port, "readyz")[1])
+            refused = any(sink["state"] == "database" for sink in said["sinks"].values())
+            return not wait or not (said["state"] == "starting" or refused)
 
         with run_server(argv, ready=ready, name="relay", env=environment, cwd=self.folder, timeout=timeout) as server:
             try:

@@ -10,11 +10,11 @@ from importlib.metadata import entry_points
 from pathlib import Path
 
 import pytest
-from prometheus_client import Counter
 from pydantic import BaseModel
 
 from relay.cli import COMMANDS
 from relay.config.adoptions import AdoptKeys
+from relay.config.on_call.http import HttpSettings
 from relay.config.on_call.watchdog import Rule, WatchdogSettings
 from relay.config.registry import GROUP, LIBRARIES, load_library, load_sink
 from relay.config.settings import DatabaseSettings, LogSettings, Route, SinkKeys
@@ -129,6 +129,7 @@ def test_no_sink_type_is_forgotten() -> None:
         ("`[[routes]]`", Route),
         ("`[adopt.NAME]`", AdoptKeys),
         ("`[log]`", LogSettings),
+        ("`[http]`", HttpSettings),
         ("`[watchdog]`", WatchdogSettings),
         ("`[[watchdog.rules]]`", Rule),
     ],
@@ -152,26 +153,11 @@ def test_every_command_is_documented() -> None:
     assert [name for name in COMMANDS if f"`relay {name}" not in text] == []
 
 
-def test_every_metric_is_documented() -> None:
-    text = (ROOT / "docs" / "operations.md").read_text()
-    metrics = Metrics().registry.collect()
-    names = [one.name + "_total" * (one.type == Counter._type) for one in metrics]
-    assert names
-    assert [name for name in names if f"`{name}" not in text] == []
-
-
-def test_alerts_name_metrics() -> None:
-    """An alert on a series that nobody writes never fires. The same goes for a metric that is renamed later."""
-    text = (
-        section("docs/operations.md", "Monitoring: health, Prometheus metrics, alerts")
-        .partition("Alerts to")[2]
-        .partition("**Logging**")[0]
-    )
-    metrics = Metrics()
-    known = {one.name + "_total" * (one.type == Counter._type) for one in metrics.registry.collect()}
-    used = set(re.findall(r"\brelay_\w+", text))
-    assert used
-    assert used <= known | set(METRICS)
+def test_the_documented_metrics_are_those_that_exist() -> None:
+    suffixes = {"counter": "_total", "info": "_info"}
+    known = {one.name + suffixes.get(one.type, "") for one in Metrics().registry.collect()} | set(METRICS)
+    rows = [line for line in (ROOT / "docs" / "monitoring.md").read_text().splitlines() if line.startswith("| `relay_")]
+    assert set(re.findall(r"`(relay_\w+)", "\n".join(rows))) == known
 
 
 def log_calls() -> Iterator[tuple[str, str | None]]:

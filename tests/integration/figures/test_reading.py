@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
+from uuid import uuid4
 
 import psycopg
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from relay.admin.status import read_status
 from relay.database.connection import Database
@@ -17,7 +20,10 @@ from relay.telemetry.tally import Tally, tally_of
 from relay.telemetry.turn import Turn
 from tests.harness.outbox import Outbox
 from tests.harness.plans import ExplainedDatabase
+from tests.harness.scripted import ScriptedBroker
+from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres
+from tests.servers.standby import STANDBY_NAME, Pair
 
 DEAD = """insert into relay.dead (id, sink, shard, kind, payload, message_id, attempts, error, created_at, expired)
           select n, 'main', 0, 'made', '{}', gen_random_uuid(), 1, 'no', now(), n <= %s from generate_series(1, %s) n"""
@@ -180,3 +186,33 @@ def test_names_that_writers_invent_make_no_series(outbox: Outbox, database: Data
     )
     unknown = Turn(database, "w").count().sinks[2:]
     assert [(sink.name, sink.due, sink.later) for sink in unknown] == [(UNKNOWN, 10, 490)]
+
+
+def test_a_role_without_pg_monitor_sees_how_old_the_oldest_snapshot_is(pair: Pair, tmp_path: Path) -> None:
+    """And a standby can serve the figures."""
+    outbox = Outbox(pair.primary, tmp_path, ScriptedBroker(tmp_path))
+    role = f"counter_{uuid4().hex}"
+    outbox.sql(f"create role {role} login in role relay_worker")
+    with closing(Database(make_conninfo(pair.primary, user=role))) as database, psycopg.connect(pair.primary) as holder:
+        holder.execute("select pg_current_xact_id()")
+        outbox.sql("select pg_current_xact_id()")
+        first, second = (Turn(database, "w").count() for _ in range(2))
+        assert second.problems == {}
+        assert first.server
+        assert second.server
+        assert second.server.oldest_snapshot_seconds == second.server.at - first.server.at > 0
+        assert (second.server.sees_all, second.server.oldest_transaction_seconds) == (False, 0)
+        assert [(one.name, one.lag_seconds) for one in second.server.standbys] == [(STANDBY_NAME, None)]
+        outbox.sql(f"grant pg_monitor to {role}")
+        granted = Turn(database, "w").count().server
+        assert granted
+        assert granted.oldest_transaction_seconds > granted.oldest_snapshot_seconds
+        assert granted.standbys[0].lag_bytes is not None
+        holder.commit()
+        wait_until(
+            lambda: (now := Turn(database, "w").count().server) and now.oldest_snapshot_seconds == 0, interval=0.3
+        )
+    pair.catch_up()
+    with closing(Database(pair.standby)) as standby:
+        assert read_figures(standby)
+        assert read_points(standby)

@@ -30,7 +30,7 @@ def test_an_outage_uses_up_no_attempts_and_ends_by_itself(outbox: Outbox, place:
         wait_until(lambda: circuits(outbox) == {"main": "nobody is there"})
         if place == "batch":
             wait_until(lambda: len(outbox.broker.calls()) >= 5, what="some probes")
-        assert relay.ready(), "a broker that is down does not make the relay unready"
+        assert relay.healthy(), "a restart would not bring the broker back"
         wait_until(lambda: outbox.count("attempts = 0") == 1000)
         before = len(outbox.broker.calls())
         outbox.broker.script()

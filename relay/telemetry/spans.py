@@ -1,0 +1,87 @@
+"""One span for each batch, with a child for each step, exported by OTLP over HTTP.
+
+A batch holds messages of many traces, so it is the child of none. It links to each of them instead.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from importlib.metadata import version
+from itertools import islice
+from typing import Final
+
+from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import BatchSpanProcessor
+from opentelemetry.trace import Link, SpanKind, StatusCode, get_current_span
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+from relay.claims.claim import Claim
+from relay.telemetry.traces import Traces
+from sinks.base import Message
+
+MOST_LINKS: Final = 128
+"""The default limit of OpenTelemetry."""
+LONGEST_HEADER: Final = 200
+CLOSE_S: Final = 2.0
+
+
+class Spans(Traces):
+    """Has a provider of its own: the global one is the application's, whose handlers may run in this process."""
+
+    def __init__(self) -> None:
+        release = version("outbox-relay")
+        ours = Resource.create({"service.name": "outbox-relay", "service.version": release})
+        self._provider = TracerProvider(resource=ours.merge(OTELResourceDetector().detect()), shutdown_on_exit=False)
+        self._provider.add_span_processor(BatchSpanProcessor(OTLPSpanExporter()))
+        self._tracer = self._provider.get_tracer("outbox-relay", release)
+
+    def batch(self, claim: Claim, began: float) -> AbstractContextManager[object]:
+        return self._tracer.start_as_current_span(
+            f"deliver {claim.sink}",
+            kind=SpanKind.PRODUCER,
+            attributes={"relay.sink": claim.sink, "messaging.batch.message_count": len(claim.messages)},
+            links=_links(claim.messages),
+            start_time=_ago(time.monotonic() - began),
+            # The text of an exception may quote a payload.
+            record_exception=False,
+            set_status_on_exception=False,
+        )
+
+    def step(self, name: str, seconds: float) -> None:
+        self._tracer.start_span(name, start_time=_ago(seconds)).end()
+
+    def settled(self, outcomes: Mapping[str, int]) -> None:
+        get_current_span().set_attributes({f"relay.messages.{name}": n for name, n in outcomes.items() if n})
+
+    def failed(self, code: str) -> None:
+        get_current_span().set_status(StatusCode.ERROR, code)
+
+    def close(self) -> None:
+        # The exporter retries for longer than a stop may take.
+        flush = threading.Thread(target=self._provider.shutdown, name="traces", daemon=True)
+        flush.start()
+        flush.join(CLOSE_S)
+
+
+def _ago(seconds: float) -> int:
+    return time.time_ns() - round(seconds * 1e9)
+
+
+def _links(messages: Sequence[Message]) -> list[Link]:
+    """To the spans that wrote these messages; of several messages of one span, the first is named."""
+    parents: dict[str, Message] = {}
+    for message in messages:
+        parent = message.headers.get("traceparent")
+        if isinstance(parent, str) and len(parent) <= LONGEST_HEADER:
+            parents.setdefault(parent, message)
+    links = []
+    for parent, message in islice(parents.items(), MOST_LINKS):
+        context = get_current_span(TraceContextTextMapPropagator().extract({"traceparent": parent})).get_span_context()
+        if context.is_valid:
+            links.append(Link(context, {"messaging.message.id": str(message.message_id)}))
+    return links

@@ -1,0 +1,58 @@
+"""OpenTelemetry traces: off, unless the standard variables ask for them. Only `spans.py` imports the library."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import AbstractContextManager, nullcontext
+
+import structlog
+
+from relay.claims.claim import Claim
+
+log = structlog.get_logger("relay")
+
+_NOTHING = nullcontext()
+
+
+class Traces:
+    """What a claim loop tells of a batch. This class ignores all of it."""
+
+    def batch(self, claim: Claim, began: float) -> AbstractContextManager[object]:
+        """Around all that is done with a claim. `began`: `time.monotonic()` from before it was asked for."""
+        return _NOTHING
+
+    def step(self, name: str, seconds: float) -> None:
+        """A step of this thread's batch has just ended."""
+
+    def settled(self, outcomes: Mapping[str, int]) -> None:
+        """What became of the messages of this thread's batch."""
+
+    def failed(self, code: str) -> None:
+        """This thread's batch failed as a whole; the code is that of the log event."""
+
+    def close(self) -> None:
+        """Export what is left, within two seconds."""
+
+
+def traces_from(env: Mapping[str, str]) -> Traces:
+    """As the `OTEL_…` variables say. A platform may set them for every process, so a problem is only logged."""
+    endpoint = env.get("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") or env.get("OTEL_EXPORTER_OTLP_ENDPOINT")
+    exporter = env.get("OTEL_TRACES_EXPORTER", "").lower() or ("otlp" if endpoint else "none")
+    if exporter == "none" or env.get("OTEL_SDK_DISABLED", "").lower() == "true":
+        return Traces()
+    protocol = env.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or env.get("OTEL_EXPORTER_OTLP_PROTOCOL")
+    if exporter != "otlp":
+        reason = f'OTEL_TRACES_EXPORTER: expected "otlp" or "none", got "{exporter}"'
+    elif protocol and protocol != "http/protobuf":
+        reason = f'OTEL_EXPORTER_OTLP_PROTOCOL: expected "http/protobuf", got "{protocol}"'
+    else:
+        try:
+            from relay.telemetry.spans import Spans
+
+            return Spans()
+        except ImportError:
+            reason = 'the library is missing: pip install "outbox-relay[otel]"'
+        except ValueError as error:
+            reason = f"an OTEL_ variable has a wrong value: {error}"
+    log.warning("traces are not exported", code="traces_unavailable", reason=reason)
+    return Traces()

@@ -1,0 +1,132 @@
+"""What a relay tells of each batch: spans, as a receiver of OTLP over HTTP gets them, and the histogram of latency."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from typing import Any
+
+import pytest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+from structlog.testing import capture_logs
+
+from relay.telemetry.traces import Traces, traces_from
+from tests.harness.outbox import LONG_LEASE, Outbox
+from tests.servers.base import LOCALHOST, wait_until
+
+TRACE, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7"
+Received = list[tuple[str, ExportTraceServiceRequest]]
+
+
+@pytest.fixture
+def received(outbox: Outbox) -> Iterator[Received]:
+    """What the relays of `outbox` export, with the header that they were told to send."""
+    requests: Received = []
+
+    class Receiver(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            requests.append((f"{self.path} {self.headers['tenant']}", ExportTraceServiceRequest.FromString(body)))
+            self.send_response(200)
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
+    with HTTPServer((LOCALHOST, 0), Receiver) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        outbox.configure({"main": {}, "down": {}}, lease=LONG_LEASE)
+        outbox.environment |= {
+            "OTEL_EXPORTER_OTLP_ENDPOINT": f"http://{LOCALHOST}:{server.server_port}",
+            "OTEL_EXPORTER_OTLP_HEADERS": "tenant=shop",
+            "OTEL_SERVICE_NAME": "shop-relay",
+            "OTEL_BSP_SCHEDULE_DELAY": "100",
+        }
+        yield requests
+        server.shutdown()
+
+
+def spans(received: Received) -> list[Any]:
+    resources = [resource for _, request in list(received) for resource in request.resource_spans]
+    return [span for resource in resources for scope in resource.scope_spans for span in scope.spans]
+
+
+def attributes(holder: Any) -> dict[str, Any]:
+    return {one.key: one.value.string_value or one.value.int_value for one in holder.attributes}
+
+
+def test_a_batch_is_a_span_that_links_to_the_writers(outbox: Outbox, received: Received) -> None:
+    outbox.insert(2, headers=f'{{"traceparent": "00-{TRACE}-{PARENT}-01"}}', payload='"secret"')
+    for hostile in ('["00"]', '"nonsense"', f'"00-{"0" * 32}-{PARENT}-01"', f'"{"f" * 100_000}"'):
+        outbox.insert(headers=f'{{"traceparent": {hostile}}}')
+    with outbox.relay() as relay:
+        outbox.wait_until_empty()
+        outbox.broker.script(batch="unavailable")
+        outbox.insert(sink="down")
+        wait_until(lambda: {"deliver main", "deliver down"} <= {span.name for span in spans(received)})
+        relay.signal(signal.SIGTERM)
+        assert relay.exit_code() == 0
+    (batch,) = (span for span in spans(received) if span.name == "deliver main")
+    assert attributes(batch) == {
+        "relay.sink": "main",
+        "messaging.batch.message_count": 6,
+        "relay.messages.delivered": 6,
+    }
+    assert [(link.trace_id.hex(), link.span_id.hex()) for link in batch.links] == [(TRACE, PARENT)]
+    assert [span.name for span in spans(received) if span.parent_span_id == batch.span_id] == [
+        "claim",
+        "send",
+        "settle",
+    ]
+    assert next(span for span in spans(received) if span.name == "deliver down").status.message == "sink_unavailable"
+    where, request = received[0]
+    assert where == "/v1/traces shop"
+    assert attributes(request.resource_spans[0].resource)["service.name"] == "shop-relay"
+    assert not any(b"secret" in request.SerializeToString() for _, request in received)
+
+
+def test_without_the_variables_the_library_is_not_imported() -> None:
+    code = """if True:
+        import sys, relay.process.service, relay.telemetry.traces as t
+        on = {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://localhost:4318"}
+        for env in ({}, {**on, "OTEL_SDK_DISABLED": "true"}, {**on, "OTEL_TRACES_EXPORTER": "none"}):
+            t.traces_from(env)
+        assert "opentelemetry" not in sys.modules
+    """
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize("env", [{"OTEL_TRACES_EXPORTER": "zipkin"}, {"OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, {}])
+def test_what_cannot_be_exported_stops_no_relay(env: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+    if not env:
+        monkeypatch.setitem(sys.modules, "relay.telemetry.spans", None)
+    with capture_logs() as said:
+        assert type(traces_from({"OTEL_TRACES_EXPORTER": "otlp", **env})) is Traces
+    assert [event["code"] for event in said] == ["traces_unavailable"]
+
+
+def test_latency_begins_at_the_insert_or_when_a_scheduled_message_is_due(outbox: Outbox) -> None:
+    sinks = {"main": {}, "ordered": {"order": "key", "shards": 2}}
+    outbox.configure(sinks, lease=LONG_LEASE)
+    for sink in sinks:
+        outbox.insert(3, sink=sink)
+        outbox.insert(2, sink=sink, run_at="2999-01-01")
+    outbox.sql("update relay.outbox set created_at = now() - interval '20 minutes'")
+    outbox.sql("update relay.outbox set run_at = now() where run_at is not null")
+    with outbox.relay() as relay:
+        wait_until(lambda: relay.metric("relay_delivery_latency_seconds_count") == 10)
+        for sink in sinks:
+            buckets = [
+                relay.metric("relay_delivery_latency_seconds_bucket", sink=sink, le=le) for le in ("900.0", "3600.0")
+            ]
+            assert buckets == [2, 5]
+            assert 3 * 1200 < relay.metric("relay_delivery_latency_seconds_sum", sink=sink) < 4 * 1200
+            assert (
+                relay.metric("relay_claim_seconds_count", sink=sink)
+                == relay.metric("relay_settle_seconds_count", sink=sink)
+                > 0
+            )
+        told = "select sum(delivered), sum(latencies[18]) from relay.figures_tallies"
+        wait_until(lambda: outbox.sql(told) == [(10, 6)], what="the relay telling the others")
