@@ -10,6 +10,7 @@ NAMES = (
     "drain",
     "insert",
     "horizon",
+    "meltdown",
     "latency",
     "memory",
     "order",
