@@ -55,9 +55,10 @@ class Examination:
             return
         try:
             self.findings.extend(check())
-        except RelayError as error:
+        except Exception as error:  # noqa: BLE001 - also of a sink that anybody may have written
             longer = "relay doctor --timeout 1m" if isinstance(error, DatabaseUnavailable) else None
-            self.findings.append(KINDS["check_failed"].found(f"could not check {name}: {mask_url(str(error))}", longer))
+            reason = str(error) if isinstance(error, RelayError) else f"{type(error).__name__}: {error}"
+            self.findings.append(KINDS["check_failed"].found(f"could not check {name}: {mask_url(reason)}", longer))
             # Else each further check would wait for a server that is gone.
             self._answers()
 

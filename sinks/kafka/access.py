@@ -30,6 +30,12 @@ class Access(Admin):
         user = self._options.get("sasl.username")
         return f"User:{user}" if user else None
 
+    def takes_admin_requests(self, deadline: Deadline) -> bool:
+        """False if brokers answer producers only: some that speak Kafka's protocol name no controller."""
+        with as_outage():
+            cluster = self._admin().list_topics(timeout=max(0.1, deadline.left))
+        return cluster.controller_id in cluster.brokers
+
     def creates_topics(self, deadline: Deadline) -> bool:
         """Whether the cluster creates a topic that a producer asks for. False also if it does not tell."""
         with as_outage():

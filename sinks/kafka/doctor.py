@@ -80,9 +80,11 @@ class Examination:
     def close(self) -> None:
         self._admin.close()
 
+    def is_possible(self) -> bool:
+        return self._admin.takes_admin_requests(self._deadline)
+
     def topics(self, backlog: Backlog, *, stamps_written: bool) -> Iterator[Finding]:
         """Of the topics for messages. `stamps_written`: a record's timestamp is the time of the insert."""
-        self._admin.ask(self._deadline)
         if not backlog.destinations:
             yield NOT_CHECKED.found("topics: messages choose theirs, and none waits")
             return

@@ -15,7 +15,7 @@ from typing import Final
 from uuid import UUID, uuid4
 
 from sinks.base import BadOption, Batch, Message, Outcome, Reject, Sink, SinkConfig, Unsendable, never
-from sinks.doctor import Backlog, Examined, Finding
+from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import UNREPORTED, Deadline, KafkaClient, Record, Refused, Report
@@ -118,6 +118,9 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Exa
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         with closing(Examination(self.options, Deadline(seconds, never))) as cluster:
+            if not cluster.is_possible():
+                yield NOT_CHECKED.found("topics and ACLs: the brokers answer, but name no controller that could tell")
+                return
             yield from cluster.topics(backlog, stamps_written=self.config.options.timestamp == "written")
             if self.fenced:
                 yield from cluster.transactions(self.config.name, self._claims)

@@ -11,7 +11,7 @@ from sinks.base import SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
 from sinks.quantities import about_duration, about_size
 from sinks.sqs.client import SqsClient
-from sinks.sqs.errors import Cause, Refused, SqsError
+from sinks.sqs.errors import ACCOUNT_WIDE, Cause, Refused, SqsError
 from sinks.sqs.options import LARGEST, SqsOptions
 
 MOST_IN_FLIGHT: Final = 120_000
@@ -110,10 +110,10 @@ class _Queue:
     def _refusal(self, error: Refused) -> Finding:
         if error.cause is Cause.MISSING:
             return MISSING.found(f'queue "{self._name}" does not exist', self._create(self._name))
-        if error.cause is not Cause.DENIED:
+        if error.cause in ACCOUNT_WIDE:
             raise error
         if self._url:
-            return NOT_CHECKED.found(f'the attributes of queue "{self._name}": that needs sqs:GetQueueAttributes')
+            return NOT_CHECKED.found(f'the settings of queue "{self._name}" need sqs:GetQueueAttributes ({error})')
         return DENIED.found(f'queue "{self._name}": {error}', "aws sts get-caller-identity")
 
     def _limits(self, attributes: Mapping[str, str], backlog: Backlog) -> Iterator[Finding]:

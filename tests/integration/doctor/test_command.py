@@ -145,6 +145,10 @@ def test_sinks_of_others_that_have_no_checks_fail_or_hang(system: System, monkey
     monkeypatch.setattr(MemorySink, "examine", lambda *_: 1 / 0)
     system.doctor().one("check_failed", "ZeroDivisionError")
 
+    system.insert()
+    monkeypatch.setattr(MemorySink, "destination", lambda *_: 1 / 0)
+    system.doctor().one("check_failed", 'what waits for sink "main": ZeroDivisionError')
+
     released = Event()
 
     def hangs(*_: object) -> Iterator[Finding]:

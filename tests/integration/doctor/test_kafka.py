@@ -10,7 +10,7 @@ from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceTyp
 from sinks.kafka.claim_log import CONFIG
 from tests.integration.doctor.system import System
 from tests.servers.base import LOCALHOST, free_port, wait_until
-from tests.servers.kafka import KafkaCluster, new_name
+from tests.servers.kafka import KafkaCluster, mock_cluster, new_name
 
 
 def about_kafka(system: System) -> dict[str, list[dict[str, Any]]]:
@@ -99,6 +99,12 @@ def test_acls_and_the_claims_topic(system: System, kafka: KafkaCluster) -> None:
     finally:
         kafka.disallow("kafka-cluster", AclOperation.DESCRIBE, kind=ResourceType.BROKER)
     system.doctor().one("kafka_claims_topic", "has retention.ms = 60000")
+
+
+def test_brokers_without_a_controller(system: System) -> None:
+    with mock_cluster() as brokers:
+        system.configure(type="kafka", topic="orders", client={"bootstrap.servers": brokers})
+        assert [*about_kafka(system)] == ["not_checked"]
 
 
 def test_cluster_that_is_down(system: System) -> None:

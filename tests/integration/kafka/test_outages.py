@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, closing
 import pytest
 
 from sinks.base import DELIVERED, SinkUnavailable
+from sinks.doctor import Backlog
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
 from tests.harness.timeouts import send_timeout
@@ -43,6 +44,7 @@ def test_topic_that_the_cluster_creates_itself(single: KafkaCluster) -> None:
     """The question for it makes the cluster create it, and the next try finds it."""
     topic = new_name()
     with opened(single.client, topic) as sink:
+        assert list(sink.examine(Backlog(destinations=(topic,)), 60)) == [], "the doctor neither misses nor creates it"
         assert deliver_all(sink, [message(1)], timeout=20) > 0
     assert len(single.read(topic)) == 1
 
