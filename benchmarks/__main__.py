@@ -22,6 +22,7 @@ NAMES = (
     "adopt",
     "window",
     "hold",
+    "figures",
 )
 
 

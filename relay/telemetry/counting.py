@@ -24,6 +24,8 @@ T = TypeVar("T")
 
 MOST_ROWS: Final = 50_000
 """Where a count of one sink stops."""
+MOST_SCHEDULED: Final = 10_000
+"""Of all sinks together."""
 SAMPLE_PAGES: Final = 2000
 LONGEST_TEXT: Final = 200
 TALLIES_S: Final = 60.0
@@ -98,8 +100,9 @@ class Counting:
 
     def _count(self) -> None:
         counts, oldest = self._rows("counts", most=MOST_ROWS), self._rows("oldest")
-        cut = set()
-        for sink, state, number, stopped in counts or ():
+        scheduled = self._rows("scheduled", most=MOST_SCHEDULED)
+        cut = self._stopped_with(ALL, "later") if scheduled is None else set()
+        for sink, state, number, stopped in (*(counts or ()), *(scheduled or ())):
             self._numbers[self._name(sink)][state] += number
             if stopped:
                 cut |= self._stopped_with(self._name(sink), state)

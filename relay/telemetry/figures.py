@@ -134,8 +134,8 @@ class Reading(BaseModel):
     tables: list[Table] = []
     server: Server | None = None
     problems: dict[str, str] = {}
-    """Parts that could not be read, with the reason: `counts`, `estimates`, `oldest`, `tallies`, `destinations`,
-    `tables`, `server`. Without `counts` or `oldest`, estimates stand in."""
+    """Parts that could not be read, with the reason: `counts`, `scheduled`, `oldest` (estimates stand in for these),
+    `estimates`, `tallies`, `destinations`, `tables`, `server`."""
     seconds: float = 0.0
     """How long the reading took."""
 

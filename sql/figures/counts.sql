@@ -27,10 +27,3 @@ select names.sink, part.state, part.number, part.cut
        select case when blocked then 'blocked_keys' else 'stuck_keys' end, count(*), sum(count(*)) over () = %(most)s
          from (select k.retry_at is null as blocked from relay.stuck_keys k where k.sink = names.sink limit %(most)s) keys
         group by blocked) part (state, number, cut)
-union all
--- This index does not begin with the sink. The nearest come first, so retries are counted before distant schedules.
-select sink, state, count(*), sum(count(*)) over () = %(most)s
-  from (select case when o.sink in (table names) then o.sink else '' end as sink,
-               case when o.last_error is null then 'later' else 'retrying' end as state
-          from relay.outbox o where o.run_at < 'infinity' order by o.run_at limit %(most)s) scheduled
- group by sink, state

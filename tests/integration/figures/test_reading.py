@@ -134,6 +134,7 @@ def test_a_large_backlog_is_estimated_at_a_bounded_cost(
     outbox: Outbox, database: Database, monkeypatch: pytest.MonkeyPatch, pooled: bool
 ) -> None:
     monkeypatch.setattr(counting, "MOST_ROWS", 500)
+    monkeypatch.setattr(counting, "MOST_SCHEDULED", 500)
     monkeypatch.setattr(counting, "SAMPLE_PAGES", 150)
     outbox.insert(15_000)
     outbox.insert(15_000, run_at="2999-01-01")
