@@ -9,7 +9,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from functools import reduce
-from typing import Any, Final, TypeVar
+from typing import Any, Final, LiteralString, TypeVar
 
 from relay.claims.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
@@ -79,7 +79,14 @@ class Counting:
             return None
 
     def _rows(self, name: str, **params: Any) -> list[tuple[Any, ...]] | None:
-        return self._part(name, lambda: self._database.query(statement(f"figures/{name}"), params or None))
+        return self._part(name, lambda: self._query(statement(f"figures/{name}"), params or None))
+
+    def _query(self, sql: LiteralString, params: dict[str, Any] | None) -> list[tuple[Any, ...]]:
+        if not self._database.pooled:
+            return self._database.query(sql, params)
+        with self._database.transaction() as conn:
+            conn.execute(statement("figures/by_index"))
+            return conn.execute(sql, params, binary=True).fetchall()
 
     def _list_sinks(self) -> None:
         since = {sink.name: sink.circuit_since for sink in self._before.reading.sinks} if self._before else {}
