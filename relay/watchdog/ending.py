@@ -20,6 +20,10 @@ COMMAND: Final = "relay watchdog"
 _RUNS: Final = UUID("6f1c2a0e-5d43-4b7a-9c58-0b7e3d92a4f1")
 
 
+class AuditedAlready(Exception):
+    """The session's row is in the audit log, or is being written. Any member of `relay_worker` can write it."""
+
+
 def described(late: Overdue) -> dict[str, Any]:
     """What the log and the audit log say of a session. Its query is not among it."""
     who = ("server", "pid", "role", "application", "database", "client", "state", "xid_age")
@@ -35,9 +39,10 @@ def end_session(primary: Database, server: Database, late: Overdue) -> bool:
     """End a session of `server`, which may be the primary itself. Write the audit log on the primary.
 
     Returns:
-        False if the session has changed since the look, or if another watchdog has ended it. Nothing is written then.
+        False if the session has changed since the look. Nothing is written then.
 
     Raises:
+        AuditedAlready: another watchdog was first, or somebody has forged its row. No signal is sent.
         DatabaseUnavailable, ActionRequired: as of `Database.query`.
     """
     run = uuid5(_RUNS, f"{late.session.pid} {late.session.began}")
@@ -45,9 +50,10 @@ def end_session(primary: Database, server: Database, late: Overdue) -> bool:
     with acting(COMMAND, described(late), "held vacuum back", run=run), primary.transaction() as conn:
         try:
             # A signal cannot be taken back, so the row comes first. Here a second watchdog waits for the first.
+            conn.execute(statement("watchdog/begin"))
             record(conn, 1)
-        except psycopg.errors.UniqueViolation:
-            raise psycopg.Rollback from None
+        except (psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable):
+            raise AuditedAlready from None
         sql, same = statement("watchdog/end_session"), _unchanged(late)
         ended = (conn.execute(sql, same).fetchall() if server is primary else server.query(sql, same)) == [(True,)]
         if not ended:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
@@ -35,11 +35,19 @@ class Stopwatch:
         self._clock = clock
         self._since: dict[tuple[object, ...], float] = {}
 
-    def read(self, holders: Iterable[Holder]) -> list[tuple[Holder, float]]:
-        """The sessions among the holders of one look, each with its seconds. All others are forgotten."""
+    def read(self, holders: Iterable[Holder], open_ids: Container[str | None] = ()) -> list[tuple[Holder, float]]:
+        """The sessions among the holders of one look, each with its seconds. All others are forgotten.
+
+        Args:
+            open_ids: of the primary's transactions. While one is open, every new snapshot shows its id, and looks like
+                a snapshot that was kept. Else a writer that we spare could get the readers of other roles ended.
+        """
         now = self._clock()
         sessions = {(one.pid, one.began, one.xid): one for one in holders if one.kind == "session" and one.began}
-        self._since = {key: self._since.get(key, now) for key in sessions}
+        self._since = {
+            key: self._since.get(key, now) if one.writes or one.xid not in open_ids else now
+            for key, one in sessions.items()
+        }
         return [(one, max(_shown_by_server(one), now - self._since[key])) for key, one in sessions.items()]
 
 

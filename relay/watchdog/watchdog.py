@@ -15,7 +15,7 @@ from relay.database.horizon import NO_STANDBY, PRIMARY, holders, is_standby
 from relay.database.schema import check_version
 from relay.errors import ActionRequired, RelayError
 from relay.statements import statement
-from relay.watchdog.ending import described, end_session
+from relay.watchdog.ending import AuditedAlready, described, end_session
 from relay.watchdog.rules import Overdue, Stopwatch, matches, overdue
 
 log = structlog.get_logger("relay")
@@ -57,6 +57,7 @@ class Watchdog:
         self._primary = primary
         self._servers = {PRIMARY: primary, **standbys}
         self._stopwatches: dict[str, Stopwatch] = defaultdict(lambda: Stopwatch(clock))
+        self._open_ids: set[str | None] = set()
         self._schema_fits = False
         self._told: set[tuple[object, ...]] = set()
 
@@ -85,7 +86,10 @@ class Watchdog:
         if name != PRIMARY and not is_standby(server):
             raise ActionRequired(NO_STANDBY)
         database = self._check_rights(server)
-        sessions = self._stopwatches[name].read(holders(server, name))
+        found = holders(server, name)
+        if name == PRIMARY:
+            self._open_ids = {one.xid for one in found if one.writes}
+        sessions = self._stopwatches[name].read(found, self._open_ids)
         for late in overdue(sessions, self.settings.rules, database):
             if verdict := self._judge(server, late):
                 yield verdict
@@ -109,7 +113,10 @@ class Watchdog:
             return Verdict(late, "spared", reason)
         if self.settings.dry_run:
             return Verdict(late, "would end")
-        return Verdict(late, "ended") if end_session(self._primary, server, late) else None
+        try:
+            return Verdict(late, "ended") if end_session(self._primary, server, late) else None
+        except AuditedAlready:
+            return Verdict(late, "spared", "the audit log has its end already")
 
     def _tell(self, verdicts: list[Verdict]) -> None:
         """Log the sessions that stay, each when it is first found."""

@@ -138,7 +138,7 @@ def test_several_watchdogs_end_a_session_once(scene: Scene, standby: bool) -> No
             found = [*pool.map(outcomes, watchdogs), outcomes(watchdogs[0])]
     finally:
         os.kill(pid, signal.SIGCONT)
-    assert [one for one in found if one] == [{pid: "ended"}]
+    assert sorted(one[pid] for one in found) == ["ended", *["the audit log has its end already"] * 3]
     assert len(scene.audited()) == 1
 
 
