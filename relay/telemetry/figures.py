@@ -5,9 +5,10 @@ Times are seconds since 1970 by the database's clock. Texts are chosen by writer
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from pydantic import BaseModel
+from pydantic import BaseModel, ValidationError
 
 from relay.claims.parking import Unavailable
 from relay.database.connection import Database
@@ -171,9 +172,11 @@ class Point(NamedTuple):
 
 
 def read_figures(database: Database) -> Figures | None:
-    """The newest reading; None if nobody has ever counted. Raises as `Database.query` does."""
+    """The newest reading; None if there is none that this release can read. Raises as `Database.query` does."""
     for at, age, worker, reading in database.query(statement("figures/newest")):
-        return Figures(at, age, worker, Reading.model_validate_json(reading))
+        # Whoever would replace such a reading reads it first.
+        with suppress(ValidationError):
+            return Figures(at, age, worker, Reading.model_validate_json(reading))
     return None
 
 

@@ -179,6 +179,12 @@ def test_gauges_end_when_a_reading_fails_or_is_stale(
     assert not list(gauges.collect()), "zeros would look like an empty queue"
 
 
+def test_a_reading_that_cannot_be_read_is_replaced(database: Database) -> None:
+    database.run("insert into relay.figures values ('infinity', 'anybody', true, '[]')")
+    Turn(database, "a").look()
+    assert database.query("select worker from relay.figures") == [("a",)]
+
+
 def test_names_that_writers_invent_make_no_series(outbox: Outbox, database: Database) -> None:
     outbox.sql(
         "insert into relay.outbox (sink, kind, payload, run_at)"
