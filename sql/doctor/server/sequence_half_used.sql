@@ -17,10 +17,18 @@ with sequences as (
     from sequences
 )
 select format('sequence %s is at %s; its limit is %s', name, value, last),
-       case when column_max is not null then format('alter table %s alter column %I type bigint; ', of_table, attname) else '' end
-         || format('alter sequence %s as bigint no %s;', name, case when rises then 'maxvalue' else 'minvalue' end),
+       -- The change of a column runs the checks of its table, which are the owner's code, with the rights of who changes it.
+       -- SET ROLE would not do: that code can undo it.
+       case when column_max is null or o.rolsuper then change
+            else (select 'psql ' || string_agg(format('--%s=''%s''', key, replace(word, '''', '''\''''')), ' ' order by key desc)
+                    from (values ('username', o.rolname::text), ('dbname', current_database()), ('command', change)) w (key, word))
+       end,
        'sequence_half_used'
   from used
+  join pg_class c on c.oid = used.name
+  join pg_roles o on o.oid = c.relowner
+ cross join concat(case when column_max is not null then format('alter table %s alter column %I type bigint; ', of_table, attname) end,
+                   format('alter sequence %s as bigint no %s;', name, case when rises then 'maxvalue' else 'minvalue' end)) change
  where abs(value::numeric - first) > abs(last::numeric - first) / 2
 union all
 select format('sequences of schema %I that are smaller than bigint and that this role may not read: %s', n.nspname, count(*)),

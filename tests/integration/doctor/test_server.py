@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from tests.integration.doctor.system import HOSTILE, System, quoted
 from tests.servers.pgbouncer import run_pgbouncer
@@ -48,6 +50,22 @@ def test_sequences(system: System) -> None:
     system.cures("sequence_half_used", "falling")
     system.sql("select setval('relay.outbox_id_seq', 5000000000000000000)")
     system.doctor().one("sequence_half_used", "relay.outbox_id_seq")
+
+
+def test_the_code_of_a_table_s_owner_does_not_get_the_rights_of_who_widens_its_column(system: System) -> None:
+    url, name = system.role(HOSTILE), quoted(HOSTILE)
+    system.sql(f"create schema {name} authorization {name}")
+    system.sql(
+        f"create table {name}.t (id serial check (id > 0 and not current_setting('is_superuser')::boolean));"
+        f" insert into {name}.t default values; select setval(pg_get_serial_sequence(c.oid::regclass::text, 'id'),"
+        " 2000000000) from pg_class c where relname = 't'",
+        url=url,
+    )
+    program, *options = shlex.split(system.doctor().one("sequence_half_used")["command"])
+    given = dict(option.removeprefix("--").split("=", 1) for option in options)
+    assert program == "psql"
+    system.sql(given["command"], url=make_conninfo(system.url, user=given["username"], dbname=given["dbname"]))
+    assert system.doctor().all("sequence_half_used") == []
 
 
 def test_time_zone(system: System) -> None:

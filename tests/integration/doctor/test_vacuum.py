@@ -105,6 +105,8 @@ def test_slot_whose_standby_is_gone(primary: System, pair: Pair) -> None:
         assert primary.doctor().all("replication_slot") == [], "its standby follows"
         name_slot("")
         wait_until(lambda: primary.sql(slot, False), timeout=60)
+        # It fits a literal better than PostgreSQL's own, and would run with the rights of who follows the advice.
+        primary.sql("create function public.pg_drop_replication_slot(text) returns int language sql as 'select 1'")
         primary.cures("replication_slot", 'slot "left_behind"')
     finally:
         name_slot("")
