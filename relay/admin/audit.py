@@ -40,16 +40,24 @@ class Run(NamedTuple):
 
 @contextmanager
 def acting(
-    command: str, chosen: Mapping[str, Any], reason: str | None = None, *, run: UUID | None = None
+    command: str,
+    chosen: Mapping[str, Any],
+    reason: str | None = None,
+    *,
+    run: UUID | None = None,
+    user: str | None = None,
 ) -> Iterator[None]:
     """Inside the block, `record` writes changes as those of this command.
 
     Args:
         chosen: its arguments and options; they must hold no payload and no secret.
         run: identifies this run; default: a random one.
+        user: who acts; default: the user of the operating system.
     """
     text = json.dumps(chosen, default=str, ensure_ascii=False)
-    before = _action.set({"run": run or uuid4(), "command": command, "filter": text, "reason": reason})
+    before = _action.set(
+        {"run": run or uuid4(), "command": command, "filter": text, "reason": reason, "os_user": user or os_user()}
+    )
     try:
         yield
     finally:
@@ -59,8 +67,7 @@ def acting(
 def record(conn: Connection[Any], changed: int) -> None:
     """Write that this transaction changes so many things. Writes nothing for 0, and outside of `acting`."""
     if changed and (action := _action.get()):
-        who = {"os_user": os_user(), "host": socket.gethostname()}
-        conn.execute(statement("admin/audit/record"), {**action, **who, "changed": changed})
+        conn.execute(statement("admin/audit/record"), {**action, "host": socket.gethostname(), "changed": changed})
 
 
 def change(database: Database, sql: LiteralString, params: dict[str, Any]) -> list[tuple[Any, ...]]:

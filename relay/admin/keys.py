@@ -47,12 +47,15 @@ def stuck_keys(database: Database, *, sink: str | None, everything: bool) -> Ite
         after = dict(zip(after, (page[-1][0], *page[-1][2:4]), strict=True))
 
 
-def release(database: Database, *, sink: str | None, keys: Sequence[str] | None) -> list[str]:
+def release(
+    database: Database, *, sink: str | None, keys: Sequence[str] | None, digests: list[bytes] | None = None
+) -> list[str]:
     """Let keys go on now, and return those that were stuck.
 
     Args:
         sink: None: of any sink.
         keys: None: all that wait for a person.
+        digests: only keys with one of these in `key_digest`.
     """
-    params = {"sink": sink, "keys": None if keys is None else list(keys)}
+    params = {"sink": sink, "keys": None if keys is None else list(keys), "digests": digests}
     return [row[0] for row in audit.change(database, statement("admin/release_keys"), params)]

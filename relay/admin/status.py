@@ -166,11 +166,16 @@ def read_status(database: Database) -> Status:
     """Count. Takes a second for a few million waiting messages."""
     rows = [SinkStatus(*row) for row in database.query(statement("admin/status/status"))]
     unrouted = sum(row.due + row.scheduled for row in rows if row.name == UNROUTED)
-    relays = [_relay(row) for row in database.query(statement("admin/status/relays"))]
+    relays = read_relays(database)
     sinks = [row for row in rows if row.name != UNROUTED]
     standings = read_standings(database, [sink.name for sink in sinks])
     paces = {name: standing for name, standing in standings.items() if standing.is_recent}
     return Status(sinks, unrouted, len(relays), count_waiting(database), relays, paces, holds.listed(database))
+
+
+def read_relays(database: Database) -> list[RelayStatus]:
+    """The relays that run, the oldest first. Raises as `Database.query` does."""
+    return [_relay(row) for row in database.query(statement("admin/status/relays"))]
 
 
 def _relay(row: tuple[Any, ...]) -> RelayStatus:

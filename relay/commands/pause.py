@@ -7,7 +7,6 @@ import click
 from relay.commands import Globals, parameters
 from relay.commands.common import database_of, unknown_sink
 from relay.commands.sinks_table import age
-from relay.statements import statement
 from relay.tables import one_line
 
 
@@ -17,10 +16,10 @@ from relay.tables import one_line
 @click.pass_obj
 def pause(options: Globals, sink: str, reason: str) -> None:
     """Stop deliveries to a sink. What is claimed is still sent; new messages wait."""
-    from relay.admin.audit import change
+    from relay.admin.pause import pause
 
     with database_of(options, "relay pause") as (database, _):
-        if not change(database, statement("admin/pause_sink"), {"sink": sink, "reason": reason}):
+        if not pause(database, sink, reason):
             raise unknown_sink(database, sink)
     click.echo(f'sink "{sink}" is paused: {reason}')
 
@@ -31,13 +30,13 @@ def pause(options: Globals, sink: str, reason: str) -> None:
 @click.pass_obj
 def resume(options: Globals, sink: str) -> None:
     """Resume deliveries to a sink."""
-    from relay.admin.audit import change
+    from relay.admin.pause import resume
 
     with database_of(options, "relay resume") as (database, _):
-        before = change(database, statement("admin/resume_sink"), {"sink": sink})
+        before = resume(database, sink)
         if not before:
             raise unknown_sink(database, sink)
-    ((reason, seconds),) = before
+    reason, seconds = before
     if reason is None:
         click.echo(f'sink "{sink}" was not paused')
     else:
