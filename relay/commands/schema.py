@@ -52,7 +52,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool) -> None
 @click.command()
 @click.option("--sql", is_flag=True, help="Print the SQL. Needs no database.")
 def grants(sql: bool) -> None:
-    """Print what gives the roles relay_writer and relay_worker their rights. `relay migrate` grants the same."""
+    """Print what gives the group roles, such as relay_writer, their rights. `relay migrate` grants the same."""
     if not sql:
         raise UsageError("expected --sql: this only prints SQL, for psql; to grant it: relay migrate")
     click.echo(migrations.grants(), nl=False)

@@ -15,7 +15,7 @@ PASSING_CODES = ("25006", "25P03", "55006", "55P03", "26000", "XX000")
 PUBLISHED_CODES = ("55000", "42P10")
 
 
-Role = Literal["relay_writer", "relay_worker", "owner"]
+Role = Literal["relay_writer", "relay_worker", "relay_viewer", "relay_operator", "owner"]
 """Who may do something in the database: a member of one of the group roles, or the owner of the schema."""
 
 _OWNER: Final = (

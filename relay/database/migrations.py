@@ -107,5 +107,5 @@ def script(files: Sequence[Migration]) -> str:
 
 
 def grants() -> str:
-    """What gives the two group roles their rights, for psql."""
+    """What gives the group roles their rights, for psql."""
     return f"{statement('database/grants').strip()};\n"

@@ -110,7 +110,7 @@ def _migrating(database: Database, say: Say) -> Iterator[Connection[Any]]:
 
 
 def _renew(database: Database, say: Say) -> None:
-    """Grant what the two roles need, whenever they were made; and give rows the identity that publications need."""
+    """Grant what the group roles need, whenever they were made; and give rows the identity that publications need."""
     with _migrating(database, say) as conn:
         conn.execute(statement("database/grants"), prepare=False)
     if not set_identities(database, back=True):

@@ -1,22 +1,22 @@
--- What the two group roles may do; made where they are missing. Safe to run again, by the owner of the schema.
+-- What the group roles may do; made where they are missing. Safe to run again, by the owner of the schema.
 do $grants$
 declare
   v_table regclass;
   v_rights text;
+  v_role text;
 begin
-  begin
-    if not exists (select from pg_catalog.pg_roles where rolname = 'relay_writer') then
-      create role relay_writer nologin;
-    end if;
-    if not exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
-      create role relay_worker nologin;
-    end if;
-  exception
-    when insufficient_privilege then
-      raise notice 'roles relay_writer and relay_worker were not created: this needs CREATEROLE';
-    when duplicate_object or unique_violation then
-      null;
-  end;
+  foreach v_role in array array['relay_writer', 'relay_worker', 'relay_viewer', 'relay_operator'] loop
+    begin
+      if not exists (select from pg_catalog.pg_roles where rolname = v_role) then
+        execute pg_catalog.format('create role %I nologin', v_role);
+      end if;
+    exception
+      when insufficient_privilege then
+        raise notice 'role % was not created: this needs CREATEROLE', v_role;
+      when duplicate_object or unique_violation then
+        null;
+    end;
+  end loop;
   -- Whatever a restore left open: functions are everybody's unless that is taken away.
   revoke execute on all functions in schema relay from public;
   grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks to public;
@@ -54,6 +54,43 @@ begin
                               relay.reschedule
        to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
+  end if;
+  -- By name: a new table or column is hidden from these two until it is listed here. No payload, body, headers or native job.
+  for v_role in select rolname from pg_catalog.pg_roles where rolname in ('relay_viewer', 'relay_operator') order by 1 loop
+    execute pg_catalog.format($viewer$
+      grant usage on schema relay to %1$I;
+      grant select on relay.migrations, relay.sinks, relay.routes, relay.handovers, relay.claims, relay.stuck_keys,
+                      relay.destinations, relay.holds, relay.paces, relay.live_relays, relay.figures, relay.figures_minutes,
+                      relay.cutovers, relay.cutover_log, relay.native_sessions, relay.audit, relay.actions
+         to %1$I;
+      grant select (place, id, sink, shard, kind, key, message_id, dedupe_key, state, run_at, expires_at, attempts, last_error,
+                    created_at)
+         on relay.messages to %1$I;
+      grant select (ctid, sink, key, run_at, past_errors) on relay.outbox to %1$I;
+      grant select (id, sink, kind, key, message_id, dedupe_key, attempts, error, past_errors, created_at, died_at, expires_at,
+                    expired)
+         on relay.dead to %1$I;
+      grant execute on function relay.like_of to %1$I;
+    $viewer$, v_role);
+  end loop;
+  if exists (select from pg_catalog.pg_roles where rolname = 'relay_operator') then
+    grant select, delete on relay.outbox, relay.dead, relay.arrived to relay_operator;
+    grant select on relay.messages to relay_operator;
+    -- A requeue copies the message. It locks the dead row first, which needs the right to update a column: nothing reads this one.
+    grant insert (id, sink, kind, key, payload, body, headers, message_id, due_at, max_attempts, dedupe_key, deaths, prior_tokens,
+                  last_error, past_errors, created_at, expires_at, copies),
+          update (run_at, due_at, destination, hold, headers)
+       on relay.outbox to relay_operator;
+    grant update (shard) on relay.dead to relay_operator;
+    grant insert, update on relay.stuck_keys to relay_operator;
+    grant insert on relay.withdrawn to relay_operator;
+    grant insert (sink, kind, key, header, header_values, reason, until), update (until), delete on relay.holds to relay_operator;
+    grant update (paused_at, paused_reason) on relay.sinks to relay_operator;
+    grant insert, update, delete on relay.actions to relay_operator;
+    grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_operator;
+    grant execute on function relay.matches, relay.unclaimed, relay.newly_claimed, relay.withdraw, relay.set_run_at
+       to relay_operator;
+    grant select on sequence relay.outbox_id_seq to relay_operator;
   end if;
   revoke usage on sequence relay.outbox_id_seq from public;
 end

@@ -35,6 +35,10 @@ WRITERS_COLUMNS = {
     "sink", "kind", "key", "payload", "body", "headers", "message_id", "run_at", "max_attempts", "dedupe_key",
     "expires_at", "on_duplicate", "max_wait",
 }  # fmt: skip
+VIEWERS_TABLES = {
+    "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
+    "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
+}  # fmt: skip
 
 
 def names(world: World, query: str) -> set[str]:
@@ -79,7 +83,11 @@ def test_who_may_call_what(world: World) -> None:
     assert {name for name, role in rows if role == "public"} == PUBLIC_MAY_CALL
     trigger = names(world, f"select f.name from ({FUNCTION}) f where f.prorettype = 'trigger'::regtype")
     assert {name for name, role in rows if name in trigger} == WRITERS_MAY_ATTACH
-    assert {role for _, role in rows} == {"public", "relay_writer", "relay_worker"}
+    assert {role for _, role in rows} == {"public", "relay_writer", "relay_worker", "relay_viewer", "relay_operator"}
+    assert {str(name).partition("(")[0] for name, role in rows if role == "relay_viewer"} == {"relay.like_of"}
+    assert {str(name).partition("(")[0] for name, role in rows if role == "relay_operator"} == {
+        f"relay.{name}" for name in ("like_of", "matches", "unclaimed", "newly_claimed", "withdraw", "set_run_at")
+    }
     definers = names(world, f"select f.name from ({FUNCTION}) f where f.prosecdef")
     assert {name for name, role in rows if name in definers and role != "relay_worker"} == WRITERS_MAY_CALL
 
@@ -104,7 +112,7 @@ def test_who_may_do_what_to_tables(world: World) -> None:
         select c.relname, a.attname, r.rolname, g.privilege_type
           from pg_class c join pg_attribute a on a.attrelid = c.oid
          cross join aclexplode(a.attacl) g join pg_roles r on r.oid = g.grantee
-         where c.relnamespace = 'relay'::regnamespace
+         where c.relnamespace = 'relay'::regnamespace and r.rolname not in ('relay_viewer', 'relay_operator')
     """
     allowed = [
         *(("outbox", name) for name in WRITERS_COLUMNS),
@@ -116,6 +124,37 @@ def test_who_may_do_what_to_tables(world: World) -> None:
         *(("audit", name, "relay_worker", "INSERT") for name in audited),
     }
     assert {row[2] for row in rows if row[0] == "audit"} == {"SELECT"}, "nobody rewrites the audit log"
+
+
+def test_a_viewer_only_reads_and_an_operator_changes_little(world: World) -> None:
+    def rights(role: str) -> set[tuple[object, ...]]:
+        """Table, right, and column unless it is the whole table."""
+        query = """
+            select c.relname, g.privilege_type, null from pg_class c, aclexplode(c.relacl) g
+             where c.relnamespace = 'relay'::regnamespace and g.grantee = %s::regrole
+             union all
+            select c.relname, g.privilege_type, a.attname from pg_class c, pg_attribute a, aclexplode(a.attacl) g
+             where c.relnamespace = 'relay'::regnamespace and a.attrelid = c.oid and g.grantee = %s::regrole
+        """
+        return set(world.rows(query, role, role))
+
+    viewer, operator = rights("relay_viewer"), rights("relay_operator")
+    assert {right for _, right, _ in viewer} == {"SELECT"}
+    assert {table for table, _, column in viewer if column is None} == VIEWERS_TABLES
+    assert {table for table, _, column in viewer if column} == {"outbox", "messages", "dead"}
+    assert {column for *_, column in viewer} & {"payload", "body", "headers", "native"} == set()
+    assert viewer <= operator
+    assert {(table, right) for table, right, column in operator - viewer if column is None} == {
+        *((table, "SELECT") for table in ("outbox", "dead", "arrived", "messages", "outbox_id_seq")),
+        *((table, "INSERT") for table in ("stuck_keys", "withdrawn", "actions")),
+        *((table, "UPDATE") for table in ("stuck_keys", "actions")),
+        *((table, "DELETE") for table in ("outbox", "dead", "arrived", "holds", "actions")),
+    }
+    assert {table for table, right, column in operator if column and right == "INSERT"} == {"outbox", "holds", "audit"}
+    assert {f"{table}.{column}" for table, right, column in operator if column and right == "UPDATE"} == {
+        "outbox.run_at", "outbox.due_at", "outbox.destination", "outbox.hold", "outbox.headers", "dead.shard",
+        "holds.until", "sinks.paused_at", "sinks.paused_reason",
+    }  # fmt: skip
 
 
 def test_nothing_depends_on_what_others_own(world: World) -> None:
