@@ -23,6 +23,7 @@ NAMES = (
     "window",
     "hold",
     "figures",
+    "dashboard",
 )
 
 

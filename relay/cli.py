@@ -32,7 +32,7 @@ class Lazy(NamedTuple):
 COMMANDS: Final = {
     "init": Lazy("config:init", "Write a commented relay.toml."),
     "migrate": Lazy("schema:migrate", 'Create or upgrade the schema "relay".'),
-    "grants": Lazy("schema:grants", "Print the rights of the two group roles, as SQL."),
+    "grants": Lazy("schema:grants", "Print the rights of the group roles, as SQL."),
     "apply": Lazy("apply:apply", "Write the file's sinks and routes into the database."),
     "config": Lazy("config:config", "Check or show the configuration."),
     "run": Lazy("run:run", "Deliver messages until stopped."),
@@ -48,6 +48,7 @@ COMMANDS: Final = {
     "keys": Lazy("keys:keys", "List and release keys that wait for an earlier message."),
     "audit": Lazy("waiting.audit:audit", "List who changed what, and why."),
     "watchdog": Lazy("on_call.watchdog:watchdog", "End sessions that hold vacuum back for too long."),
+    "dashboard": Lazy("on_call.dashboard:dashboard", "Serve the dashboard until stopped."),
     "replay": Lazy("history.replay:replay", "Send delivered messages again, or seed a new sink with them."),
     "trace": Lazy("history.trace:trace", "Show what became of a message, or of the messages of a key."),
     "adopt": Lazy("adopt:adopt", "Look at other libraries' queues before their jobs are moved."),

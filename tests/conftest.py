@@ -18,6 +18,7 @@ pytest_plugins = [
     "tests.servers.redis",
     "tests.servers.elasticmq",
     "tests.servers.sqs_stub",
+    "tests.harness.dashboard",
     "tests.harness.ordered",
     "tests.harness.outbox",
     "tests.security.roles",

@@ -24,6 +24,7 @@ def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None,
 
     A first SIGTERM or Ctrl-C finishes what is claimed; a second one gives it back and leaves at once.
     """
+    from relay.commands.on_call.dashboard import beside_run
     from relay.config.on_call.watchdog import runs_with_relay
     from relay.process.service import Service
     from relay.telemetry.logs import configure
@@ -39,6 +40,7 @@ def run(options: Globals, sinks: tuple[str, ...], drain: bool, http: str | None,
         raise UsageError(f'--grace: expected {error}, got "{grace}"') from error
     configure(settings.log)
     with ExitStack() as beside:
+        beside.enter_context(beside_run(settings))
         if runs_with_relay(settings.sources):
             from relay.watchdog.running import watching
 

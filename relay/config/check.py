@@ -168,9 +168,13 @@ def _expected(model: type[BaseModel], error: ErrorDetails) -> str:
 
 def _fields(model: type[BaseModel], loc: KeyPath) -> Mapping[str, FieldInfo]:
     """The fields of the model at `loc` inside `model`; none where that is no model."""
-    for part in (part for part in loc if isinstance(part, str)):
+    names = (part for part in loc if isinstance(part, str))
+    for part in names:
         field = fields_of(model).get(part)
         inner = field.annotation if field else None
+        if get_origin(inner) is dict:
+            # The next part is a name that the user chose.
+            inner = get_args(inner)[1] if next(names, None) else None
         inner = get_args(inner)[0] if get_origin(inner) is tuple else inner
         if not (isinstance(inner, type) and issubclass(inner, BaseModel)):
             return {}

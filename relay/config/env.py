@@ -13,7 +13,7 @@ from typing import Any, Final
 from relay.config.tree import MISSING, KeyPath, find, nearest, put, spell
 
 PREFIX: Final = "RELAY_"
-SECTIONS: Final = ("database", "sinks", "routes", "adopt", "cutover", "log", "http", "watchdog")
+SECTIONS: Final = ("database", "sinks", "routes", "adopt", "cutover", "log", "http", "watchdog", "dashboard")
 NAMED: Final = {"sinks": "sink", "adopt": "adoption", "cutover": "cut-over"}
 """Sections of tables that have names, and what each table is."""
 ROUTES: Final = "RELAY_ROUTES"
@@ -22,7 +22,7 @@ AS_TEXT: Final = "as TOML or JSON"
 ROUTES_FORM: Final = 'a list of tables such as [{ kind = "order.*", sink = "orders" }]'
 
 _OTHERS: Final = ("RELAY_CONFIG",)
-_FLAT: Final = ("database", "log", "http", "watchdog")
+_FLAT: Final = ("database", "log", "http", "watchdog", "dashboard")
 # What Kubernetes puts into every pod beside a service called "relay" or "relay-…" (its "service links").
 _SERVICE_LINK: Final = re.compile(r"RELAY_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)")
 

@@ -61,7 +61,10 @@ def _escaped(text: str, before: str, after: str, path: KeyPath) -> str:
     scheme = _SCHEME.match(before)
     if scheme:
         return _in_url(text, before[scheme.end() :], after)
-    if path[:1] in (("database",), ("watchdog",)) and _WORD.search(before):
+    connects = path[:1] in (("database",), ("watchdog",)) or (
+        path[:1] == ("dashboard",) and str(path[-1]).endswith("url")
+    )
+    if connects and _WORD.search(before):
         return re.sub(r"([\s'\\])", r"\\\1", text)
     return text
 

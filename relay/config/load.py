@@ -16,6 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
 from relay.config.check import build, check_sections, fields_of, plug_in
 from relay.config.env import ROUTES_FORM
+from relay.config.on_call.dashboard import DashboardSettings, read_dashboard
 from relay.config.on_call.http import HttpSettings
 from relay.config.on_call.watchdog import WatchdogSettings, read_watchdog
 from relay.config.pace import window_problems
@@ -53,6 +54,7 @@ class _Sections(BaseModel):
     http: dict[str, Any] = Field(default_factory=dict)
     log: dict[str, Any] = Field(default_factory=dict)
     watchdog: dict[str, Any] = Field(default_factory=dict)
+    dashboard: dict[str, Any] = Field(default_factory=dict)
 
 
 def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -> Settings:
@@ -77,6 +79,7 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
             sources.problem(("cutover", name), f"a configured adoption ({nearest(name, parts['adopt'])})", f'"{name}"')
     if brokers:
         parts["watchdog"] = read_watchdog(sources)
+        parts["dashboard"] = read_dashboard(sources)
     return Settings.model_validate(sources.checked(parts))
 
 
@@ -121,6 +124,7 @@ def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[st
     known = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
     known["sinks"].append("url")
     known["watchdog"] = list(fields_of(WatchdogSettings))
+    known["dashboard"] = list(fields_of(DashboardSettings))
     sources = read_sources(config, env, known)
     check_sections(sources, _Sections)
     parts: dict[str, Any] = {"sources": sources}

@@ -14,6 +14,7 @@ from typing import Annotated, Any, Final, Literal
 from pydantic import ConfigDict, Field, SerializeAsAny, ValidationInfo, field_validator
 
 from relay.config.adoptions import AdoptionSettings
+from relay.config.on_call.dashboard import DashboardSettings
 from relay.config.on_call.http import HttpSettings
 from relay.config.on_call.watchdog import WatchdogSettings
 from relay.config.pace import Rate, Window
@@ -217,12 +218,12 @@ class Settings(BaseSettings):
     sinks: dict[str, SinkSettings]
     routes: tuple[Route, ...]
     broken: dict[str, list[str]] = Field(default_factory=dict)
-    """Sinks that cannot be used as they are configured, each with what is wrong."""
-    adopt: dict[str, AdoptionSettings] = Field(default_factory=dict)
     broken_adoptions: dict[str, list[str]] = Field(default_factory=dict)
-    """As `broken`."""
+    """Sinks and adoptions that cannot be used as they are configured, each with what is wrong."""
+    adopt: dict[str, AdoptionSettings] = Field(default_factory=dict)
     watchdog: WatchdogSettings = Field(default_factory=WatchdogSettings)
-    """Only `load` reads it, to check and show it. The watchdog itself uses `load_watchdog`."""
+    dashboard: DashboardSettings = Field(default_factory=DashboardSettings)
+    """Only `load` reads these two, to check and show them. The watchdog and the dashboard read their own."""
 
 
 def share_gaps(routes: Sequence[Route]) -> list[str]:

@@ -14,6 +14,7 @@ from pydantic import BaseModel
 
 from relay.cli import COMMANDS
 from relay.config.adoptions import AdoptKeys
+from relay.config.on_call.dashboard import DashboardSettings, User
 from relay.config.on_call.http import HttpSettings
 from relay.config.on_call.watchdog import Rule, WatchdogSettings
 from relay.config.registry import GROUP, LIBRARIES, load_library, load_sink
@@ -105,7 +106,7 @@ def test_configuration_is_right(text: str, tmp_path: Path, monkeypatch: pytest.M
     if "database" not in parts:
         monkeypatch.setenv("RELAY_DATABASE_URL", "postgresql://relay@db/app")
     for variable in re.findall(r"\$\{(\w+)\}", text):
-        monkeypatch.setenv(variable, "something")
+        monkeypatch.setenv(variable, "something or other")
     assert call("--config", str(write(tmp_path, text)), "config", "check") == 0
 
 
@@ -130,6 +131,8 @@ def test_no_sink_type_is_forgotten() -> None:
         ("`[adopt.NAME]`", AdoptKeys),
         ("`[log]`", LogSettings),
         ("`[http]`", HttpSettings),
+        ("`[dashboard]`", DashboardSettings),
+        ("`[dashboard.users.NAME]`", User),
         ("`[watchdog]`", WatchdogSettings),
         ("`[[watchdog.rules]]`", Rule),
     ],

@@ -1,0 +1,159 @@
+"""Every route, and the checks before it. A view is a function of a `Visit`, and runs in a thread."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from typing import Final
+from urllib.parse import parse_qsl
+
+import structlog
+from starlette.applications import Starlette
+from starlette.concurrency import run_in_threadpool
+from starlette.middleware import Middleware
+from starlette.middleware.sessions import SessionMiddleware
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import RedirectResponse, Response
+from starlette.routing import BaseRoute, Mount, Route
+from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
+
+from relay.dashboard.access import SESSION_S, Guard, is_forged
+from relay.dashboard.formats import FOLDER, link
+from relay.dashboard.reading import problem_of
+from relay.dashboard.site import Site, Visit
+from relay.dashboard.views import actions, contents, cutovers, messages, overview, system
+from relay.errors import RelayError, UsageError
+
+log = structlog.get_logger("relay")
+
+View = Callable[[Visit], Response]
+LONGEST_FORM: Final = 64 * 1024
+"""Bytes."""
+
+PAGES: Final[dict[str, View]] = {
+    "/": overview.overview,
+    "/messages": messages.waiting,
+    "/messages/{id}": contents.live_message,
+    "/dead": messages.dead,
+    "/dead/{id}": contents.dead_message,
+    "/keys": messages.keys,
+    "/relays": system.relays,
+    "/routes": system.routes,
+    "/cutovers": cutovers.cutovers,
+    "/database": system.database,
+    "/actions": actions.listed,
+    "/actions/{id}": actions.show,
+    "/audit": system.audit,
+}
+"""GET, for whoever is signed in. None of them changes anything."""
+
+CHANGES: Final[dict[str, View]] = {
+    "/actions": actions.count,
+    "/actions/{id}/confirm": actions.confirm,
+    "/actions/{id}/stop": actions.stop,
+    "/actions/{id}/resume": actions.resume,
+}
+"""POST, for operators."""
+
+
+def routes(site: Site) -> list[BaseRoute]:
+    """All of them."""
+    return [
+        *(Route(path, _endpoint(site, view), methods=["GET"]) for path, view in PAGES.items()),
+        *(Route(path, _endpoint(site, view), methods=["POST"]) for path, view in CHANGES.items()),
+        Route("/login", _endpoint(site, _login), methods=["GET", "POST"]),
+        Route("/logout", _endpoint(site, _logout), methods=["POST"]),
+        Mount("/static", StaticFiles(directory=FOLDER / "static")),
+    ]
+
+
+def application(site: Site) -> ASGIApp:
+    """The dashboard."""
+    sessions = Middleware(
+        SessionMiddleware,
+        secret_key=site.access.secret,
+        # With this prefix, a browser lets no other host of the domain set the cookie.
+        session_cookie="__Host-relay" if site.own.https else "relay",
+        max_age=SESSION_S,
+        https_only=site.own.https,
+    )
+    app = Starlette(routes=routes(site), middleware=[sessions])
+    app.router.redirect_slashes = False
+    return Guard(app, site.own.hosts)
+
+
+def _endpoint(site: Site, view: View) -> Callable[[Request], Awaitable[Response]]:
+    async def endpoint(request: Request) -> Response:
+        person, posts = site.access.person(request), request.method == "POST"
+        given = await _given(request)
+        visit = Visit(site, request, person, given or {})
+        if given is None:
+            return visit.refuse(400, "Bad request", "The request is too long, or has a NUL character.")
+        if posts and is_forged(request, given):
+            return visit.refuse(403, "Refused", "This form is not from your session. Load the page again.")
+        if view in (_login, _logout):
+            return view(visit)
+        if person is None:
+            return visit.refuse(403, "Refused", "Sign in first.") if posts else _to_login(request)
+        if posts and not person.may_act:
+            return visit.refuse(403, "Refused", "Actions need the role operator, and dashboard.operator_url.")
+        return await run_in_threadpool(_answer, view, visit)
+
+    return endpoint
+
+
+def _answer(view: View, visit: Visit) -> Response:
+    try:
+        return view(visit)
+    except UsageError as error:
+        return visit.refuse(400, "Bad request", str(error))
+    except RelayError as error:
+        return visit.refuse(503, "Not done", problem_of(error))
+
+
+async def _given(request: Request) -> dict[str, str] | None:
+    """The form or the query, without empty values; None if it cannot be used."""
+    text = request.scope["query_string"]
+    if request.method == "POST":
+        text = b""
+        try:
+            async for chunk in request.stream():
+                text += chunk
+                if len(text) > LONGEST_FORM:
+                    return None
+        except ClientDisconnect:
+            return None
+    given = dict(parse_qsl(text.decode(errors="replace")))
+    return None if any("\0" in value for value in given.values()) else given
+
+
+def _to_login(request: Request) -> Response:
+    query = request.scope["query_string"].decode(errors="replace")
+    target = link("/login", next=link(request.scope["path"]) + (f"?{query}" if query else ""))
+    if "hx-request" in request.headers:
+        return Response(status_code=401, headers={"HX-Redirect": target})
+    return RedirectResponse(target, 303)
+
+
+def _login(visit: Visit) -> Response:
+    request, access = visit.request, visit.site.access
+    # Browsers read "//host" and "/\host" as another site, and skip tabs and line breaks.
+    target = visit.given.get("next", "")
+    target = target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
+    if request.method != "POST":
+        return visit.render("login", next=target, problem=None)
+    address, name = request.client.host if request.client else "", visit.given.get("name", "")
+    if access.must_wait(address, name):
+        return visit.render("login", 429, next=target, problem="Too many wrong passwords. Wait a minute.")
+    if not access.sign_in(request, address, name, visit.given.get("password", "")):
+        # An unknown name may be a password in the wrong field.
+        user = name if name in visit.site.own.users else None
+        log.warning("wrong name or password", code="dashboard_login_failed", user=user, address=address)
+        return visit.render("login", 403, next=target, problem="Wrong name or password.")
+    return RedirectResponse(target, 303)
+
+
+def _logout(visit: Visit) -> Response:
+    visit.request.session.clear()
+    return RedirectResponse("/login", 303)

@@ -1,0 +1,75 @@
+"""The templates, and how they write numbers, times and texts that anybody may have chosen."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+
+from relay.tables import cut, one_line, timestamp
+
+FOLDER: Final = Path(__file__).parent
+HTMX: Final = "htmx-2.0.11.min.js"
+"""The unmodified `dist/htmx.min.js` of the npm package `htmx.org`."""
+HTMX_INTEGRITY: Final = "sha384-2OatzQy1H+Zd/IIrjr1TcuDGqLXeHhbooAyJY1KdQMKnr4LZ22k31GBLdYKHmVjg"
+
+
+def templates() -> Environment:
+    """Every value is escaped, and no template marks one as safe."""
+    environment = Environment(
+        loader=FileSystemLoader(FOLDER / "templates"),
+        autoescape=True,
+        undefined=StrictUndefined,
+        auto_reload=False,
+        trim_blocks=True,
+        lstrip_blocks=True,
+    )
+    environment.filters.update(text=text, number=number, span=span, since=since, timestamp=timestamp, moment=moment)
+    environment.globals.update(link=link, zip=zip, htmx=HTMX, htmx_integrity=HTMX_INTEGRITY)
+    return environment
+
+
+def link(path: str, /, **query: Any) -> str:
+    """A URL of this site; empty values are left out."""
+    given = {name: value for name, value in query.items() if value is not None and value != ""}
+    return quote(path) + (f"?{urlencode(given)}" if given else "")
+
+
+def text(value: Any, longest: int = 200) -> str:
+    """On one line, with escapes for invisible characters: those that reverse the direction could fake a cell."""
+    return "" if value is None else one_line(cut(str(value), longest))
+
+
+def number(value: float | None) -> str:
+    """`1,234`, `0.25`."""
+    if value is None:
+        return "–"
+    return f"{value:,.0f}" if abs(value) >= 10 or value == int(value) else f"{value:.2g}"
+
+
+def span(seconds: float | None) -> str:
+    """In the largest unit of which there are at least two: `12 ms`, `90 s`, `47 h`."""
+    if seconds is None:
+        return "–"
+    for unit, length in (("d", 86_400), ("h", 3_600), ("min", 60), ("s", 1)):
+        if seconds >= 2 * length:
+            return f"{seconds / length:,.0f}\N{NO-BREAK SPACE}{unit}"
+    if seconds >= 1:
+        return f"{seconds:.2g}\N{NO-BREAK SPACE}s"
+    return f"{seconds * 1000:,.0f}\N{NO-BREAK SPACE}ms" if seconds > 0 else "0\N{NO-BREAK SPACE}s"
+
+
+def moment(seconds: float) -> datetime:
+    """From seconds since 1970."""
+    return datetime.fromtimestamp(seconds, UTC)
+
+
+def since(time: datetime) -> str:
+    """`3 min ago`, `in 2 h`. Only for reading: this is the dashboard's clock, and no decision depends on it."""
+    seconds = (datetime.now(UTC) - time).total_seconds()
+    if abs(seconds) < 2:
+        return "now"
+    return f"{span(seconds)} ago" if seconds > 0 else f"in {span(-seconds)}"

@@ -1,0 +1,135 @@
+"""Lists of tables with millions of rows.
+
+A statement reads one window: the next `WINDOW` entries of one index, behind a position
+(`sql/dashboard/windows/`). Filters that the index does not have are applied inside the window. So a statement
+costs the same with five million rows as with five thousand.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections import defaultdict
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from psycopg.sql import SQL, Composed
+
+from relay.dashboard.reading import Bounded, Row
+from relay.database.unreadable import time_of
+from relay.errors import UsageError
+from relay.statements import statement
+
+WINDOW: Final = 1000
+WIDER: Final = 10
+"""A search that a person asks for has windows of so many times that size."""
+ROWS: Final = 50
+"""Of a page."""
+SEARCH_S: Final = 1.0
+"""If a search has more than one window, no further one is begun after this time."""
+INDEXES: Final = {
+    "due": "outbox_ready",
+    "later": "outbox_scheduled",
+    "retrying": "outbox_scheduled",
+    "held": "outbox_waiting",
+    "keys": "outbox_waiting",
+}
+"""States of live messages, and the index that has them."""
+_VARYING: Final = re.compile(r"\b(?=[\w-]*\d)[\w-]{4,}|\b\d\d?\b")
+"""Ids, times and sizes in an error. Three digits stay: they are usually a status code."""
+
+
+class Page(NamedTuple):
+    """What a search found."""
+
+    rows: list[Row]
+    next: str | None
+    """The position to go on from; None: there is nothing behind it."""
+    looked: int = 0
+    """If the search ended before the page was full: how many rows it looked at."""
+
+
+class Group(NamedTuple):
+    """Dead messages of one kind whose errors differ only in numbers and ids."""
+
+    sink: str
+    kind: str
+    error: str
+    """With `…` for what differs."""
+    common: str
+    """The longest text that all of their errors contain."""
+    messages: int
+    last_died_at: datetime
+
+
+def search(
+    database: Bounded, name: str, asked: Mapping[str, Any], after: str | None, *, rows: int, further: bool = False
+) -> Page:
+    """The next rows of `sql/dashboard/lists/NAME.sql` that match. Raises as `Database.query` does.
+
+    Args:
+        further: read wide windows for `SEARCH_S`, not only one narrow window.
+    """
+    sql, window = _over(name, asked.get("index", name)), WINDOW * (WIDER if further else 1)
+    found: list[Row] = []
+    looked, end = 0, time.monotonic() + SEARCH_S
+    while True:
+        # One more than the page has tells whether there is a next page.
+        wanted = rows + 1 - len(found)
+        got = database.rows(sql, **asked, after=after, window=window, rows=wanted)
+        found += [row for row in got if row["matches"]]
+        if len(found) > rows:
+            return Page(found[:rows], found[rows - 1]["position"])
+        if not got or got[-1]["nth"] < window:
+            return Page(found, None)
+        after, looked = got[-1]["position"], looked + window
+        if not further or time.monotonic() > end:
+            return Page(found, after, looked)
+
+
+def dead_groups(database: Bounded, asked: Mapping[str, Any], highest: int) -> list[Group]:
+    """The groups in the one window that begins at an id, the largest first."""
+    alike: defaultdict[tuple[str, str, str], list[tuple[str, int]]] = defaultdict(list)
+    for row in database.rows(_over("dead_groups", "dead"), **asked, after=str(highest + 1), window=WINDOW):
+        for error, died_at in zip(row["errors"], row["times"], strict=True):
+            alike[row["sink"], row["kind"], _VARYING.sub("…", error)].append((error, died_at))
+    groups = [_group(*names, rows) for names, rows in alike.items()]
+    return sorted(groups, key=lambda group: -group.messages)
+
+
+def _group(sink: str, kind: str, pattern: str, rows: list[tuple[str, int]]) -> Group:
+    errors = list({error for error, _ in rows})
+    constant = [part for part in pattern.split("…") if all(part in error for error in errors)]
+    common = max([os.path.commonprefix(errors), *constant], key=len)  # noqa: RUF071  (texts, not paths)
+    shown = pattern if len(errors) > 1 else errors[0]
+    return Group(sink, kind, shown, common, len(rows), time_of(max(died_at for _, died_at in rows)))
+
+
+def dead_filter(given: Mapping[str, str]) -> dict[str, Any]:
+    """Parameters of the list `dead`, named as in `relay.admin.dead.Filters`. Raises `UsageError`."""
+    expired = {None: None, "yes": True, "no": False}
+    if given.get("expired") not in expired:
+        raise UsageError("expected yes or no for expired")
+    return {name: given.get(name) for name in ("sink", "kind", "error")} | {"expired": expired[given.get("expired")]}
+
+
+def live_filter(given: Mapping[str, str]) -> dict[str, Any]:
+    """Of the list `messages`: `index`, and fields of `relay.admin.messages.Filters`. Raises `UsageError`."""
+    state = given.get("state")
+    if state not in INDEXES or "sink" not in given:
+        raise UsageError(f"expected a sink, and one of these states: {', '.join(INDEXES)}")
+    texts = {name: given.get(name) for name in ("sink", "kind", "key", "error")}
+    return texts | {"states": ["due", "claimed"] if state == "due" else [state], "index": INDEXES[state]}
+
+
+def number(text: str) -> int:
+    """An id from a request. Raises `UsageError`."""
+    if not re.fullmatch(r"[0-9]{1,19}", text) or int(text) >= 2**63:
+        raise UsageError("expected an id, which is a whole number")
+    return int(text)
+
+
+def _over(outer: str, window: str) -> Composed:
+    return SQL(statement(f"dashboard/lists/{outer}")).format(window=SQL(statement(f"dashboard/windows/{window}")))

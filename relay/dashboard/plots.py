@@ -1,0 +1,88 @@
+"""Plots as coordinates for a template: the SVG stretches, and its labels are HTML, readable at any width."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from typing import Final, NamedTuple
+
+from relay.dashboard.formats import number, span
+from relay.telemetry.figures import Point
+
+WIDTH, HEIGHT = 1000, 100
+GAP_S: Final = 150
+"""A line is broken where nobody counted for longer."""
+UNITS_S: Final = (86_400, 3600, 60)
+PLOTS: Final = (
+    ("Messages a second", number, {"delivered": "delivered", "failed": "failed"}),
+    ("From insert to broker", span, {"latency_p50": "median", "latency_p99": "99th percentile"}),
+    ("Messages that wait", number, {"due": "due", "waiting": "others"}),
+    ("Age of the oldest due message", span, {"oldest_due_seconds": "oldest"}),
+)
+
+
+class Line(NamedTuple):
+    name: str
+    path: str
+    """The attribute `d` of an SVG path."""
+    last: str
+    most: str
+
+
+class Plot(NamedTuple):
+    title: str
+    top: str
+    """The value at the upper edge; the lower edge is zero."""
+    times: list[str]
+    """At the left edge, in the middle and at the right edge, in UTC."""
+    lines: list[Line]
+
+
+def plots(points: Sequence[Point], end: float, hours: float) -> list[Plot]:
+    """The plots of so many hours before `end`, in seconds since 1970."""
+    start = end - hours * 3600
+    times = [datetime.fromtimestamp(at, UTC).strftime("%H:%M") for at in (start, (start + end) / 2, end)]
+    found = []
+    for title, write, fields in PLOTS:
+        series = {
+            name: [(point.at, value) for point in points if _is_number(value := getattr(point, field))]
+            for field, name in fields.items()
+        }
+        top = _round_up(max((value for values in series.values() for _, value in values), default=0), write)
+        lines = [
+            Line(
+                name,
+                _path(values, start, end, top),
+                write(values[-1][1] if values else None),
+                write(max((value for _, value in values), default=None)),
+            )
+            for name, values in series.items()
+        ]
+        found.append(Plot(title, write(top), times, lines))
+    return found
+
+
+def _is_number(value: float | None) -> bool:
+    return value is not None and math.isfinite(value)
+
+
+def _round_up(most: float, write: Callable[[float | None], str]) -> float:
+    """The next of 1, 2, 5, 10… in the unit in which it is written."""
+    if most <= 0:
+        return 1
+    unit = next((length for length in UNITS_S if write is span and most >= 2 * length), 1)
+    power = unit * 10.0 ** math.floor(math.log10(most / unit))
+    top = next((step * power for step in (1, 2, 5) if step * power >= most), 10 * power)
+    # 200 s would be written as 3 min.
+    return min([top, *(2 * length for length in UNITS_S if write is span and most < 2 * length)])
+
+
+def _path(values: Sequence[tuple[float, float]], start: float, end: float, top: float) -> str:
+    steps, before = [], -math.inf
+    for at, value in values:
+        place = f"{(at - start) / (end - start) * WIDTH:.1f} {HEIGHT - value / top * HEIGHT:.1f}"
+        # A line of no length is drawn as a dot, so a single minute can be seen.
+        steps.append(f"M{place}h0" if at - before > GAP_S else f"L{place}")
+        before = at
+    return "".join(steps)

@@ -1,0 +1,90 @@
+"""The dashboard on a port: in the main thread, or in a thread beside a relay."""
+
+from __future__ import annotations
+
+import signal
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from typing import Self
+
+import structlog
+import uvicorn
+
+from relay.config.on_call.dashboard import read_dashboard
+from relay.config.settings import Settings
+from relay.dashboard.app import application
+from relay.dashboard.site import Site
+from relay.errors import UsageError
+
+log = structlog.get_logger("relay")
+
+STOP_S = 2
+"""So long a stop waits for open requests."""
+
+
+class Server:
+    """Listens from its creation on. The database need not be there.
+
+    Raises:
+        UsageError: `[dashboard]` is wrong or has no user, or the address is taken.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        sources = settings.sources.copy()
+        own = sources.checked(read_dashboard(sources))
+        if not any(user.password or own.proxy_header for user in own.users.values()):
+            raise UsageError(
+                "expected a user who can sign in to the dashboard, got none: add [dashboard.users.NAME] with a password"
+            )
+        self._socket = _listen(own.address)
+        self.port: int = self._socket.getsockname()[1]
+        self.site = Site(settings, own)
+        config = uvicorn.Config(
+            application(self.site),
+            log_config=None,
+            access_log=False,  # A URL may hold a key.
+            proxy_headers=False,
+            server_header=False,
+            lifespan="off",
+            ws="none",
+            timeout_graceful_shutdown=STOP_S,
+        )
+        self._server = uvicorn.Server(config)
+
+    def run(self) -> None:
+        """Serve until SIGTERM or Ctrl-C."""
+        # uvicorn raises the signal again when it has stopped. That must not end the process before the actions are.
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, self._server.handle_exit)
+        self._serve()
+
+    @contextmanager
+    def in_thread(self) -> Iterator[Self]:
+        """Serve for the length of the block."""
+        thread = threading.Thread(target=self._serve, name="dashboard", daemon=True)
+        thread.start()
+        try:
+            yield self
+        finally:
+            self._server.should_exit = True
+            thread.join(2 * STOP_S + 1)
+
+    def _serve(self) -> None:
+        host = self.site.own.address.rpartition(":")[0]
+        log.info("dashboard is listening", code="dashboard_started", url=f"http://{host}:{self.port}/")
+        with closing(self.site), self._socket:
+            self._server.run([self._socket])
+
+
+def _listen(address: str) -> socket.socket:
+    host, _, port = address.rpartition(":")
+    try:
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        listening = socket.create_server((host.strip("[]"), int(port)), family=family)
+    except OSError as error:
+        raise UsageError(f"dashboard.address: cannot listen on {address}: {error.strerror}") from error
+    # Accepted connections inherit it. Without it, a page waits 40 ms for the acknowledgement of its headers.
+    listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return listening

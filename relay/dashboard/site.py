@@ -1,0 +1,105 @@
+"""What all requests share (`Site`), and what a view gets of one request (`Visit`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from functools import partial
+from typing import Any
+
+from starlette.requests import Request
+from starlette.responses import HTMLResponse
+
+from relay.adopt.inventory import KindCount, count_jobs
+from relay.config.adoptions import AdoptionSettings
+from relay.config.on_call.dashboard import DashboardSettings
+from relay.config.settings import Settings
+from relay.dashboard.access import Access, Person, token_of
+from relay.dashboard.actions.runner import Runner
+from relay.dashboard.formats import link, templates
+from relay.dashboard.reading import Occasionally, Panel, Pool, Reading
+from relay.errors import UsageError
+
+NATIVE_COUNT_S = 60.0
+"""A native table has no gauges and no index of ours. It is counted at most this often, while somebody looks."""
+
+
+class Site:
+    """Connects to nothing until a request needs it."""
+
+    def __init__(self, settings: Settings, own: DashboardSettings) -> None:
+        self.settings, self.own = settings, own
+        self.access = Access(own)
+        self.templates = templates()
+        self._last: dict[str, Panel[Any]] = {}
+        url, standby, operator = (self._url(key) for key in ("url", "standby_url", "operator_url"))
+        self.primary = Pool(url or settings.database_url, own.timeout, "relay_viewer")
+        self.standby = Pool(standby, own.timeout, "relay_viewer") if standby else None
+        self.operator = Pool(operator, own.timeout, "relay_operator") if operator else None
+        self.runner = Runner(operator) if operator else None
+        self.other_servers = {
+            name: Pool(url, own.timeout, "relay_viewer") for name, url in settings.standby_urls().items()
+        }
+        self.native_counts = {
+            name: Occasionally(partial(self._count_native, adoption), NATIVE_COUNT_S)
+            for name, adoption in settings.adopt.items()
+        }
+
+    def reading(self) -> Reading:
+        return Reading(self.primary, self.standby, self._last)
+
+    def close(self) -> None:
+        """Stop the actions that run, so that they can be resumed, and disconnect."""
+        if self.runner:
+            self.runner.close()
+        for pool in filter(None, (self.primary, self.standby, self.operator, *self.other_servers.values())):
+            pool.close()
+
+    def _url(self, key: str) -> Callable[[], str] | None:
+        url = getattr(self.own, key)
+        return None if url is None else partial(self.settings.sources.current, ("dashboard", key), url)
+
+    def _count_native(self, adoption: AdoptionSettings) -> Panel[list[KindCount]]:
+        return self.reading().panel(lambda database: count_jobs(database, adoption), name=f"native {adoption.name}")
+
+
+class Visit:
+    """One request.
+
+    Args:
+        given: the form of a POST, else the query; without empty values.
+    """
+
+    def __init__(self, site: Site, request: Request, person: Person | None, given: Mapping[str, str]) -> None:
+        self.site, self.request, self.given = site, request, given
+        self._person = person
+        self.reading = site.reading()
+        self.panel = self.reading.panel
+
+    @property
+    def person(self) -> Person:
+        """Who is signed in. Raises `UsageError` for a stranger, whom `app.py` lets reach no view."""
+        if self._person is None:
+            raise UsageError("expected a user who is signed in")
+        return self._person
+
+    def render(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:
+        """A page. Its status is 200 even if panels have problems: a load balancer must not hide it then."""
+        path = self.request.scope["path"]
+        query = {} if self.request.method == "POST" else self.given
+        html = self.site.templates.get_template(f"{template}.html").render(
+            values,
+            person=self._person,
+            token=token_of(self.request),
+            path=path,
+            refreshable=status == 200 and template != "action",
+            given=query,
+            here=lambda **changes: link(path, **{**query, **changes}),
+            reading=self.reading,
+            now=datetime.now(UTC),
+        )
+        return HTMLResponse(html, status)
+
+    def refuse(self, status: int, title: str, text: str) -> HTMLResponse:
+        """A page that says why there is nothing else."""
+        return self.render("refused", status, title=title, text=text)

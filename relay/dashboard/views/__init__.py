@@ -1,0 +1,1 @@
+"""The pages: each function reads panels, and names its template. Read `overview.py` first."""

@@ -1,0 +1,113 @@
+"""One message. Its payload and headers are read only on request, and leave this module masked."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+import structlog
+from starlette.responses import Response
+
+from relay.dashboard import lists, masks
+from relay.dashboard.reading import Panel, problem_of
+from relay.dashboard.site import Visit
+from relay.errors import RelayError, UsageError
+from relay.statements import statement
+from relay.tables import shown
+
+log = structlog.get_logger("relay")
+
+BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
+"""For each way to show a payload: how much of it is read."""
+WITHHELD: Final = "The body is binary, so masks cannot be applied to it. It is not shown."
+
+
+class Contents(NamedTuple):
+    """What this person may see."""
+
+    headers: bytes | None
+    payload: bytes | None
+    """None: it is withheld."""
+    is_json: bool
+    is_cut: bool
+    is_masked: bool
+    encoding: str
+
+
+def dead_message(visit: Visit) -> Response:
+    return _message(visit, "dead_message", None)
+
+
+def live_message(visit: Visit) -> Response:
+    place = visit.given.get("place", "")
+    if not re.fullmatch(r"\([0-9]{1,10},[0-9]{1,5}\)", place):
+        raise UsageError("expected the place of the message, as in the links of the list")
+    return _message(visit, "live_message", place)
+
+
+def _message(visit: Visit, name: str, place: str | None) -> Response:
+    id, way = lists.number(visit.request.path_params["id"]), visit.given.get("show")
+    if way is not None and way not in BYTES:
+        raise UsageError(f"expected one of these for show: {', '.join(BYTES)}")
+    if way and visit.person.payloads == "none":
+        return visit.refuse(403, "Refused", "Your user may not see payloads.")
+    found = visit.panel(lambda database: database.rows(statement(f"dashboard/lists/{name}"), id=id, place=place))
+    if found.value == []:
+        fate = "It was requeued or discarded." if place is None else "It was delivered, or has changed its state."
+        return visit.refuse(404, f"Message {id} is not here", f"{fate} Look at the list again.")
+    contents = _contents(visit, id, place, BYTES[way]) if way and found.value else Panel[Contents]()
+    if way == "download" and contents.value:
+        return _download(visit, id, contents.value)
+    texts = _texts(contents.value, way) if contents.value else {}
+    return visit.render("message", id=id, is_dead=place is None, found=found, contents=contents, texts=texts)
+
+
+def _contents(visit: Visit, id: int, place: str | None, most: int) -> Panel[Contents]:
+    site, person = visit.site, visit.person
+    try:
+        with (site.operator or site.primary).borrow() as database:
+            rows = database.query(statement("dashboard/lists/contents"), {"id": id, "place": place, "bytes": most + 1})
+            encoding = database.encoding
+    except RelayError as error:
+        return Panel(problem=problem_of(error) + ("" if site.operator else ". Payloads are read through operator_url"))
+    if not rows:
+        return Panel(problem="The message has just left.")
+    log.info("payload was shown", code="dashboard_payload_shown", user=person.name, id=id, payloads=person.payloads)
+    ((headers, payload, is_json),) = rows
+    paths = site.own.masks if person.payloads == "masked" else ()
+    rests = masks.rests_at("payload", paths)
+    seen = masks.masked(payload[:most], rests, encoding) if is_json else None if rests else payload[:most]
+    headers = headers and masks.masked(headers[:most], masks.rests_at("headers", paths), encoding)
+    return Panel(Contents(headers, seen, is_json, len(payload) > most, seen != payload[:most], encoding))
+
+
+def _download(visit: Visit, id: int, contents: Contents) -> Response:
+    if contents.payload is None:
+        return visit.refuse(403, "Refused", WITHHELD)
+    if contents.is_cut:
+        return visit.refuse(400, "Too large", "The payload is larger than 1 MiB. Use the command line with --payload.")
+    name = f"message-{id}{'-masked' * contents.is_masked}.{'json' if contents.is_json else 'bin'}"
+    # Never a type that a browser would run.
+    headers = {"Content-Disposition": f'attachment; filename="{name}"'}
+    return Response(contents.payload, media_type="application/octet-stream", headers=headers)
+
+
+def _texts(contents: Contents, way: str | None) -> dict[str, str]:
+    def readable(text: bytes) -> str:
+        return "\n".join(map(shown, masks.indented(text).decode(contents.encoding, errors="replace").split("\n")))
+
+    payload = contents.payload
+    show = readable if contents.is_json and way == "text" else hex_dump
+    return {
+        "Payload": WITHHELD if payload is None else show(payload),
+        "Headers": readable(contents.headers) if contents.headers else "none",
+    }
+
+
+def hex_dump(data: bytes) -> str:
+    """Offset, 16 bytes, and the same as ASCII, on each line."""
+    lines = ((at, data[at : at + 16]) for at in range(0, len(data), 16))
+    return "\n".join(
+        f"{at:06x}  {line.hex(' '):47}  {''.join(chr(byte) if 32 <= byte < 127 else '.' for byte in line)}"
+        for at, line in lines
+    )

@@ -1,0 +1,48 @@
+"""Adopted tables and cut-overs: the native side beside the relay's."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from starlette.responses import Response
+
+from relay.cutover.standing import STEPS
+from relay.dashboard.reading import Bounded, Panel
+from relay.dashboard.site import Visit
+from relay.dashboard.views.overview import figures_of
+from relay.dashboard.views.system import relays_of
+from relay.statements import statement
+
+
+def cutovers(visit: Visit) -> Response:
+    """An adoption is known from this configuration, from the relays that run it, or from its cut-over."""
+    relays, configured = relays_of(visit), visit.site.settings.adopt
+    states = visit.panel(lambda database: database.rows(statement("dashboard/cutovers/states")), name="cutovers")
+    by_name = {state["adoption"]: state for state in states.value or ()}
+    reported = {name for relay in relays.value or () for name in relay.adoptions}
+    adoptions = []
+    for name in sorted({*configured, *by_name, *reported}):
+        reports = [relay.adoptions[name] for relay in relays.value or () if name in relay.adoptions]
+        place = next((report for report in reports if "table" in report), {})
+        if adoption := configured.get(name):
+            place = {"library": adoption.library, "table": ".".join(adoption.at.table), "sink": adoption.sink}
+        counts = visit.site.native_counts[name].latest() if name in configured else None
+        # A standby has no statistics of the primary's tables, and sees no relay.
+        details: Panel[Any] = visit.panel(partial(_details, name, place), name=f"cutover {name}", primary=True)
+        adoptions.append(
+            {"name": name, "place": place, "state": by_name.get(name), "reports": reports}
+            | {"counts": counts, "details": details}
+        )
+    return visit.render("cutovers", adoptions=adoptions, states=states, relays=relays, figures=figures_of(visit))
+
+
+def _details(name: str, place: dict[str, Any], database: Bounded) -> dict[str, Any]:
+    schema, _, table = place.get("table", "").partition(".")
+    asked = {"adoption": name, "sink": place.get("sink"), "steps": STEPS}
+    return {
+        "statistics": database.rows(statement("dashboard/cutovers/native_table"), schema=schema, table=table),
+        "warnings": [line for (line,) in database.query(statement("cutover/warnings"), asked)],
+        "sessions": database.rows(statement("cutover/sessions"), **asked),
+        "log": database.rows(statement("cutover/read_log"), **asked),
+    }

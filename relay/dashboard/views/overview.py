@@ -1,0 +1,61 @@
+"""The first page: what needs attention, what waits where, and the last hours. All numbers are the stored figures."""
+
+from __future__ import annotations
+
+import time
+
+from starlette.responses import Response
+
+from relay.dashboard import lists
+from relay.dashboard.plots import plots
+from relay.dashboard.reading import Panel, Row
+from relay.dashboard.site import Visit
+from relay.errors import UsageError
+from relay.pace.standing import read_standings
+from relay.statements import statement
+from relay.telemetry.figures import ALL, UNKNOWN, Figures, SinkFigures, read_figures, read_points
+
+HOURS = ("1", "6", "24")
+LATE_S = 60.0
+"""A due message that has waited longer needs attention, as for `relay status --check`."""
+
+
+def overview(visit: Visit) -> Response:
+    hours, sink = visit.given.get("hours", "6"), visit.given.get("sink", ALL)
+    if hours not in HOURS:
+        raise UsageError(f"expected one of these for hours: {', '.join(HOURS)}")
+    figures, sinks = figures_of(visit), sinks_of(visit)
+    applied = {row["name"]: row for row in sinks.value or ()}
+    counted = {one.name: one for one in figures.value.reading.sinks} if figures.value else {}
+    # Only the default plots are kept for an outage: a URL may name any number of sinks.
+    kept = f"points {hours}" if sink == ALL else None
+    points = visit.panel(lambda database: read_points(database, sink, int(hours)), name=kept)
+    asked = {"window": lists.WINDOW, "rows": lists.ROWS}
+    destinations = visit.panel(
+        lambda database: database.rows(statement("dashboard/system/destinations"), **asked), name="destinations"
+    )
+    return visit.render(
+        "overview",
+        figures=figures,
+        sinks=sinks,
+        applied=applied,
+        rows=[counted.get(name) or SinkFigures(name=name) for name in {**applied, **counted}],
+        counted=counted,
+        paces=visit.panel(lambda database: read_standings(database, list(applied)), name="paces"),
+        destinations=destinations,
+        points=points,
+        plots=plots(points.value, time.time(), int(hours)) if points.value else [],
+        hours=hours,
+        all_hours=HOURS,
+        late=LATE_S,
+        unknown=UNKNOWN,
+    )
+
+
+def figures_of(visit: Visit) -> Panel[Figures | None]:
+    return visit.panel(read_figures, name="figures")
+
+
+def sinks_of(visit: Visit) -> Panel[list[Row]]:
+    """From the table, not from the figures: a pause shows at once, and also while nobody counts."""
+    return visit.panel(lambda database: database.rows(statement("dashboard/system/sinks")), name="sinks")

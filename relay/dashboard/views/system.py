@@ -1,0 +1,56 @@
+"""Relays and claims, routes, what holds vacuum back, and the audit log."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from starlette.responses import Response
+
+from relay.admin.status import RelayStatus, read_relays
+from relay.config.settings import Route, share_gaps
+from relay.dashboard import lists
+from relay.dashboard.reading import Panel, Reading, Row
+from relay.dashboard.site import Visit
+from relay.dashboard.views.overview import figures_of
+from relay.database.horizon import holders, read_horizon
+from relay.statements import statement
+
+ROWS = 200
+AUDIT_ROWS = 200
+"""Rows of the log on a page. A run has one for each of its transactions."""
+
+
+def relays(visit: Visit) -> Response:
+    return visit.render("relays", relays=relays_of(visit), claims=_rows(visit, "claims", primary=True), rows=ROWS)
+
+
+def relays_of(visit: Visit) -> Panel[list[RelayStatus]]:
+    """Only the primary knows whose session is alive."""
+    return visit.panel(read_relays, name="relays", primary=True)
+
+
+def routes(visit: Visit) -> Response:
+    found = _rows(visit, "routes")
+    shares = [Route(kind=row["kind"], sink=row["sink"], share=(row["lo"], row["hi"])) for row in found.value or ()]
+    return visit.render("routes", routes=found, gaps=share_gaps(shares), handovers=_rows(visit, "handovers"))
+
+
+def database(visit: Visit) -> Response:
+    horizon = visit.panel(read_horizon, name="horizon", primary=True)
+    standbys = {
+        name: Reading(pool, None, {}).panel(partial(holders, server=name))
+        for name, pool in visit.site.other_servers.items()
+    }
+    return visit.render("database", horizon=horizon, standbys=standbys, figures=figures_of(visit), rows=lists.ROWS)
+
+
+def audit(visit: Visit) -> Response:
+    asked = {"after": visit.given.get("after"), "window": AUDIT_ROWS}
+    return visit.render(
+        "audit", runs=visit.panel(lambda database: database.rows(statement("dashboard/lists/audit"), **asked))
+    )
+
+
+def _rows(visit: Visit, name: str, *, primary: bool = False) -> Panel[list[Row]]:
+    sql = statement(f"dashboard/system/{name}")
+    return visit.panel(lambda database: database.rows(sql, window=lists.WINDOW, rows=ROWS), name=name, primary=primary)

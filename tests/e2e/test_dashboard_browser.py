@@ -1,0 +1,203 @@
+"""The dashboard in Chromium. With DASHBOARD_SCREENSHOTS=FOLDER, a picture of each view is left there."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Locator, Page, expect
+
+from relay.config.load import load
+from relay.cutover import steps
+from relay.dashboard.actions.kinds import KINDS
+from relay.dashboard.app import PAGES
+from relay.database.connection import Database
+from tests.harness.cutover import TABLE
+from tests.harness.dashboard import ADOPTION, PASSWORD, Served, Stage, links
+from tests.servers.chromium import chromium
+
+pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
+
+PATIENCE_MS = 120_000
+FOCUS = """element => [element === document.activeElement ? getComputedStyle(element).outlineStyle : null,
+                       element.compareDocumentPosition(document.activeElement) === Node.DOCUMENT_POSITION_FOLLOWING]"""
+PHONE, DESK = {"width": 375, "height": 700}, {"width": 1280, "height": 800}
+VIOLATIONS = """axe.run({resultTypes: ["violations"], preload: false})
+                   .then(result => result.violations.map(one => [one.id, one.nodes[0].html]))"""
+INCIDENT = """
+insert into relay.figures_minutes
+select date_trunc('minute', now()) - n * interval '1 minute', '*', late * 900, 300 + late * 20, 0, late * 6,
+       case when late > 0 then 40 else 420 + 90 * sin(n / 50.0) end + 30 * random(), least(late, 1) * 25 * random(),
+       0.01 + late * 0.5, 0.08 + late * 3
+  from generate_series(2, 355) n, greatest(case when n > 40 then 75 - n else n * 3 - 86 end, 0) late;
+grant select on jobs to relay_viewer;
+insert into jobs (kind, payload) select 'SendReceipt', '[]' from generate_series(1, 7);
+"""
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with chromium() as running:
+        yield running
+
+
+@pytest.fixture
+def served(stage: Stage) -> Iterator[Served]:
+    stage.sql(f"{TABLE}; {INCIDENT}")
+    stage.dead(4, sink="orders", kind="order.paid", error="the record of # bytes is larger than the topic allows")
+    stage.fill()
+    stage.sql("update relay.outbox set created_at = now() - interval '7 minutes' where sink = 'orders'")
+    stage.store_figures()
+    with stage.serve(ADOPTION, masks='["**.number"]') as one:
+        with closing(Database(stage.url, brief=True)) as database:
+            steps.start(database, load(stage.folder / "relay.toml", {"RELAY_DATABASE_URL": stage.url}).adopt["jobs"])
+            steps.set_share(database, "jobs", 10, step="set")
+        yield one
+
+
+@contextmanager
+def tab(browser: Browser, served: Served, **options: Any) -> Iterator[Page]:
+    """At the sign-in page. Whatever the console reports, such as a violation of the content policy, is a failure."""
+    with browser.new_context(base_url=served.base, viewport=DESK, **options) as context:  # type: ignore[arg-type]
+        page = context.new_page()
+        page.set_default_timeout(PATIENCE_MS)
+        errors: list[str] = []
+        page.on("console", lambda line: errors.append(line.text) if line.type == "error" else None)
+        page.on("pageerror", lambda error: errors.append(str(error)))
+        page.goto("/")
+        yield page
+        # The page for a missing message has the status 404.
+        assert [error for error in errors if "404" not in error] == []
+
+
+def tab_to(page: Page, target: Locator) -> None:
+    """Press Tab until it has the focus, which must be visible."""
+    handle = target.first.element_handle()
+    for _ in range(40):
+        outline, is_behind = handle.evaluate(FOCUS)
+        if outline is not None:
+            assert outline == "solid"
+            return
+        page.keyboard.press("Shift+Tab" if is_behind else "Tab")
+    raise AssertionError(f"Tab does not reach {target}")
+
+
+def enter(page: Page, target: Locator, text: str = "") -> None:
+    """Go there by keyboard, type, and press Enter, which leads to another page."""
+    tab_to(page, target)
+    page.keyboard.type(text)
+    with page.expect_navigation():
+        page.keyboard.press("Enter")
+
+
+def sign_in(page: Page) -> None:
+    tab_to(page, page.get_by_label("Name"))
+    page.keyboard.type("olga")
+    enter(page, page.get_by_label("Password"), PASSWORD)
+
+
+def look(page: Page, name: str, axe: Axe) -> None:
+    """Both themes, and both widths. Only pictures are taken of all four pairs: axe is expensive."""
+    folder = os.environ.get("DASHBOARD_SCREENSHOTS")
+    looks = [("light", DESK), ("dark", PHONE), *([("dark", DESK), ("light", PHONE)] if folder else [])]
+    page.evaluate(axe.axe_script)
+    for theme, size in looks:
+        page.emulate_media(color_scheme="dark" if theme == "dark" else "light")
+        page.set_viewport_size(size)  # type: ignore[arg-type]
+        if folder:
+            page.screenshot(path=Path(folder, f"{name}-{theme}-{size['width']}.png"), full_page=True)
+        assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], f"{name} scrolls sideways"
+        found = page.evaluate(VIOLATIONS)
+        assert found == [], (name, theme)
+
+
+def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser, served: Served) -> None:
+    axe, olga = Axe(), served.user()
+    done = olga.count("send", sink="emails", state="later")
+    olga.confirm(done)
+    olga.wait(done)
+    olga.page("/cutovers")
+    views = {path: path for path in PAGES} | {
+        "/messages": "/messages?sink=orders",
+        "/messages/{id}": links(olga.page("/messages"), "/messages/")[0] + "&show=raw",
+        "/dead/{id}": links(olga.page("/dead"), "/dead/")[0] + "?show=text",
+        "/actions/{id}": olga.count("discard", kind="Send*"),
+        "/done": done,
+        "/refused": "/dead/999",
+    }
+    with tab(browser, served) as page:
+        look(page, "login", axe)
+        sign_in(page)
+        for name, path in views.items():
+            page.goto(path)
+            look(page, re.sub(r"\W+", "_", name).strip("_") or "overview", axe)
+
+
+STEPS = {
+    "requeue": ("Dead", "Requeue all that match"),
+    "discard": ("Dead", "Discard all that match"),
+    "send": ("Waiting", "Send all that match now"),
+    "cancel": ("Waiting", "Cancel all that match"),
+    "release": ("Keys and holds", "Release…"),
+    "end": ("Keys and holds", "End…"),
+    "pause": ("Overview", "Pause…"),
+    "resume": ("Overview", "Resume…"),
+}
+
+
+def act(page: Page, name: str) -> None:
+    menu, button = STEPS[name]
+    enter(page, page.get_by_role("navigation", name="Pages").get_by_role("link", name=menu))
+    if name == "requeue":
+        enter(page, page.get_by_label("Error contains"), "is full")
+        assert "error=is+full" in page.url
+    elif name == "send":
+        enter(page, page.get_by_role("link", name="later"))
+    tab_to(page, page.get_by_text("Skip to the content"))
+    page.keyboard.press("Enter")
+    enter(page, page.get_by_role("button", name=button))
+    tab_to(page, page.get_by_label("to confirm"))
+    page.keyboard.type(page.locator("label code").inner_text())
+    enter(page, page.get_by_label("Reason"), "by keyboard")
+
+
+def test_every_action_by_keyboard_alone(browser: Browser, served: Served, stage: Stage) -> None:
+    assert STEPS.keys() == KINDS.keys()
+    olga = served.user()
+    with tab(browser, served) as page:
+        sign_in(page)
+        for name in STEPS:
+            act(page, name)
+            olga.wait(page.url.removeprefix(served.base))
+        enter(page, page.get_by_role("button", name="Sign out"))
+        assert page.url.endswith("/login")
+    changed = dict(stage.sql("select command, changed from relay.audit where reason = 'by keyboard'"))
+    assert [changed[KINDS[name].command] for name in STEPS] == [3, 4, 3, 6, 1, 1, 1, 1]
+
+
+@pytest.mark.parametrize("scripts", [True, False], ids=["htmx", "no scripts"])
+def test_progress_follows_by_itself(browser: Browser, served: Served, stage: Stage, scripts: bool) -> None:
+    with tab(browser, served, java_script_enabled=scripts) as page:
+        page.get_by_label("Name").fill("olga")
+        page.get_by_label("Password").fill(PASSWORD)
+        page.get_by_role("button").click()
+        page.get_by_role("link", name="Dead", exact=True).click()
+        page.get_by_role("button", name="Discard all").click()
+        page.get_by_label("to confirm").fill("discard 7")
+        with stage.conn.transaction():
+            stage.sql("select from relay.dead for update")
+            page.get_by_role("button", name="Discard").click()
+            expect(page.get_by_role("progressbar")).to_be_visible(timeout=PATIENCE_MS)
+        expect(page.locator(".outcome")).to_have_text("7 done", timeout=PATIENCE_MS)
+        if scripts:
+            page.clock.install()
+            page.goto("/dead?refresh=1")
+            stage.dead(error="a new one")
+            page.clock.run_for(10_000)
+            expect(page.get_by_role("link", name="a new one")).to_be_visible(timeout=PATIENCE_MS)

@@ -1,0 +1,144 @@
+"""Actions: each does what its command does, only to what was counted, and can be resumed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import psycopg
+import pytest
+
+from relay.admin import dead
+from relay.dashboard.actions import kinds
+from tests.harness.dashboard import Stage, links, words
+from tests.servers.base import wait_until
+
+
+@contextmanager
+def locked(stage: Stage, id: int) -> Iterator[None]:
+    """A discard stops at this dead message until the block ends."""
+    with psycopg.connect(stage.url) as conn:
+        conn.execute("select from relay.dead where id = %s for update", [id])
+        yield
+
+
+def wait_for_the_lock(stage: Stage) -> int:
+    waiting = "select pid from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+    wait_until(lambda: stage.sql(waiting), timeout=100, what="the action meeting the lock")
+    return int(stage.sql(waiting)[0][0])
+
+
+@pytest.fixture
+def small(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Counts stop at 6, and a batch has 4 messages."""
+    monkeypatch.setattr(kinds, "MOST_COUNTED", 5)
+    monkeypatch.setattr(dead, "BATCH_MESSAGES", 4)
+
+
+def test_every_action_is_done_and_audited_in_the_user_s_name(stage: Stage) -> None:
+    stage.fill()
+    (one,) = stage.dead(kind="Other")
+    with stage.serve() as served:
+        olga = served.user()
+        assert "Requeue 3 dead messages finished" in olga.act("requeue", kind="Send*", error="is full")
+        assert stage.count("outbox where kind = 'SendReceipt'") == 3
+        assert "1 done" in olga.act("discard", id=one)
+        assert stage.count("dead") == 0
+        assert "3 done" in olga.act("send", sink="emails", state="later")
+        assert stage.count("outbox where sink = 'emails' and run_at is null") == 6
+        stage.sql("update relay.outbox set prior_tokens = array[gen_random_uuid()] where key = 'o-1'")
+        assert "4 done 1 stayed: the broker may have them" in olga.act("cancel", sink="orders", state="due")
+        assert stage.count("outbox where sink = 'orders'") == 3
+        olga.act("release", sink="orders")
+        assert stage.count("stuck_keys where retry_at is null") == 0
+        olga.act("pause", sink="orders")
+        assert "Sink orders was paused" in words(olga.page("/"))
+        olga.act("resume", sink="orders")
+        assert stage.count("sinks where paused_at is not null") == 0
+        olga.act("end", hold=1)
+        assert stage.count("holds") == 0
+        assert len(links(olga.page("/actions"), "/actions/")) == len(kinds.KINDS)
+        assert words(olga.page("/audit")).count(" olga on ") == len(kinds.KINDS)
+    audited = stage.sql("select command, os_user, role, reason from relay.audit")
+    role = f"operator_{stage.conn.info.dbname}"
+    assert sorted(audited) == sorted((kind.command, "olga", role, "a test") for kind in kinds.KINDS.values())
+    (filter,) = stage.sql("select filter from relay.audit order by id")[0]
+    assert filter == {"kind": "Send*", "error": "is full", "dashboard_action": 1}
+
+
+def test_nothing_changes_without_the_typed_confirmation_of_a_fresh_count(stage: Stage) -> None:
+    stage.dead(2)
+    with stage.serve() as served:
+        olga = served.user()
+        path = olga.count("discard")
+        for phrase in ("", "yes", "discard 3", "discard all", "requeue 2"):
+            assert "Type exactly: discard 2" in olga.post(f"{path}/confirm", phrase=phrase).text
+        pause = olga.count("pause", sink="orders")
+        assert "Give a reason" in olga.post(f"{pause}/confirm", phrase="pause orders", reason=" ").text
+        stage.sql("update relay.actions set counted_at = counted_at - interval '16 minutes'")
+        olga.post(f"{path}/confirm", phrase="discard 2")
+        assert "This count is too old" in olga.page(path)
+        for wrong in ({"action": "drop"}, {"action": "send", "sink": "a", "state": "due"}, {"action": "end"}):
+            assert olga.post("/actions", None, **wrong).status_code == 400
+        assert olga.get("/actions/99").status_code == 404
+    assert (stage.count("dead"), stage.count("audit")) == (2, 0)
+
+
+@pytest.mark.usefixtures("small")
+@pytest.mark.parametrize(("messages", "phrase"), [(5, "5"), (9, "all")])
+def test_what_came_after_the_count_is_left_alone(stage: Stage, messages: int, phrase: str) -> None:
+    live = "insert into relay.outbox (kind, payload) select 'Send', '1' from generate_series(1, %s)"
+    stage.sql(live, messages)
+    stage.dead(messages)
+    block = "insert into relay.stuck_keys (sink, key_hash, key, upto) values ('orders', 1, %s, 0)"
+    stage.sql(block, "before")
+    with stage.serve() as served:
+        olga = served.user()
+        paths = [olga.count("discard"), olga.count("cancel", sink="emails", state="due")]
+        assert all(f" {phrase}</code>" in olga.page(path) for path in paths)
+        paths.append(olga.count("release", sink="orders"))
+        # It is older than all that were counted, but dies later.
+        stage.sql("update relay.dead set id = 1 where id = %s", *stage.dead())
+        stage.sql(live, 1)
+        stage.sql(block, "after")
+        for path in paths:
+            olga.confirm(path)
+            olga.wait(path)
+        stage.dead()
+        olga.post(f"{paths[0]}/confirm", phrase=f"discard {phrase}")
+        olga.post(f"{paths[0]}/resume")
+        assert f" {messages} done" in olga.wait(paths[0]), "a form that is sent twice does nothing"
+    assert (stage.count("dead"), stage.count("outbox")) == (2, 1)
+    assert stage.sql("select key from relay.stuck_keys where retry_at is null") == [("after",)]
+
+
+@pytest.mark.usefixtures("small")
+def test_an_action_is_stopped_fails_and_is_resumed_after_a_restart(stage: Stage) -> None:
+    ids = stage.dead(20)
+    with stage.serve() as served:
+        olga = served.user()
+        path = olga.count("discard")
+        with locked(stage, ids[4]):
+            olga.confirm(path)
+            wait_for_the_lock(stage)
+            assert "running" in (said := words(olga.page(path)))
+            assert " 4 done" in said
+            olga.post(f"{path}/stop")
+        wait_until(lambda: " 8 done" in words(olga.page(path)), timeout=100, interval=0.1)
+        assert "Stopped by olga" in olga.wait(path, "stopped")
+        with locked(stage, ids[12]):
+            olga.post(f"{path}/resume")
+            stage.sql("select pg_terminate_backend(%s)", wait_for_the_lock(stage))
+            assert "12 done The database is unavailable" in olga.wait(path, "stopped")
+    assert stage.count("dead") == 8
+    (later,) = stage.dead()
+    # What a dashboard leaves that is killed.
+    stage.sql("update relay.actions set runner = gen_random_uuid(), error = null, changed_at = now() - interval '1h'")
+    with stage.serve() as served:
+        root = served.user("root")
+        assert "It is safe to resume it" in root.wait(path, "interrupted")
+        root.post(f"{path}/resume")
+        assert "20 done" in root.wait(path)
+    assert stage.sql("select id from relay.dead") == [(later,)]
+    by_user = "select os_user, sum(changed) from relay.audit group by 1 order by 1"
+    assert stage.sql(by_user) == [("olga", 12), ("root", 8)]

@@ -1,0 +1,220 @@
+"""What the pages say: of a system at work, of a database that is away or slow, and through a standby."""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from relay.config.load import load
+from relay.cutover import steps
+from relay.dashboard import lists
+from relay.dashboard.app import PAGES
+from relay.database.connection import Database
+from tests.harness.cutover import TABLE
+from tests.harness.dashboard import ADOPTION, Client, Stage, links, next_page, staged, words
+from tests.servers.base import wait_until
+from tests.servers.postgres import every_postgres
+from tests.servers.proxy import FaultProxy
+from tests.servers.standby import Pair
+
+LISTS = [path for path in PAGES if "{" not in path]
+
+
+def ids_on_all_pages(client: Client, first: str) -> list[int]:
+    path: str | None = first
+    found: list[int] = []
+    while path:
+        page = client.page(path)
+        found += map(int, re.findall(r'href="/(?:dead|messages)/(\d+)', page))
+        path = next_page(page)
+    return found
+
+
+@every_postgres
+def test_every_page_says_what_is_there(stage: Stage) -> None:
+    with stage.serve() as served:
+        vera = served.user("vera")
+        assert "There are no figures yet" in "".join(map(vera.page, LISTS))
+        stage.fill()
+        stage.sql("update relay.routes set hi = 30 where sink = 'emails'")
+        expected = {
+            "/": ["Dead messages: 3", "Keys that wait for an operator: 1", "refunds orders", "no such topic", "as of"],
+            "/messages?sink=orders": ["due 5", "behind a key 2", "order.created o-1 due", "Index: outbox_ready"],
+            "/messages?sink=orders&state=keys&key=blocked": ["order.paid blocked keys", "Index: outbox_waiting"],
+            "/messages?state=later": ["SendReminder later 0", "in 24 h", "Index: outbox_scheduled"],
+            "/dead": ["3 emails SendReceipt mailbox … is full", "mailbox 1003 is full", "Index: dead_pkey"],
+            "/messages?sink=unrouted": ["No such message waits"],
+            "/dead?sink=orders": ["No such message is dead", "Index: dead_by_sink"],
+            "/keys": ["blocked orders 2", "when released its message is dead", "kind SendNewsletter"],
+            "/relays": ["web-1:7:ab 0.1.0", "emails, orders", "emails web-1:7:ab 1"],
+            "/routes": ["Send* emails 30 %", "leave buckets out: [30, 100]"],
+            "/database": ["grant pg_read_all_stats", "forgotten report", "Connections"],
+        }
+        with psycopg.connect(stage.url, application_name="forgotten report") as holder:
+            holder.execute("select pg_current_xact_id()")
+            for path, parts in expected.items():
+                said = words(vera.page(path))
+                assert [part for part in parts if part not in said] == [], said
+        stage.sql("delete from relay.dead; update relay.figures set read_at = read_at - interval '10 minutes'")
+        assert "Dead messages: 3" in (said := words(vera.page("/"))), "it counts nothing itself"
+        assert re.search(r"The figures are 1\d min old", said)
+        for path in ("/dead/x", "/dead?expired=x", "/messages?state=x", "/messages/1", "/?hours=9", "/dead?kind=%00"):
+            assert vera.get(path).status_code == 400, path
+        assert [vera.get(path).status_code for path in ("/dead/1", "/messages/1?place=(9,9)")] == [404, 404]
+
+
+def test_pages_have_each_match_once_across_windows(stage: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lists, "WINDOW", 7)
+    monkeypatch.setattr(lists, "WIDER", 1)
+    monkeypatch.setattr(lists, "ROWS", 3)
+    for columns, values in (
+        ("key", "n"),
+        ("run_at", "now() + interval '1 day' * (1 + n / 20)"),
+        ("key", "nullif(n % 4, 0)"),
+    ):
+        stage.sql(
+            f"insert into relay.outbox (kind, payload, {columns}) select"
+            f" case when n % 10 in (0, 1) then 'order.rare' else 'order.x' end, '1', {values}"
+            " from generate_series(1, 30) n"
+        )
+    stage.sql("update relay.outbox set run_at = 'infinity' where id > 60")
+    for sink in ("emails", "orders", "emails"):
+        stage.dead(9, sink=sink)
+        stage.dead(2, sink=sink, kind="order.rare")
+    stage.sql(
+        "insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at)"
+        " select 'orders', n % 3, 'key-' || n, 0, case when n % 4 > 0 then now() end from generate_series(1, 30) n"
+    )
+    with stage.serve() as served:
+        vera = served.user("vera")
+        for path, source in (
+            *(
+                (f"/messages?sink=orders&state={one}", f"messages where state = '{one}'")
+                for one in ("due", "later", "keys")
+            ),
+            ("/dead?", "dead where true"),
+            ("/dead?sink=emails", "dead where sink = 'emails'"),
+        ):
+            for kind, like in (("", "%"), ("*.rare", "%.rare")):
+                expected = [
+                    id for (id,) in stage.sql(f"select id from relay.{source} and kind like %s order by 1", like)
+                ]
+                assert expected
+                assert sorted(ids_on_all_pages(vera, f"{path}&kind={kind}")) == expected, (path, kind)
+        assert "0 found in 7 rows. There are more rows. Search further" in words(vera.page("/dead?kind=none"))
+        keys: list[str] = []
+        following: str | None = "/keys"
+        while following:
+            page = vera.page(following)
+            keys, following = keys + re.findall(r">key-(\d+)<", page), next_page(page)
+        assert sorted(map(int, keys)) == list(range(4, 31, 4))
+
+
+def test_a_group_leads_to_its_messages(stage: Stage) -> None:
+    full = stage.dead(12, error="#: mailbox of user # is full (HTTP 507)")
+    gone = stage.dead(2, error="#: mailbox of user # is gone (HTTP 410)")
+    star = stage.dead(1, kind="*", error="mailbox")
+    with stage.serve() as served:
+        vera = served.user("vera")
+        groups = [link for link in links(vera.page("/dead"), "/dead?") if "error=" in link]
+        assert [sorted(ids_on_all_pages(vera, link)) for link in groups] == [full, gone, star]
+
+
+def test_both_sides_of_a_cut_over(stage: Stage) -> None:
+    stage.sql(TABLE + "; insert into jobs (kind, payload) select 'Send', '[]' from generate_series(1, 7)")
+    stage.fill()
+    with stage.serve(ADOPTION) as served:
+        with closing(Database(stage.url, brief=True)) as database:
+            steps.start(database, load(stage.folder / "relay.toml", {"RELAY_DATABASE_URL": stage.url}).adopt["jobs"])
+            steps.set_share(database, "jobs", 10, step="set")
+        vera = served.user("vera")
+        wait_until(lambda: "Jobs could not be counted" in vera.page("/cutovers"), timeout=100, interval=0.1)
+    stage.sql("grant select on jobs to relay_viewer")
+    with stage.serve(ADOPTION) as served:
+        vera = served.user("vera")
+        wait_until(lambda: "Jobs are being counted" not in vera.page("/cutovers"), timeout=100, interval=0.1)
+        said = words(vera.page("/cutovers"))
+    for part in (
+        "jobs relays take 10 %",
+        "Native: public.jobs table due 7",
+        "Relay: sink emails",
+        "later 3",
+        "set 10 %",
+    ):
+        assert part in said
+    assert "no relay runs this adoption" in said
+
+
+def test_while_the_database_is_away_pages_say_so_and_keep_the_last_figures(stage: Stage) -> None:
+    stage.fill()
+    with FaultProxy.before(stage.url) as proxy:
+        urls = {
+            f"{key}url": stage.url_of(role, proxy.url(stage.url))
+            for key, role in (("", "viewer"), ("operator_", "operator"))
+        }
+        with stage.serve("", **urls) as served:
+            served.user().page("/")
+            proxy.refuse()
+            proxy.cut()
+            olga = served.user()
+            for path in [*LISTS, "/dead/1", "/actions/1"]:
+                response = olga.get(path)
+                assert response.status_code == 200
+                assert "The database is unavailable" in response.text, path
+            said = words(olga.get("/").text)
+            assert "Shown is what was read at" in said
+            assert "Dead messages: 3" in said
+            assert olga.post("/actions", action="discard").status_code == 503
+            proxy.resume()
+            olga.page("/")
+
+
+def test_a_connection_that_ended_while_idle_costs_no_page(stage: Stage) -> None:
+    with stage.serve() as served:
+        vera = served.user("vera")
+        vera.page("/routes")
+        ended = stage.sql(
+            "select pg_terminate_backend(pid, 60000) from pg_stat_activity"
+            " where datname = current_database() and application_name = 'relay dashboard'"
+        )
+        assert ended == [(True,)]
+        vera.page("/routes")
+
+
+def test_a_panel_that_reaches_the_time_out_says_so_and_the_others_work(stage: Stage) -> None:
+    stage.fill()
+    with stage.serve(timeout=None) as served, psycopg.connect(stage.url) as locker:
+        assert served.server.site.own.timeout == 2
+        locker.execute("lock table relay.stuck_keys")
+        vera = served.user("vera")
+
+        def only_the_keys_fail() -> bool:
+            said = words(vera.get("/keys").text)
+            return said.count("did not answer in time: canceling statement") == 1 and "wrong template" in said
+
+        # On an overloaded machine, any statement can take two seconds.
+        wait_until(only_the_keys_fail, timeout=100)
+
+
+def test_lists_come_from_the_standby_and_from_the_primary_when_it_is_away(pair: Pair, tmp_path: Path) -> None:
+    with staged(pair.primary, tmp_path) as stage, FaultProxy.before(pair.standby) as proxy:
+        stage.fill()
+        stage.sql("update relay.relays set backend_pid = pg_backend_pid()")
+        pair.catch_up()
+        standbys = f'[database]\nstandbys = ["{pair.standby}"]'
+        with stage.serve(standbys, standby_url=stage.url_of("viewer", proxy.url(pair.standby))) as served:
+            olga = served.user()
+            assert all("from the standby" in olga.page(path) for path in ("/", "/dead", "/messages", "/keys", "/audit"))
+            assert "No relay runs" not in olga.page("/relays")
+            with psycopg.connect(pair.standby, application_name="slow report") as holder:
+                holder.execute("set transaction isolation level repeatable read; select from relay.sinks")
+                assert "slow report" in words(olga.page("/database")).partition("On the standby")[2]
+            assert "3 done" in olga.act("requeue")
+            proxy.refuse()
+            proxy.cut()
+            assert "The primary is read instead of the standby" in (said := words(olga.page("/dead")))
+            assert "No such message is dead" in said

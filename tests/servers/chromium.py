@@ -1,0 +1,33 @@
+"""Headless Chromium: that of this machine, else Debian's."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from playwright.sync_api import Browser, sync_playwright
+
+from tests.servers.packages import apt_install
+
+NAMES = ("chromium", "chromium-browser", "google-chrome")
+
+
+@contextmanager
+def chromium() -> Iterator[Browser]:
+    """Run it for the length of a `with` block. Playwright's event loop occupies the thread meanwhile.
+
+    Raises:
+        ServerUnavailable: it is neither there nor installable.
+    """
+    if not any(map(shutil.which, NAMES)):
+        apt_install("chromium", "fonts-dejavu-core")
+    program = next(filter(None, map(shutil.which, NAMES)))
+    with sync_playwright() as playwright:
+        # Chromium refuses its sandbox to root.
+        browser = playwright.chromium.launch(executable_path=program, chromium_sandbox=os.geteuid() != 0)
+        try:
+            yield browser
+        finally:
+            browser.close()

@@ -1,0 +1,124 @@
+"""The dashboard's parts that need no server."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
+
+from relay.config.effective import load_effective
+from relay.config.load import load, load_usable
+from relay.config.on_call.dashboard import runs_with_relay
+from relay.dashboard.formats import FOLDER, HTMX, HTMX_INTEGRITY
+from relay.dashboard.masks import indented, masked, rests_at
+from relay.dashboard.plots import plots
+from relay.dashboard.server import Server
+from relay.errors import ConfigError, UsageError
+from relay.telemetry.figures import Point
+from tests.unit.configured import write
+
+DATABASE = {"RELAY_DATABASE_URL": "postgresql://db/app"}
+
+
+def test_htmx_is_the_file_of_its_package() -> None:
+    digest = hashlib.sha384((FOLDER / "static" / HTMX).read_bytes()).digest()
+    assert f"sha384-{base64.b64encode(digest).decode()}" == HTMX_INTEGRITY
+    assert "Zero-Clause BSD" in (FOLDER / "static" / "htmx-LICENSE.txt").read_text()
+
+
+def test_no_template_switches_escaping_off_or_has_inline_code() -> None:
+    for template in (FOLDER / "templates").iterdir():
+        text = template.read_text().replace('<script defer src="/static/', "")
+        assert [
+            word for word in ("safe }}", "|safe", "autoescape", "<script", " style=", "hx-on") if word in text
+        ] == []
+
+
+@pytest.mark.parametrize(
+    ("path", "text", "expected"),
+    [
+        ("payload.a.b", '{"a": {"b":  1.50, "c": 1.50}, "b": 2}', '{"a": {"b":  "***", "c": 1.50}, "b": 2}'),
+        (
+            "payload.a",
+            '{"a":1,"\\u0061":[{"x":"]"}],"A":"\\"","b":"a"}',
+            '{"a":"***","\\u0061":"***","A":"***","b":"a"}',
+        ),
+        ("payload.1", "[[1,2],[3],4]", '[[1,2],"***",4]'),
+        ("payload.*.pin", '[{"pin":1},{},[],{"pin":{}},"pin"]', '[{"pin":"***"},{},[],{"pin":"***"},"pin"]'),
+        ("**.pin", '{"a":[{"pin":1}],"pin":2}', '{"a":[{"pin":"***"}],"pin":"***"}'),
+        ("payload", ' {"a":1} ', ' "***" '),
+        ("headers.a", '{"a":1}', '{"a":1}'),
+        ("payload.a", '{"a":"cut off in the sec', '{"a":"***"'),
+        ("payload.a", '{"a":{"b":["cut off\\', '{"a":"***"'),
+        ("**.a", "[" * 50_000 + '{"a":1}', "[" * 50_000 + '{"a":"***"}'),
+    ],
+    ids=range(10),
+)
+def test_a_mask_changes_only_what_its_path_names(path: str, text: str, expected: str) -> None:
+    assert masked(text.encode(), rests_at("payload", [path])) == expected.encode()
+
+
+NAMES = st.sampled_from(["pin", "a", '"', "}", ",", ""])
+VALUES = st.recursive(
+    st.none() | st.integers() | st.text('"\\{}[]:,é ', max_size=4),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(NAMES, inner, max_size=3),
+    max_leaves=12,
+)
+
+
+def without_pins(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: "***" if name == "pin" else without_pins(inner) for name, inner in value.items()}
+    return [without_pins(inner) for inner in value] if isinstance(value, list) else value
+
+
+@given(VALUES)
+@settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
+def test_masks_and_indentation_agree_with_a_parser(value: Any) -> None:
+    text = json.dumps(value).encode()
+    assert masked(text, rests_at("payload", ["**.pin"])) == json.dumps(without_pins(value)).encode()
+    assert indented(text) == json.dumps(value, indent=2).encode()
+
+
+def test_a_plot_is_broken_where_nobody_counted() -> None:
+    points = [Point(at, 0, 0, 0, 0, rate, 0, None, None) for at, rate in ((0, 0), (60, 100), (3600, 170))]
+    rates, latency, *_ = plots(points, 3600, 1)
+    assert (rates.top, rates.times) == ("200", ["00:00", "00:30", "01:00"])
+    assert rates.lines[0] == ("delivered", "M0.0 100.0h0L16.7 50.0M1000.0 15.0h0", "170", "170")
+    assert latency.lines[0].path == ""
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ('users.a.password = "tiny"', "dashboard.users.a.password: expected a string of at least 12"),
+        ('users.a.pasword = "tiny but mistyped"', 'the nearest is "password"'),
+        ('proxy_header = "X-User"', "only with proxy_secret"),
+        ('masks = ["card.number"]', "begins with payload"),
+        ('address = "8090"', "HOST:PORT"),
+        ('hosts = ["https://relay.example.com"]', "without scheme"),
+    ],
+)
+def test_a_wrong_key_is_named(text: str, said: str, tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match=said) as raised:
+        load(write(tmp_path, f"[dashboard]\n{text}"), DATABASE)
+    assert "tiny" not in str(raised.value)
+
+
+def test_without_a_user_it_does_not_start(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match="expected a user who can sign in"):
+        Server(load(write(tmp_path, '[dashboard.users.a]\nrole = "operator"'), DATABASE))
+
+
+def test_its_secrets_are_neither_needed_by_a_relay_nor_shown(tmp_path: Path) -> None:
+    file = write(tmp_path, '[dashboard]\noperator_url = "postgresql://o:hush@db"\nusers.a.password = "${WORD}"')
+    assert not runs_with_relay(load_usable(file, DATABASE).sources)
+    shown = load_effective(file, {**DATABASE, "WORD": "hush hush hush", "RELAY_DASHBOARD_SECRET": "hush" * 8})
+    assert "hush" not in str(shown)
+    assert ("dashboard.address", "127.0.0.1:8090", "default") in shown
