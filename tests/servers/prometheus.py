@@ -17,13 +17,14 @@ from tests.servers.base import LOCALHOST, free_port, run_server
 from tests.servers.debian import debian_root, loaded
 
 
-def _program(name: str) -> list[str]:
+def program(name: str) -> list[str]:
+    """How to run `prometheus` or `promtool`."""
     return loaded(debian_root("trixie", "prometheus", "promtool"), f"/usr/bin/{name}")
 
 
 def promtool(*arguments: str, given: str = "") -> tuple[int, str]:
     """Its exit code, and all that it says."""
-    done = subprocess.run([*_program("promtool"), *arguments], input=given, capture_output=True, text=True, check=False)
+    done = subprocess.run([*program("promtool"), *arguments], input=given, capture_output=True, text=True, check=False)
     return done.returncode, done.stdout + done.stderr
 
 
@@ -73,7 +74,7 @@ def run_prometheus(rules: str, ports: Sequence[int], every: str) -> Iterator[Pro
         (folder / "rules.yml").write_text(rules)
         (folder / "prometheus.yml").write_text(json.dumps(configuration))
         argv = [
-            *_program("prometheus"),
+            *program("prometheus"),
             f"--config.file={folder}/prometheus.yml",
             f"--storage.tsdb.path={folder}/data",
             f"--web.listen-address={LOCALHOST}:{prometheus.port}",
