@@ -72,7 +72,10 @@ def search(
     Args:
         further: read wide windows for `SEARCH_S`, not only one narrow window.
     """
-    sql, window = _over(name, asked.get("index", name)), WINDOW * (WIDER if further else 1)
+    index = asked.get("index", name)
+    sql, window = _over(name, index), WINDOW * (WIDER if further else 1)
+    if index == INDEXES["held"]:
+        window //= 2  # the state of each parked message costs a look-up of its key
     found: list[Row] = []
     looked, end = 0, time.monotonic() + SEARCH_S
     while True:
