@@ -1,4 +1,5 @@
 -- Grants that no role needs: anything on a table for everybody; more than inserts by column for a writer that is no worker;
+-- payloads or any change for the dashboard's viewer;
 -- creating objects in the schema; for everybody, running a function with the owner's rights. Owners are not listed.
 with schema as (
   select oid, nspowner, nspacl from pg_namespace where nspname = 'relay'
@@ -12,7 +13,9 @@ with schema as (
    cross join aclexplode(c.relacl) a
    where a.grantee <> c.relowner and c.relkind <> 'S'
      and (a.grantee = 0 or a.grantee in (select oid from writers)
-                           and c.relname in ('outbox', 'dead', 'claims', 'sinks', 'routes', 'history_batches'))
+                           and c.relname in ('outbox', 'dead', 'claims', 'sinks', 'routes', 'history_batches')
+          or a.grantee = to_regrole('relay_viewer')
+             and (a.privilege_type <> 'SELECT' or c.relname in ('outbox', 'dead', 'messages', 'history_batches')))
   union all
   select 'schema relay', a.grantee, a.privilege_type
     from schema cross join aclexplode(schema.nspacl) a

@@ -1,4 +1,4 @@
--- What writing and delivering need, and who lacks it: a group role, a login role that is its member (with NOINHERIT), or the
+-- What writers, relays and the dashboard need, and who lacks it: a group role, a login role that is its member (with NOINHERIT), or the
 -- connected role, which relays use. If a group role lacks something, its members are not listed.
 with tables as (
   select c.oid, c.relname, c.relkind from pg_class c where c.relnamespace = to_regnamespace('relay')
@@ -8,7 +8,7 @@ with tables as (
          ('relay_worker', 'set_identities'), ('relay_worker', 'matches'), ('relay_worker', 'withdraw')
 ), roles as (
   select r.oid, r.rolname, g.name as acts_as, r.rolname = g.name as is_group
-    from (values ('relay_writer'), ('relay_worker')) g (name)
+    from (values ('relay_writer'), ('relay_worker'), ('relay_viewer'), ('relay_operator')) g (name)
     join pg_roles r on r.rolname = g.name
                     or r.rolname = current_user and g.name = 'relay_worker'
                     or r.rolcanlogin and pg_has_role(r.oid, to_regrole(g.name), 'member')
@@ -21,7 +21,8 @@ with tables as (
          select 'usage on schema relay' where not has_schema_privilege(r.oid, to_regnamespace('relay'), 'usage')
          union all
          select 'usage on relay.outbox_id_seq' from tables t
-          where case when t.relname = 'outbox_id_seq' then not has_sequence_privilege(r.oid, t.oid, 'usage') end
+          where r.acts_as in ('relay_writer', 'relay_worker')
+            and case when t.relname = 'outbox_id_seq' then not has_sequence_privilege(r.oid, t.oid, 'usage') end
          union all
          select format('execute on relay.%I', p.proname) from needs n join pg_proc p on p.proname = n.name
           where n.needed_by = r.acts_as and p.pronamespace = to_regnamespace('relay')
@@ -38,7 +39,16 @@ with tables as (
           where r.acts_as = 'relay_worker' and t.relkind in ('r', 'p', 'v')
             and (privilege = 'select' or t.relkind <> 'v' and t.relname not in ('migrations', 'audit'))
             and t.oid not in (select inhrelid from pg_inherits)
-            and not has_table_privilege(r.oid, t.oid, privilege)) l (what)
+            and not has_table_privilege(r.oid, t.oid, privilege)
+         union all
+         select format('select on relay.%I', t.relname) from tables t
+          where r.acts_as in ('relay_viewer', 'relay_operator')
+            and t.relname in ('migrations', 'sinks', 'claims', 'figures', 'messages', 'dead')
+            and not has_any_column_privilege(r.oid, t.oid, 'select')
+         union all
+         select format('delete on relay.%I', t.relname) from tables t
+          where r.acts_as = 'relay_operator' and t.relname in ('outbox', 'dead')
+            and not has_table_privilege(r.oid, t.oid, 'delete')) l (what)
 )
 select format('role %I lacks %s%s', rolname, array_to_string((array_agg(what))[:3], ', '),
               case when count(*) > 3 then format(' and %s more', count(*) - 3) end),
