@@ -37,7 +37,7 @@ begin
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
     grant usage on schema relay to relay_worker;
     for v_table, v_rights in
-      select c.oid::regclass, case when c.relkind <> 'v' and c.relname not in ('migrations', 'audit')
+      select c.oid::regclass, case when c.relkind <> 'v' and c.relname not in ('migrations', 'audit', 'actions')
                                    then 'select, insert, update, delete'
                                    else 'select' end
         from pg_catalog.pg_class c

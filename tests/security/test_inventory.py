@@ -124,6 +124,8 @@ def test_who_may_do_what_to_tables(world: World) -> None:
         *(("audit", name, "relay_worker", "INSERT") for name in audited),
     }
     assert {row[2] for row in rows if row[0] == "audit"} == {"SELECT"}, "nobody rewrites the audit log"
+    of_actions = {row[2] for row in rows if row[:2] == ("actions", "relay_worker")}
+    assert of_actions == {"SELECT"}, "else an operator resumes what a worker chose"
 
 
 def test_a_viewer_only_reads_and_an_operator_changes_little(world: World) -> None:
