@@ -47,6 +47,9 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
         return [mask_wrong(names, inner) for inner in value]
     if "client" in names and not isinstance(value, bool) and not _FILE_NAME.search(names[-1]):
         return MASK
+    # Such as: olga = "her password".
+    if names[:2] == ["dashboard", "users"] and names[3:] not in (["role"], ["payloads"]):
+        return MASK
     if not isinstance(value, str):
         return value
     url = bool(names) and names[-1].endswith(("url", "standbys"))

@@ -29,7 +29,8 @@ class _Level:
 
 def rests_at(root: str, paths: Iterable[str]) -> Rests:
     """What the paths say about `payload` or `headers`; empty: nothing there is masked."""
-    return _step(frozenset(tuple(path.casefold().split(".")) for path in paths), root)
+    # "card.**" also stands for "card" itself, which may be a string.
+    return _step(frozenset(tuple(re.sub(r"(\.\*\*)+$", "", path).casefold().split(".")) for path in paths), root)
 
 
 def masked(text: bytes, rests: Rests, encoding: str = "utf-8") -> bytes:
@@ -70,7 +71,7 @@ def _spans(text: bytes, rests: Rests, encoding: str) -> Iterator[tuple[int, int]
                 level.index += 1
                 rests = _step(level.rests, str(level.index))
         elif expects_name:
-            rests, expects_name = _step(levels[-1].rests, _name(token, encoding)), False
+            rests, expects_name = _step_by_name(levels[-1].rests, _name(token, encoding)), False
         elif token == b":":
             continue
         elif () in rests:
@@ -98,6 +99,14 @@ def _name(token: bytes, encoding: str) -> str:
         return str(json.loads(token.decode(encoding, errors="replace"))).casefold()
     except ValueError:
         return ""  # The text was cut off in this name, so no value follows.
+
+
+def _step_by_name(rests: Rests, name: str) -> Rests:
+    """A path cannot tell the one name `a.b` from `b` inside `a`, so it masks both."""
+    whole = _step(rests, name)
+    for part in name.split("."):
+        rests = rests if () in rests else _step(rests, part)
+    return whole | rests
 
 
 def _step(rests: Rests, name: str) -> Rests:

@@ -57,8 +57,14 @@ def test_no_template_switches_escaping_off_or_has_inline_code() -> None:
         ("payload.a", '{"a":"cut off in the sec', '{"a":"***"'),
         ("payload.a", '{"a":{"b":["cut off\\', '{"a":"***"'),
         ("**.a", "[" * 50_000 + '{"a":1}', "[" * 50_000 + '{"a":"***"}'),
+        (
+            "payload.user.pin",
+            '{"user.pin":1,"user":{"pin":2},"user.id":3}',
+            '{"user.pin":"***","user":{"pin":"***"},"user.id":3}',
+        ),
+        ("payload.card.**", '{"card":"4111","a":1}', '{"card":"***","a":1}'),
     ],
-    ids=range(10),
+    ids=range(12),
 )
 def test_a_mask_changes_only_what_its_path_names(path: str, text: str, expected: str) -> None:
     assert masked(text.encode(), rests_at("payload", [path])) == expected.encode()
@@ -99,6 +105,8 @@ def test_a_plot_is_broken_where_nobody_counted() -> None:
     [
         ('users.a.password = "tiny"', "dashboard.users.a.password: expected a string of at least 12"),
         ('users.a.pasword = "tiny but mistyped"', 'the nearest is "password"'),
+        ('users.a = "tiny"', "dashboard.users.a: expected a table"),
+        ('users = ["a:tiny"]', "dashboard.users: expected a table"),
         ('proxy_header = "X-User"', "only with proxy_secret"),
         ('masks = ["card.number"]', "begins with payload"),
         ('address = "8090"', "HOST:PORT"),
