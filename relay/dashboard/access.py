@@ -21,7 +21,6 @@ SESSION_S: Final = 12 * 3600
 GUESSES: Final = 5
 GUESSES_S: Final = 60.0
 """One address may try so many wrong passwords for one name in this time."""
-MOST_GUESSERS: Final = 10_000
 PROXY_SECRET: Final = "X-Relay-Proxy-Secret"  # noqa: S105  (the name of a header)
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
@@ -54,7 +53,7 @@ class Access:
     def person(self, request: Request) -> Person | None:
         """By the trusted proxy's header, else by the cookie; None: a stranger."""
         settings, session = self._settings, request.session
-        if settings.proxy_header and _same(request.headers.get(PROXY_SECRET, ""), settings.proxy_secret):
+        if settings.proxy_header and self._is_from_proxy(request):
             # A proxy that adds its header beside the client's would let the client choose.
             names = request.headers.getlist(settings.proxy_header)
             name = names[0] if len(names) == 1 else ""
@@ -68,6 +67,13 @@ class Access:
             return None
         return Person(name, user.role == "operator" and settings.operator_url is not None, user.payloads)
 
+    def address(self, request: Request) -> str:
+        """Of the client. Behind a proxy all clients have the proxy's, and one of them could lock all others out."""
+        if self._is_from_proxy(request) and (forwarded := request.headers.getlist("x-forwarded-for")):
+            # The proxy adds the last entry. The client may have sent the others.
+            return forwarded[-1].rpartition(",")[2].strip()[:100]
+        return request.client.host if request.client else ""
+
     def must_wait(self, address: str, name: str) -> bool:
         """Whether this address has guessed this name's password too often."""
         return len(self._recent_guesses(address, name)) >= GUESSES
@@ -78,7 +84,8 @@ class Access:
         if not _same(password, user.password if user else None) or user is None:
             self._guesses[address, name[:200]] = [*self._recent_guesses(address, name), time.monotonic()]
             self._guesses.move_to_end((address, name[:200]))
-            if len(self._guesses) > MOST_GUESSERS:
+            # By age, not by number: else guesses of other names would push a count out.
+            while self._guesses and not self._recent_guesses(*next(iter(self._guesses))):
                 self._guesses.popitem(last=False)
             return False
         # With a new token: whoever planted the stranger's cookie knows the old one.
@@ -86,6 +93,9 @@ class Access:
         request.session.update(user=name, proof=self._proof(user), until=time.time() + SESSION_S)
         token_of(request)
         return True
+
+    def _is_from_proxy(self, request: Request) -> bool:
+        return _same(request.headers.get(PROXY_SECRET, ""), self._settings.proxy_secret)
 
     def _recent_guesses(self, address: str, name: str) -> list[float]:
         return [at for at in self._guesses.get((address, name[:200]), ()) if at > time.monotonic() - GUESSES_S]

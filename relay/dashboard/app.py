@@ -30,6 +30,8 @@ log = structlog.get_logger("relay")
 View = Callable[[Visit], Response]
 LONGEST_FORM: Final = 64 * 1024
 """Bytes."""
+LONGEST_VALUE: Final = 4000
+"""Characters. An error may quote a value, and the search for passwords in an error takes quadratic time."""
 
 PAGES: Final[dict[str, View]] = {
     "/": overview.overview,
@@ -125,7 +127,7 @@ async def _given(request: Request) -> dict[str, str] | None:
         except ClientDisconnect:
             return None
     given = dict(parse_qsl(text.decode(errors="replace")))
-    return None if any("\0" in value for value in given.values()) else given
+    return None if any("\0" in value or len(value) > LONGEST_VALUE for value in given.values()) else given
 
 
 def _to_login(request: Request) -> Response:
@@ -143,7 +145,7 @@ def _login(visit: Visit) -> Response:
     target = target if re.fullmatch(r"/(?![/\\])[!-~]*", target) else "/"
     if request.method != "POST":
         return visit.render("login", next=target, problem=None)
-    address, name = request.client.host if request.client else "", visit.given.get("name", "")
+    address, name = access.address(request), visit.given.get("name", "")
     if access.must_wait(address, name):
         return visit.render("login", 429, next=target, problem="Too many wrong passwords. Wait a minute.")
     if not access.sign_in(request, address, name, visit.given.get("password", "")):

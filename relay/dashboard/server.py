@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from typing import Self
 
 import structlog
 import uvicorn
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from relay.config.on_call.dashboard import read_dashboard
 from relay.config.settings import Settings
@@ -22,6 +24,7 @@ log = structlog.get_logger("relay")
 
 STOP_S = 2
 """So long a stop waits for open requests."""
+MOST_CONNECTIONS = 100
 
 
 class Server:
@@ -43,6 +46,8 @@ class Server:
         self.site = Site(settings, own)
         config = uvicorn.Config(
             application(self.site),
+            http=_bounded_protocol(),
+            backlog=MOST_CONNECTIONS,  # Also how many are accepted at once.
             log_config=None,
             access_log=False,  # A URL may hold a key.
             proxy_headers=False,
@@ -76,6 +81,25 @@ class Server:
         log.info("dashboard is listening", code="dashboard_started", url=f"http://{host}:{self.port}/")
         with closing(self.site), self._socket:
             self._server.run([self._socket])
+
+
+def _bounded_protocol() -> type[asyncio.Protocol]:
+    """uvicorn keeps any number of silent connections for ever: a stranger could take all descriptors of a relay."""
+    oldest_first: list[asyncio.Transport] = []
+
+    class Bounded(H11Protocol):
+        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+            super().connection_made(transport)
+            oldest_first.append(transport)
+            if len(oldest_first) > MOST_CONNECTIONS:
+                oldest_first.pop(0).abort()
+
+        def connection_lost(self, exc: Exception | None) -> None:
+            with suppress(ValueError):
+                oldest_first.remove(self.transport)
+            super().connection_lost(exc)
+
+    return Bounded
 
 
 def _listen(address: str) -> socket.socket:
