@@ -44,6 +44,32 @@ class Pair:
             passed = "select where pg_snapshot_xmin(pg_current_snapshot()) > %s::xid8"
             wait_until(lambda: primary.execute(passed, [xid]).rowcount, what="the end of older transactions")
 
+    @contextmanager
+    def commits_waiting(self) -> Iterator[None]:
+        """During a `with` block, the primary waits for a synchronous standby that is not there."""
+        waits = "select from pg_stat_activity where pid = %s and wait_event = 'SyncRep'"
+        with psycopg.connect(self.primary, autocommit=True) as admin, psycopg.connect(self.primary) as probe:
+
+            def probe_waits() -> bool:
+                """The setting takes effect some time after the reload."""
+                probe.pgconn.consume_input()
+                if not probe.pgconn.is_busy():
+                    while probe.pgconn.get_result():
+                        pass
+                    probe.pgconn.send_query(b"select pg_logical_emit_message(true, 'probe', '')")
+                return bool(admin.execute(waits, [probe.info.backend_pid]).rowcount)
+
+            try:
+                admin.execute("alter system set synchronous_standby_names = 'away'")
+                admin.execute("select pg_reload_conf()")
+                wait_until(probe_waits, timeout=120, what="a commit that waits")
+                admin.execute("select pg_terminate_backend(%s, 100000)", [probe.info.backend_pid])
+                yield
+            finally:
+                probe.close()
+                admin.execute("alter system reset synchronous_standby_names")
+                admin.execute("select pg_reload_conf()")
+
     def catch_up(self) -> None:
         """Wait until the standby has replayed all that the primary has committed."""
         with psycopg.connect(self.primary) as primary:
