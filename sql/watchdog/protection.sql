@@ -36,6 +36,8 @@ select case
          when t.backend_type = 'walsender' then 'replication sender'
          when t.backend_type is distinct from 'client backend' then coalesce(t.backend_type, 'unknown kind of process')
          when t.usename is null then 'unknown role'
+         -- The signal would not roll it back. Everybody would see a commit that the standby does not have.
+         when t.wait_event = 'SyncRep' then 'commit waits for a standby'
          when exists (select from its_roles where rolsuper) then 'superuser'
          -- A right on a function is granted in one database. pg_shdepend has the grants of all databases.
          when exists (select from its_roles r, start_backup f

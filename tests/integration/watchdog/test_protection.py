@@ -147,6 +147,14 @@ def test_replication_senders_and_pg_basebackup_are_spared(scene: Scene) -> None:
             assert scene.database().query(statement("watchdog/protection"), {"pid": pid}) == [("replication sender",)]
 
 
+def test_a_commit_that_waits_for_a_synchronous_standby_is_spared(scene: Scene) -> None:
+    writer = scene.session(sql="begin; insert into relay.outbox (kind, payload) values ('made', '{}')")
+    with scene.pair.commits_waiting():
+        writer.pgconn.send_query(b"commit")
+        pids(scene, f"pid = {pid_of(writer)} and wait_event = 'SyncRep'")
+        assert outcomes(scene.watchdog()) == {pid_of(writer): "commit waits for a standby"}
+
+
 @pytest.fixture
 def eager_autovacuum(scene: Scene) -> Iterator[None]:
     scene.admin.execute("alter system set autovacuum_naptime = 1")
