@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import closing
 from pathlib import Path
 
+import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.integration.doctor.system import HOSTILE, System, quoted
+from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.postgres import with_database
+from tests.servers.standby import Pair
 
 
 def test_role_timeouts(system: System) -> None:
@@ -30,6 +34,27 @@ def test_role_timeouts(system: System) -> None:
         f"role {quoted(HOSTILE)} has no idle_in_transaction_session_timeout and no statement_timeout",
     ]
     system.cures("role_timeouts", quoted(HOSTILE))
+
+
+def test_a_synchronous_standby_that_is_away(pair: Pair, tmp_path: Path) -> None:
+    primary = System(pair.primary, tmp_path)
+    primary.configure()
+    with pair.commits_waiting():
+        report = primary.doctor()
+    assert report.all("check_failed") == []
+    primary.follow(report.one("commits_wait", "synchronous_standby_names is 'away'"))
+
+
+def test_a_locked_table(system: System) -> None:
+    with closing(psycopg.connect(system.url, application_name=HOSTILE)) as locker:
+        locker.execute("lock relay.outbox, relay.dead in share mode")
+        pid, session = locker.info.backend_pid, "select 1 from pg_stat_activity where pid = %s"
+        wait_until(lambda: system.sql(f"{session} and xact_start < now() - interval '2 seconds'", pid))
+        finding = system.doctor().one("table_locked", f"session {pid} ")
+        assert finding["what"].endswith("holds a lock that stops writes to relay.dead, relay.outbox")
+        system.follow(finding)
+        wait_until(lambda: not system.sql(session, pid))
+    assert system.doctor().problems == set()
 
 
 def test_sequences(system: System) -> None:
