@@ -22,6 +22,15 @@ def test_figures_wait_for_no_synchronous_standby(pair: Pair) -> None:
         assert database.query("select count(*) from relay.figures_tallies") == [(1,)]
 
 
+def test_a_scheduled_message_that_nobody_makes_ready_is_late(outbox: Outbox) -> None:
+    outbox.configure({"main": {}, "other": {}})
+    for sink in ("main", "other"):
+        outbox.insert(sink=sink, run_at="2999-01-01", created_at="2020-01-01")
+    outbox.sql("update relay.outbox set run_at = now() - interval '1 hour' where sink = 'main'")
+    with closing(Database(outbox.url)) as database:
+        assert [sink.oldest_due_seconds // 3600 for sink in Turn(database, "w").count().sinks] == [1, 0]
+
+
 def test_a_relay_that_froze_while_it_stored_a_reading_stops_no_other(outbox: Outbox) -> None:
     """Through a pooler, the statement and its commit are two steps, and no time-out ends the transaction between."""
     with closing(Database(outbox.url)) as database, psycopg.connect(outbox.url) as frozen:
