@@ -29,6 +29,8 @@ CONNECTIONS: Final = 4
 """To each server, however many people look."""
 GRACE_S: Final = 1.0
 """The server ends a statement first. Our own deadline is for a server that says nothing."""
+BEHIND_S: Final = 60.0
+"""If a standby has replayed no commit for so long, its pages say so."""
 _BYTEA, _TIMESTAMPTZ = 17, 1184
 
 
@@ -153,6 +155,17 @@ class Reading:
     def standby_problem(self) -> str | None:
         """Why the primary was read instead of the standby."""
         return problem_of(self._away[self._standby]) if self._standby in self._away else None
+
+    def standby_lag(self) -> float | None:
+        """Seconds since the last commit of the standby that was read, if that is long ago."""
+        if not (self._standby and self.from_standby):
+            return None
+        sql = statement("dashboard/system/standby_lag")
+        try:
+            seconds: float | None = self._from(self._standby, lambda database: database.query(sql)[0][0])
+        except RelayError:
+            return None
+        return seconds if seconds and seconds > BEHIND_S else None
 
     def panel(self, read: Callable[[Bounded], T], *, name: str | None = None, primary: bool = False) -> Panel[T]:
         """Read one part of a page. Raises no `RelayError`.

@@ -96,6 +96,7 @@ class Visit:
             given=query,
             here=lambda **changes: link(path, **{**query, **changes}),
             reading=self.reading,
+            standby_lag=self.reading.standby_lag(),
             now=datetime.now(UTC),
         )
         return HTMLResponse(html, status)

@@ -200,7 +200,9 @@ def test_a_panel_that_reaches_the_time_out_says_so_and_the_others_work(stage: St
         wait_until(only_the_keys_fail, timeout=100)
 
 
-def test_lists_come_from_the_standby_and_from_the_primary_when_it_is_away(pair: Pair, tmp_path: Path) -> None:
+def test_lists_come_from_the_standby_and_from_the_primary_when_it_is_away(
+    pair: Pair, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with staged(pair.primary, tmp_path) as stage, FaultProxy.before(pair.standby) as proxy:
         stage.fill()
         stage.sql("update relay.relays set backend_pid = pg_backend_pid()")
@@ -213,6 +215,9 @@ def test_lists_come_from_the_standby_and_from_the_primary_when_it_is_away(pair: 
             with psycopg.connect(pair.standby, application_name="slow report") as holder:
                 holder.execute("set transaction isolation level repeatable read; select from relay.sinks")
                 assert "slow report" in words(olga.page("/database")).partition("On the standby")[2]
+            for seconds, is_behind in ((3600, False), (0, True)):
+                monkeypatch.setattr("relay.dashboard.reading.BEHIND_S", seconds)
+                assert ("may be out of date" in olga.page("/dead")) == is_behind
             assert "3 done" in olga.act("requeue")
             proxy.refuse()
             proxy.cut()
