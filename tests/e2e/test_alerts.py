@@ -18,6 +18,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from relay.telemetry.gauges import METRICS
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import free_port, wait_until
@@ -212,6 +213,19 @@ def _ask_as_grafana_does(scene: Scene) -> None:
             interval=0.5,
             what=f"data for {query}",
         )
+
+
+def test_gaps_in_the_gauges_silence_no_alert(tmp_path: Path) -> None:
+    """Every other reading fails. That is too short for RelayNoFigures, and for every `for`."""
+    series = {"series": 'relay_backlog_oldest_due_seconds{sink="a"}', "values": "900 900 stale _ " * 10}
+    firing = {"expr": 'count(ALERTS{alertname="RelayDeliveryLate", alertstate="firing"})'}
+    checks = [{**firing, "eval_time": f"{at}s", "exp_samples": [{"labels": "{}", "value": 1}]} for at in (300, 345)]
+    case = {"interval": "15s", "input_series": [series], "promql_expr_test": checks}
+    test = {"rule_files": [str(SHIPPED / "alerts.yml")], "evaluation_interval": "15s", "tests": [case]}
+    (tmp_path / "test.yml").write_text(json.dumps(test))
+    code, said = promtool("test", "rules", str(tmp_path / "test.yml"))
+    assert code == 0, said
+    assert set(re.findall(r"(?<!last_over_time\()relay_\w+", RULES)) & {*METRICS} == {"relay_figures_timestamp_seconds"}
 
 
 def test_the_rules_are_valid_and_each_has_its_runbook() -> None:

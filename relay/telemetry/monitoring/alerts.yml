@@ -1,6 +1,8 @@
 # Alert rules for Prometheus. Each alert has a section in docs/monitoring.md that says what to do.
 #
 # The relays of one database are one job. Gauges come from the relay whose turn it is, so rules drop the label `instance`.
+# Gauges are missing for a moment when the turn moves or a reading fails. `last_over_time` bridges that: else each such gap would
+# end an alert, and start its `for` again.
 # A limit in seconds is written as minutes * 60.
 groups:
   - name: relay-processes
@@ -48,7 +50,7 @@ groups:
           runbook: docs/monitoring.md#relayclaimslost
 
       - alert: RelayFiguresIncomplete
-        expr: max by (job) (relay_figures_missing_parts) > 0
+        expr: max by (job) (last_over_time(relay_figures_missing_parts[1m])) > 0
         for: 15m
         labels: { severity: warning }
         annotations:
@@ -59,8 +61,8 @@ groups:
     rules:
       - alert: RelayDeliveryLate
         expr: |-
-          max by (job, sink) (relay_backlog_oldest_due_seconds) > 5 * 60
-          unless max by (job, sink) (relay_sink_paused) == 1
+          max by (job, sink) (last_over_time(relay_backlog_oldest_due_seconds[1m])) > 5 * 60
+          unless max by (job, sink) (last_over_time(relay_sink_paused[1m])) == 1
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -68,7 +70,7 @@ groups:
           runbook: docs/monitoring.md#relaydeliverylate
 
       - alert: RelaySinkUnavailable
-        expr: max by (job, sink) (relay_sink_circuit_open) == 1
+        expr: max by (job, sink) (last_over_time(relay_sink_circuit_open[1m])) == 1
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -76,7 +78,7 @@ groups:
           runbook: docs/monitoring.md#relaysinkunavailable
 
       - alert: RelayDestinationUnavailable
-        expr: max by (job, sink) (relay_destination_unavailable_seconds) > 5 * 60
+        expr: max by (job, sink) (last_over_time(relay_destination_unavailable_seconds[1m])) > 5 * 60
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -85,8 +87,8 @@ groups:
 
       - alert: RelaySinkNotServed
         expr: |-
-          max by (job, sink) (relay_sink_relays) == 0
-          unless max by (job, sink) (relay_sink_paused) == 1
+          max by (job, sink) (last_over_time(relay_sink_relays[1m])) == 0
+          unless max by (job, sink) (last_over_time(relay_sink_paused[1m])) == 1
         for: 5m
         labels: { severity: critical }
         annotations:
@@ -94,7 +96,7 @@ groups:
           runbook: docs/monitoring.md#relaysinknotserved
 
       - alert: RelaySinkPaused
-        expr: max by (job, sink) (relay_sink_paused) == 1
+        expr: max by (job, sink) (last_over_time(relay_sink_paused[1m])) == 1
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -112,7 +114,7 @@ groups:
           runbook: docs/monitoring.md#relaymanyretries
 
       - alert: RelayDeadMessages
-        expr: max by (job, sink) (relay_backlog_messages{state="dead"}) > 0
+        expr: max by (job, sink) (last_over_time(relay_backlog_messages{state="dead"}[1m])) > 0
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -120,7 +122,7 @@ groups:
           runbook: docs/monitoring.md#relaydeadmessages
 
       - alert: RelayKeysBlocked
-        expr: max by (job, sink) (relay_backlog_keys{state="blocked"}) > 0
+        expr: max by (job, sink) (last_over_time(relay_backlog_keys{state="blocked"}[1m])) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -128,7 +130,7 @@ groups:
           runbook: docs/monitoring.md#relaykeysblocked
 
       - alert: RelayMessagesWithoutSink
-        expr: max by (job, sink) (relay_backlog_messages{sink=~"unrouted|[(]unknown[)]"}) > 0
+        expr: max by (job, sink) (last_over_time(relay_backlog_messages{sink=~"unrouted|[(]unknown[)]"}[1m])) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -146,7 +148,7 @@ groups:
   - name: relay-database
     rules:
       - alert: RelayVacuumHeldBack
-        expr: max by (job) (relay_database_oldest_snapshot_seconds) > 15 * 60
+        expr: max by (job) (last_over_time(relay_database_oldest_snapshot_seconds[1m])) > 15 * 60
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -155,8 +157,9 @@ groups:
 
       - alert: RelayTableNotVacuumed
         expr: |-
-          max by (job, table) (relay_table_dead_tuples) > 10000 + 0.2 * max by (job, table) (relay_table_live_tuples)
-          unless time() - max by (job, table) (relay_table_last_autovacuum_timestamp_seconds) < 30 * 60
+          max by (job, table) (last_over_time(relay_table_dead_tuples[1m]))
+          > 10000 + 0.2 * max by (job, table) (last_over_time(relay_table_live_tuples[1m]))
+          unless time() - max by (job, table) (last_over_time(relay_table_last_autovacuum_timestamp_seconds[1m])) < 30 * 60
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -164,7 +167,9 @@ groups:
           runbook: docs/monitoring.md#relaytablenotvacuumed
 
       - alert: RelayConnectionsHigh
-        expr: max by (job) (relay_database_connections / relay_database_max_connections) > 0.9
+        expr: |-
+          max by (job) (last_over_time(relay_database_connections[1m])
+                        / last_over_time(relay_database_max_connections[1m])) > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -172,7 +177,7 @@ groups:
           runbook: docs/monitoring.md#relayconnectionshigh
 
       - alert: RelayReplicationLag
-        expr: max by (job, standby) (relay_database_replication_lag_seconds) > 5 * 60
+        expr: max by (job, standby) (last_over_time(relay_database_replication_lag_seconds[1m])) > 5 * 60
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -180,7 +185,7 @@ groups:
           runbook: docs/monitoring.md#relayreplicationlag
 
       - alert: RelaySlotInactive
-        expr: max by (job, slot) (relay_database_slot_active) == 0
+        expr: max by (job, slot) (last_over_time(relay_database_slot_active[1m])) == 0
         for: 30m
         labels: { severity: warning }
         annotations:
@@ -188,7 +193,7 @@ groups:
           runbook: docs/monitoring.md#relayslotinactive
 
       - alert: RelayNotificationQueueFilling
-        expr: max by (job) (relay_database_notification_queue_ratio) > 0.5
+        expr: max by (job) (last_over_time(relay_database_notification_queue_ratio[1m])) > 0.5
         for: 1m
         labels: { severity: critical }
         annotations:
