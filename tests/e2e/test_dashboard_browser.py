@@ -27,6 +27,7 @@ pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
 PATIENCE_MS = 120_000
 FOCUS = """element => [element === document.activeElement ? getComputedStyle(element).outlineStyle : null,
                        element.compareDocumentPosition(document.activeElement) === Node.DOCUMENT_POSITION_FOLLOWING]"""
+SET_ANIMATION = "(note, ms) => note.getAnimations().forEach(one => { one.pause(); one.currentTime = ms })"
 PHONE, DESK = {"width": 375, "height": 700}, {"width": 1280, "height": 800}
 VIOLATIONS = """axe.run({resultTypes: ["violations"], preload: false})
                    .then(result => result.violations.map(one => [one.id, one.nodes[0].html]))"""
@@ -201,3 +202,16 @@ def test_progress_follows_by_itself(browser: Browser, served: Served, stage: Sta
             stage.dead(error="a new one")
             page.clock.run_for(10_000)
             expect(page.get_by_role("link", name="a new one")).to_be_visible(timeout=PATIENCE_MS)
+
+
+def test_a_page_that_cannot_refresh_says_so(browser: Browser, served: Served) -> None:
+    with tab(browser, served) as page:
+        sign_in(page)
+        page.clock.install()
+        page.clock.pause_at(4e9)  # No timer runs, so no refresh comes.
+        page.goto("/routes?refresh=1")
+        note = page.get_by_text("The dashboard does not answer")
+        for seconds, is_shown in ((20, False), (31, True)):
+            note.evaluate(SET_ANIMATION, seconds * 1000)
+            assert note.is_visible() == is_shown
+        assert note.evaluate("note => getComputedStyle(note).position") == "static"
