@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from sinks.base import DELIVERED, Batch, Reject
+from sinks.base import Batch, Delivered, Reject
 from sinks.kafka.client import Deadline, Record
 from sinks.kafka.commit_record import CommitRecord
 from sinks.key_order import BatchOutcomes
@@ -78,8 +78,9 @@ class BatchState:
         return self.outcomes.left(), len(self._suspects)
 
     def committed_with(self, positions: list[int]) -> CommitRecord:
-        """What the batch's commit record says once these are sent too."""
-        sent = {*positions, *(position for position, outcome in enumerate(self.outcomes) if outcome == DELIVERED)}
+        """What the batch's commit record says once these are sent too. It names those that had arrived before: if a
+        second send of this claim held one, the later messages of its key would be sent again."""
+        sent = {*positions, *(at for at, outcome in enumerate(self.outcomes) if isinstance(outcome, Delivered))}
         unsent = [message.id for position, message in enumerate(self.messages) if position not in sent]
         return CommitRecord.of((self.messages[position].id for position in sent), [*unsent, *self.batch.withheld])
 

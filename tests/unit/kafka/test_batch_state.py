@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sinks.base import DELIVERED, Hold, Message, Reject, never
+from sinks.base import ARRIVED, DELIVERED, Hold, Message, Reject, never
 from sinks.kafka.batch_state import BatchState, Limits
 from sinks.kafka.client import Deadline, Record
 from sinks.key_order import AFTER_FAILURE
@@ -61,6 +61,12 @@ def test_those_behind_a_failure_are_not_sent() -> None:
     batch.outcomes[2] = Reject("unfit")
     assert batch.wave(LIMITS).positions == [4]
     assert batch.outcomes[1] is batch.outcomes[3] is AFTER_FAILURE
+
+
+def test_commit_record_names_what_had_arrived_before() -> None:
+    batch = work([("a", "one", 1)] * 2)
+    batch.outcomes[0] = ARRIVED
+    assert batch.committed_with([1]).complete
 
 
 def test_without_order_all_goes_out_at_once() -> None:
