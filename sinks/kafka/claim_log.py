@@ -19,7 +19,7 @@ from sinks.base import SinkUnavailable
 from sinks.kafka.client import Deadline, Record, Refused, Report
 from sinks.kafka.commit_record import PARTITIONS, CommitRecord, LogPosition, log_position, tag_of
 from sinks.kafka.errors import Meaning, describe, log, meaning, missing
-from sinks.kafka.reader import consumer_of
+from sinks.kafka.reader import consumer_of, watermarks
 from sinks.kafka.topics import Admin, Topic
 
 NEW_PARTITIONS: Final = 8
@@ -101,7 +101,7 @@ class ClaimLog:
         where = TopicPartition(self.topic, partition)
         keys = {token.bytes: token for token in tokens}
         with self._consumer("read_uncommitted") as consumer:
-            first, end = consumer.get_watermark_offsets(where, timeout=max(0.1, deadline.left))
+            first, end = watermarks(consumer, where, max(0.1, deadline.left))
             start = max(first, min(log_position(token).offset for token in tokens))
             written = [at for at, _, _ in self._read(consumer, partition, start, end, keys, deadline)]
         if not written:
@@ -110,7 +110,7 @@ class ClaimLog:
             end = written[-1] + 1
             if not wait:
                 # No further than this consumer may see now.
-                end = min(end, consumer.get_watermark_offsets(where, timeout=max(0.1, deadline.left))[1])
+                end = min(end, watermarks(consumer, where, max(0.1, deadline.left))[1])
             found = self._read(consumer, partition, written[0], end, keys, deadline)
             return {keys[key]: committed for _, key, committed in found}
 

@@ -46,6 +46,15 @@ def consumer_of(options: Mapping[str, Any], isolation: str, group: str, prefix: 
         yield consumer
 
 
+def watermarks(consumer: Consumer, where: TopicPartition, timeout: float) -> tuple[int, int]:
+    """A partition's first offset, and the one behind its last record. Raises `SinkUnavailable` if they are not known:
+    a negative offset must not pass for an empty partition."""
+    low, high = consumer.get_watermark_offsets(where, timeout)
+    if min(low, high) < 0:
+        raise SinkUnavailable(f"topic {where.topic}: partition {where.partition} tells no offsets", unknown=False)
+    return low, high
+
+
 class Reader:
     """`options`: those of the sink's producers. Every method raises `SinkUnavailable` if Kafka does not answer."""
 
@@ -103,7 +112,7 @@ class Reader:
         """Of the partitions that hold records; open transactions count."""
         ends: Offsets = {}
         for partition in _partitions(consumer, topic, self._timeout):
-            low, high = consumer.get_watermark_offsets(TopicPartition(topic, partition), self._timeout)
+            low, high = watermarks(consumer, TopicPartition(topic, partition), self._timeout)
             if low < high:
                 ends[topic, partition] = high
         return ends

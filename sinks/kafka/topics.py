@@ -113,7 +113,11 @@ class Admin:
         while True:
             try:
                 futures = self._admin().list_offsets(asked, request_timeout=_seconds(deadline))
-                return int(answer_of(futures[where], deadline).offset)
+                offset = int(answer_of(futures[where], deadline).offset)
+                if offset < 0:
+                    # Seen under load, without an error, soon after a topic was made.
+                    raise KafkaException(KafkaError(KafkaError.LEADER_NOT_AVAILABLE))
+                return offset
             except KafkaException as error:
                 if error_of(error).name() not in _MOVES or deadline.over:
                     raise SinkUnavailable(f"topic {topic}: {describe(error_of(error))}", unknown=False) from error

@@ -20,12 +20,12 @@ TOKEN = uuid4()
 NEVER, OVER = Deadline(inf, lambda: False), Deadline(0, lambda: True)
 
 
-def log_that_reports(code: int, monkeypatch: pytest.MonkeyPatch) -> ClaimLog:
+def log_that_reports(code: int, monkeypatch: pytest.MonkeyPatch, offsets: tuple[int, int] = (0, 1)) -> ClaimLog:
     """Its consumers report this error, and then the only record: all of `TOKEN` was sent."""
     error = Mock(error=lambda: KafkaError(code), offset=lambda: 0, key=lambda: None, partition=lambda: 0)
     record = Mock(error=lambda: None, offset=lambda: 0, key=lambda: TOKEN.bytes, value=lambda: b"a")
     consumer = Mock()
-    consumer.get_watermark_offsets.return_value = (0, 1)
+    consumer.get_watermark_offsets.return_value = offsets
     consumer.consume.return_value = [error, record]
     consumer.position.return_value = [Mock(offset=1)]
     monkeypatch.setattr(reader, "Consumer", Mock(return_value=consumer))
@@ -36,6 +36,12 @@ def test_error_while_reading_is_no_answer(monkeypatch: pytest.MonkeyPatch) -> No
     """What could not be read may be the record that counts."""
     with pytest.raises(SinkUnavailable, match="_BAD_MSG"):
         log_that_reports(KafkaError._BAD_MSG, monkeypatch).find([TOKEN], NEVER)
+
+
+@pytest.mark.parametrize("offsets", [(-1, -1), (-1, 0)])
+def test_unknown_offsets_are_no_empty_partition(offsets: tuple[int, int], monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(SinkUnavailable, match="tells no offsets"):
+        log_that_reports(KafkaError._TRANSPORT, monkeypatch, offsets).find([TOKEN], NEVER)
 
 
 def test_reading_goes_on_after_a_broken_connection(monkeypatch: pytest.MonkeyPatch) -> None:
