@@ -31,6 +31,11 @@ SET_ANIMATION = "(note, ms) => note.getAnimations().forEach(one => { one.pause()
 PHONE, DESK = {"width": 375, "height": 700}, {"width": 1280, "height": 800}
 VIOLATIONS = """axe.run({resultTypes: ["violations"], preload: false})
                    .then(result => result.violations.map(one => [one.id, one.nodes[0].html]))"""
+BROKEN_WORDS = """[...document.querySelectorAll("tbody th a, td[data-label=Sink]")].filter(cell => {
+    const text = new Range();
+    text.selectNodeContents(cell.querySelector("a") ?? cell);
+    return /^[a-z0-9]+$/.test(cell.textContent) && new Set([...text.getClientRects()].map(box => box.top)).size > 1;
+}).map(cell => cell.textContent)"""
 INCIDENT = """
 insert into relay.figures_minutes
 select date_trunc('minute', now()) - n * interval '1 minute', '*', late * 900, 300 + late * 20, 0, late * 6,
@@ -114,11 +119,12 @@ def look(page: Page, name: str, axe: Axe) -> None:
         if folder:
             page.screenshot(path=Path(folder, f"{name}-{theme}-{size['width']}.png"), full_page=True)
         assert page.evaluate("document.documentElement.scrollWidth") <= size["width"], f"{name} scrolls sideways"
+        assert page.evaluate(BROKEN_WORDS) == [], name
         found = page.evaluate(VIOLATIONS)
         assert found == [], (name, theme)
 
 
-def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser, served: Served) -> None:
+def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser, served: Served, stage: Stage) -> None:
     axe, olga = Axe(), served.user()
     done = olga.count("send", sink="emails", state="later")
     olga.confirm(done)
@@ -132,6 +138,7 @@ def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser
         "/done": done,
         "/refused": "/dead/999",
     }
+    stage.dead(5, kind="k" * 200, error="a long error " * 30)
     with tab(browser, served) as page:
         look(page, "login", axe)
         sign_in(page)
@@ -193,7 +200,7 @@ def test_progress_follows_by_itself(browser: Browser, served: Served, stage: Sta
         page.get_by_label("to confirm").fill("discard 7")
         with stage.conn.transaction():
             stage.sql("select from relay.dead for update")
-            page.get_by_role("button", name="Discard").click()
+            page.get_by_role("button", name="Confirm: discard 7").click()
             expect(page.get_by_role("progressbar")).to_be_visible(timeout=PATIENCE_MS)
         expect(page.locator(".outcome")).to_have_text("7 done", timeout=PATIENCE_MS)
         if scripts:

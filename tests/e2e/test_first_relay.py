@@ -54,6 +54,8 @@ def test_from_an_empty_machine_to_an_alert(
             assert me.post("/login", name="me", password=password.read_text()).status_code == 303
             wait_until(lambda: "events served" in words(me.page("/")), timeout=100, interval=0.5)
             wait_until(lambda: "sink that is not configured" in words(me.page("/")), timeout=100, interval=0.5)
+            assert "messages?sink=%28unknown" not in me.page("/")
+            assert "pg_read_all_stats" not in me.page("/database")
             alerts = prometheus.Prometheus(ports["9091"])
             wait_until(lambda: "RelayMessagesWithoutSink" in str(alerts.alerts("pending")), timeout=100, interval=0.5)
             assert "Cancel all that match" in me.page("/messages?sink=mistyped")

@@ -34,6 +34,13 @@ def ids_on_all_pages(client: Client, first: str) -> list[int]:
     return found
 
 
+def test_the_overview_reports_a_snapshot_whose_transaction_the_relay_cannot_see(stage: Stage) -> None:
+    stage.store_figures()
+    stage.sql("update relay.figures set reading = jsonb_set(reading::jsonb, '{server,oldest_snapshot_seconds}', '900')")
+    with stage.serve() as served:
+        assert "holds vacuum back for 15 min" in words(served.user("vera").page("/"))
+
+
 @every_postgres
 def test_every_page_says_what_is_there(stage: Stage) -> None:
     with stage.serve() as served:
