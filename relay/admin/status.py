@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -124,7 +125,7 @@ def _unknown(sink: SinkStatus) -> str:
     """What to say of a sink that messages name and that is not configured: it was mistyped, or removed by hand."""
     live = sink.due + sink.scheduled + sink.claimed
     everything = live + sink.dead + sink.expired
-    delete = f"relay dead discard --sink {sink.name}"
+    delete = f"relay dead discard --sink {shlex.quote(sink.name)}"
     if live:
         delete = SQL(statement("admin/status/delete_messages")).format(sink=Literal(sink.name)).as_string().strip()
     return (

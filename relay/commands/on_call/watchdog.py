@@ -40,7 +40,10 @@ def watchdog(options: Globals, once: bool, dry_run: bool, as_json: bool) -> None
     base = options.base()
     settings = load_watchdog(base.sources)
     if not settings.rules:
-        raise UsageError('expected [[watchdog.rules]], such as one with role = "app" and limit = "5m", got none')
+        raise UsageError(
+            'expected [[watchdog.rules]], such as one with role = "app" and limit = "5m", got none; '
+            "add one to the configuration: docs/watchdog.md"
+        )
     settings = settings.model_copy(update={"dry_run": dry_run or settings.dry_run})
     configure(base.log)
     if once:
