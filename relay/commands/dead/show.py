@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from base64 import b64encode
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import islice
 from typing import TYPE_CHECKING, Any
@@ -14,7 +14,7 @@ from uuid import UUID
 import click
 
 from relay.commands import Globals
-from relay.commands.common import database_of, print_json
+from relay.commands.common import database_of, print_json, say
 from relay.commands.dead.choosing import ID, LINES, asked_of, filters, pages
 from relay.commands.dead.requeue import discard, requeue
 from relay.errors import RelayError
@@ -43,25 +43,35 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
     """List dead messages in the order of their ids."""
     from relay.admin import dead
 
-    if limit is None and not (everything or as_json):
-        limit = LINES
+    limit = limit or (None if everything or as_json else LINES)
     with database_of(options, "relay dead list") as (database, settings):
         messages = (
             message for page in dead.pages(database, asked_of(database, **asked), after=after) for message in page
         )
-        if as_json:
-            stream_json(message._asdict() for message in islice(messages, limit))
-            return
-        rows = list(islice(messages, limit))
-        more = next(messages, None) is not None
-    if not rows:
         sink = asked["sink"]
         unknown = f": no sink is called {sink}" if sink is not None and sink not in settings.shards else ""
-        click.echo(f"no dead messages{unknown}")
-        return
-    print_table(TITLES, [_row(message) for message in rows])
-    if more:
-        click.echo(f"there are more: --after {rows[-1].id}, or --all", err=True)
+        print_page(messages, limit, TITLES, _row, as_json=as_json, if_empty=f"no dead messages{unknown}")
+
+
+def print_page(
+    messages: Iterator[Any],
+    limit: int | None,
+    titles: Sequence[str],
+    row: Callable[[Any], Sequence[str]],
+    *,
+    as_json: bool,
+    if_empty: str,
+) -> None:
+    """Print up to `limit` messages, and say how to get the next ones."""
+    if as_json:
+        stream_json(message._asdict() for message in islice(messages, limit))
+    elif page := list(islice(messages, limit)):
+        more = next(messages, None) is not None
+        print_table(titles, [row(message) for message in page])
+        if more:
+            say(f"there are more: --after {page[-1].id}, or --all")
+    else:
+        click.echo(if_empty)
 
 
 @dead.command()

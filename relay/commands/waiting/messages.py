@@ -15,11 +15,11 @@ import click
 from relay.commands import Globals
 from relay.commands.common import confirm, database_of, print_json, say
 from relay.commands.dead.choosing import LINES, changes, pages
-from relay.commands.dead.show import LONGEST_ERROR, LONGEST_TEXT, plain, print_facts, stream_json
+from relay.commands.dead.show import LONGEST_ERROR, LONGEST_TEXT, plain, print_facts, print_page
 from relay.commands.parameters import moment
 from relay.commands.waiting.choosing import any_id, asked_of, filters
 from relay.errors import RelayError, UsageError
-from relay.tables import counted, cut, one_line, print_table, progress, timestamp
+from relay.tables import counted, cut, one_line, progress, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.messages import Change, Fate, Filters, LiveMessage
@@ -48,21 +48,10 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
     """List live messages in the order of their ids, without payloads."""
     from relay.admin.messages import listed
 
-    if limit is None and not (everything or as_json):
-        limit = LINES
+    limit = limit or (None if everything or as_json else LINES)
     with database_of(options, "relay messages", LONGEST_LOOK_S) as (database, _):
         found = listed(database, asked_of(database, **asked), after=after, limit=limit and limit + 1)
-        if as_json:
-            stream_json(message._asdict() for message in islice(found, limit))
-            return
-        rows = list(islice(found, limit))
-        more = next(found, None) is not None
-    if rows:
-        print_table(TITLES, [_row(message) for message in rows])
-    else:
-        click.echo("no messages")
-    if more:
-        say(f"there are more: --after {rows[-1].id}, or --all")
+        print_page(found, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
 
 
 @messages.command()
