@@ -7,8 +7,6 @@ import shlex
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from psycopg.sql import SQL, Literal
-
 from relay.admin import holds
 from relay.admin.holds import ActiveHold
 from relay.claims.parking import Unavailable, count_waiting
@@ -125,9 +123,7 @@ def _unknown(sink: SinkStatus) -> str:
     """What to say of a sink that messages name and that is not configured: it was mistyped, or removed by hand."""
     live = sink.due + sink.scheduled + sink.claimed
     everything = live + sink.dead + sink.expired
-    delete = f"relay dead discard --sink {shlex.quote(sink.name)}"
-    if live:
-        delete = SQL(statement("admin/status/delete_messages")).format(sink=Literal(sink.name)).as_string().strip()
+    delete = f"relay {'messages cancel' if live else 'dead discard'} --sink {shlex.quote(sink.name)}"
     return (
         f'sink "{sink.name}" is not configured, messages that name it: {everything:,}; configure it, then: relay '
         f"apply; or delete them: {delete}"

@@ -193,9 +193,8 @@ def test_a_sink_that_only_messages_name_is_flagged(relay: Command, conn: Connect
     assert conn.execute(moved).fetchall() == [("x", "k", "7", None, "d")]
     conn.execute(f"--{delete}".encode())
     conn.execute("delete from relay.outbox where sink = 'emails'")
-    found = re.search(r"delete from relay\.outbox where sink = 'elsewhere'", checked)
-    assert found
-    conn.execute(found[0].encode())
+    assert "relay messages cancel --sink elsewhere" in checked
+    relay("messages", "cancel", "--sink", "elsewhere", "--yes")
     assert "relay dead discard --sink gone" in checked
     relay("dead", "discard", "--sink", "gone", "--yes")
     relay("status", "--check")
