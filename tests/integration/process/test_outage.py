@@ -66,7 +66,7 @@ def test_a_sink_that_hangs_costs_the_others_nothing(outbox: Outbox) -> None:
     outbox.broker.script(hang="main")
     with outbox.relay() as relay:
         outbox.insert(1)
-        wait_until(lambda: len(outbox.broker.calls()) == 2)
+        wait_until(lambda: len(outbox.broker.calls()) == 2 and outbox.broker.deliveries())
         outbox.broker.forget()
         ids = outbox.insert(300)
         wait_until(lambda: outbox.count("sink = 'other'") == 0)
