@@ -130,5 +130,5 @@ def test_pooler_in_statement_mode(system: System) -> None:
 
 
 def test_notifications_that_do_not_arrive(system: System, quiet_server: str) -> None:
-    system.doctor(listen_url=quiet_server).one("notifications_lost", "did not arrive")
+    system.doctor("--timeout", "15s", listen_url=quiet_server).one("notifications_lost", "did not arrive")
     system.doctor(listen_url=with_database(quiet_server, "mistyped")).one("notifications_lost", "does not exist")
