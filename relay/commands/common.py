@@ -52,17 +52,6 @@ def open_database(
     )
 
 
-def open_standbys(settings: BaseSettings, *, name: str, timeout: float | None = None) -> dict[str, Database]:
-    """The configured standbys by their names; each connects when it is first used. Arguments as of `open_database`."""
-    from relay.database.connection import Database
-
-    seconds = timeout or settings.database.timeout
-    return {
-        server: Database(url, timeout=seconds, name=name, brief=True, origin="database.standbys")
-        for server, url in settings.standby_urls().items()
-    }
-
-
 @contextmanager
 def database_of(options: Globals, name: str, timeout: float | None = None) -> Iterator[tuple[Database, BaseSettings]]:
     """The configured database, whose schema fits this release, for the length of a command; and the configuration.
