@@ -15,6 +15,7 @@ import uvicorn
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from relay.config.on_call.dashboard import read_dashboard
+from relay.config.on_call.http import split_address
 from relay.config.settings import Settings
 from relay.dashboard.app import application
 from relay.dashboard.site import Site
@@ -103,10 +104,10 @@ def _bounded_protocol() -> type[asyncio.Protocol]:
 
 
 def _listen(address: str) -> socket.socket:
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     try:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        listening = socket.create_server((host.strip("[]"), int(port)), family=family)
+        listening = socket.create_server((host, port), family=family)
     except OSError as error:
         raise UsageError(f"dashboard.address: cannot listen on {address}: {error.strerror}") from error
     # Accepted connections inherit it. Without it, a page waits 40 ms for the acknowledgement of its headers.
