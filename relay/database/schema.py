@@ -145,12 +145,18 @@ def set_identities(database: Database, *, back: bool = False) -> bool:
         RelayError: this role may not.
     """
     give_up_at = time.monotonic() + TURN_S
-    for ((done,),) in iter(lambda: database.query(statement("database/set_identities"), {"back": back}), []):
+    for done in _tries(database, back=back):
         if done is None and time.monotonic() < give_up_at:
             time.sleep(0.05)
         elif not done:
             return False
     return True
+
+
+def _tries(database: Database, *, back: bool) -> Iterator[bool | None]:
+    """One try after the other, while a table lacks its identity. True: set; False: locked; None: another is at it."""
+    while rows := database.query(statement("database/set_identities"), {"back": back}):
+        yield rows[0][0]
 
 
 class Identities:
@@ -165,10 +171,10 @@ class Identities:
         """Look, if it is time. Waits for two seconds where a table is locked."""
         if time.monotonic() < self._look_at:
             return
-        while (rows := self._database.query(statement("database/set_identities"), {"back": False})) and rows != [
-            (None,)
-        ]:
-            if rows == [(True,)]:
+        for done in _tries(self._database, back=False):
+            if done is None:
+                break
+            if done:
                 log.info("replica identity is full now, because a publication needs it", code="replica_identity_set")
                 continue
             if time.monotonic() >= self._say_at:
