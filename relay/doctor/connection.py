@@ -42,13 +42,15 @@ def clock(database: Database) -> Iterator[Finding]:
             yield KINDS["clock_skew"].found(what, "timedatectl set-ntp true")
 
 
-def notifications(database: Database, listener: Database, origin: str, seconds: float) -> Iterator[Finding]:
+def notifications(database: Database, listener: Database, origin: str, timeout: float) -> Iterator[Finding]:
     """Notify as a writer does, on a channel that nobody else knows, and listen as a relay does.
 
     Args:
         origin: where the listener's URL is configured.
-        seconds: how long to wait for the notification.
+        timeout: seconds after which the listener gives up any wait.
     """
+    # The wait must end before the listener's deadline, or a lost notification looks like a server that does not answer.
+    seconds = timeout / 2
     channel = f"relay_probe_{secrets.token_hex(4)}"
     try:
         conn = listener.connection()

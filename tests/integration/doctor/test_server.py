@@ -57,6 +57,17 @@ def test_a_locked_table(system: System) -> None:
     assert system.doctor().problems == set()
 
 
+def test_a_locked_day_of_the_history_counts_only_if_the_lock_is_known_to_be_old(system: System) -> None:
+    ((day,),) = system.sql("select relay.make_history_table('main', current_date)")
+    worker = system.role("worker", "in role relay_worker")
+    with closing(psycopg.connect(system.url)) as locker:
+        locker.execute(f"lock relay.{day} in share mode".encode())
+        old = "select 1 from pg_stat_activity where pid = %s and xact_start < now() - interval '2 seconds'"
+        wait_until(lambda: system.sql(old, locker.info.backend_pid))
+        system.doctor().one("table_locked", day)
+        assert system.doctor(url=worker).all("table_locked") == []
+
+
 def test_sequences(system: System) -> None:
     table = f"public.{quoted(HOSTILE)}"
     system.sql(
