@@ -22,8 +22,8 @@ from relay.database.unreadable import time_of
 from relay.errors import UsageError
 from relay.statements import statement
 
-WINDOW: Final = 1000
-WIDER: Final = 10
+WINDOW: Final = 500
+WIDER: Final = 20
 """A search that a person asks for has windows of so many times that size."""
 ROWS: Final = 50
 """Of a page."""

@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from relay.dashboard.formats import number, span
-from relay.telemetry.figures import Point
+from relay.telemetry.figures import Point, minutes_of_point
 
 WIDTH, HEIGHT = 1000, 100
-GAP_S: Final = 150
-"""A line is broken where nobody counted for longer."""
+GAP_POINTS: Final = 2.5
+"""A line is broken where nobody counted for the time of more points."""
 UNITS_S: Final = (86_400, 3600, 60)
 PLOTS: Final = (
     ("Messages a second", number, {"delivered": "delivered", "failed": "failed"}),
@@ -53,7 +53,7 @@ def plots(points: Sequence[Point], end: float, hours: float) -> list[Plot]:
         lines = [
             Line(
                 name,
-                _path(values, start, end, top),
+                _path(values, start, end, top, GAP_POINTS * 60 * minutes_of_point(hours)),
                 write(values[-1][1] if values else None),
                 write(max((value for _, value in values), default=None)),
             )
@@ -78,11 +78,11 @@ def _round_up(most: float, write: Callable[[float | None], str]) -> float:
     return min([top, *(2 * length for length in UNITS_S if write is span and most < 2 * length)])
 
 
-def _path(values: Sequence[tuple[float, float]], start: float, end: float, top: float) -> str:
+def _path(values: Sequence[tuple[float, float]], start: float, end: float, top: float, gap_s: float) -> str:
     steps, before = [], -math.inf
     for at, value in values:
         place = f"{(at - start) / (end - start) * WIDTH:.1f} {HEIGHT - value / top * HEIGHT:.1f}"
         # A line of no length is drawn as a dot, so a single minute can be seen.
-        steps.append(f"M{place}h0" if at - before > GAP_S else f"L{place}")
+        steps.append(f"M{place}h0" if at - before > gap_s else f"L{place}")
         before = at
     return "".join(steps)

@@ -5,6 +5,7 @@ Times are seconds since 1970 by the database's clock. Texts are chosen by writer
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -21,6 +22,7 @@ UNKNOWN: Final = "(unknown)"
 STATES: Final = ("due", "later", "retrying", "held", "keys", "claimed", "dead", "expired")
 STALE_S: Final = 60.0
 """An older reading means that nobody counts."""
+MOST_POINTS: Final = 360
 
 
 class SinkFigures(BaseModel):
@@ -158,7 +160,7 @@ class Figures(NamedTuple):
 
 
 class Point(NamedTuple):
-    """One minute of one sink; the fields are those of `SinkFigures`."""
+    """One minute of one sink, or the peaks of a few; the fields are those of `SinkFigures`."""
 
     at: float
     due: int
@@ -181,10 +183,14 @@ def read_figures(database: Database) -> Figures | None:
 
 
 def read_points(database: Database, sink: str = ALL, hours: float = 6.0) -> list[Point]:
-    """One point for each minute in which somebody counted, the oldest first. 24 hours are kept.
+    """One point for each `minutes_of_point` in which somebody counted, the oldest first. 24 hours are kept.
 
     Raises as `Database.query` does.
     """
-    return [
-        Point(*row) for row in database.query(statement("figures/minutes"), {"sink": sink, "seconds": hours * 3600})
-    ]
+    asked = {"sink": sink, "seconds": hours * 3600, "step": minutes_of_point(hours)}
+    return sorted(map(Point._make, database.query(statement("figures/minutes"), asked)))
+
+
+def minutes_of_point(hours: float) -> int:
+    """How many minutes one point stands for, in a plot of so many hours."""
+    return math.ceil(hours * 60 / MOST_POINTS)

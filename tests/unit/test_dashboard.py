@@ -98,6 +98,8 @@ def test_a_plot_is_broken_where_nobody_counted() -> None:
     assert (rates.top, rates.times) == ("200", ["00:00", "00:30", "01:00"])
     assert rates.lines[0] == ("delivered", "M0.0 100.0h0L16.7 50.0M1000.0 15.0h0", "170", "170")
     assert latency.lines[0].path == ""
+    of_a_day = plots([point._replace(at=at) for point, at in zip(points, (0, 240, 960), strict=True)], 86_400, 24)
+    assert of_a_day[0].lines[0].path == "M0.0 100.0h0L2.8 50.0M11.1 15.0h0"
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from relay.dashboard.site import Visit
 from relay.errors import UsageError
 from relay.pace.standing import read_standings
 from relay.statements import statement
-from relay.telemetry.figures import ALL, UNKNOWN, Figures, SinkFigures, read_figures, read_points
+from relay.telemetry.figures import ALL, UNKNOWN, Figures, SinkFigures, minutes_of_point, read_figures, read_points
 
 HOURS = ("1", "6", "24")
 LATE_S = 60.0
@@ -46,6 +46,7 @@ def overview(visit: Visit) -> Response:
         points=points,
         plots=plots(points.value, time.time(), int(hours)) if points.value else [],
         hours=hours,
+        step=minutes_of_point(int(hours)),
         all_hours=HOURS,
         late=LATE_S,
         unknown=UNKNOWN,

@@ -223,3 +223,12 @@ def test_a_role_without_pg_monitor_sees_how_old_the_oldest_snapshot_is(pair: Pai
     with closing(Database(pair.standby)) as standby:
         assert read_figures(standby)
         assert read_points(standby)
+
+
+def test_a_point_of_several_minutes_has_their_peaks(outbox: Outbox, database: Database) -> None:
+    outbox.sql(
+        "insert into relay.figures_minutes select date_trunc('hour', now()) - n * interval '1 minute', '*', n, 9 - n,"
+        " 0, 0, 0, 0, null, null from generate_series(1, 8) n"
+    )
+    assert [point.due for point in read_points(database, hours=6)] == [8, 7, 6, 5, 4, 3, 2, 1]
+    assert [(point.due, point.waiting) for point in read_points(database, hours=24)] == [(8, 4), (4, 8)]
