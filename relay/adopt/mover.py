@@ -19,7 +19,7 @@ from relay.adopt import catalog
 from relay.adopt.head_start import LOOK_EVERY_S, HeadStart
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
-from relay.adopt.moving import Batch, move
+from relay.adopt.moving import Batch, Overtaken, move
 from relay.adopt.shadow import copy
 from relay.adopt.staying import MOST, Staying
 from relay.adopt.writing import Course
@@ -85,6 +85,7 @@ class Mover:
         self._head_start = HeadStart(adoption, database)
         self._reserved = 0
         self._was_full = False
+        self._was_overtaken = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
         self._look_s = 0.0
@@ -105,6 +106,9 @@ class Mover:
             self._watch()
             if batch is not None and self._course.share and self._course.may_return:
                 self._head_start.renew()
+        except Overtaken:
+            self._was_overtaken, self.idle = True, False
+            return SHORTEST_S
         except RelayError as error:
             if isinstance(error, DatabaseTooSlow):
                 # A row that is small on disk can be huge as text.
@@ -189,11 +193,12 @@ class Mover:
 
     def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
         """After a full batch, look only a little past the jobs that others hold: a long look is most of the cost."""
-        look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
+        peek = not (self._was_full or self._was_overtaken) and self.adoption.at.has("peek")
+        look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits, peek=peek)
         batch = look(spare=3 * limit) if self._was_full else Batch()
         if not (batch.moved or batch.left):
             batch = look()
-        self._was_full = batch.moved == limit
+        self._was_full, self._was_overtaken = batch.moved == limit, False
         return batch
 
     def _watch(self) -> None:

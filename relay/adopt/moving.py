@@ -48,6 +48,10 @@ class Batch:
     left: list[Left] = field(default_factory=list)
 
 
+class Overtaken(Exception):
+    """Somebody else has a job that was read without a lock. Nothing of the batch may be committed."""
+
+
 class LenientText(Loader):
     """Text of which a byte may be wrong: some databases take any."""
 
@@ -63,14 +67,18 @@ def move(
     course: Course = ALL,
     limits: SinkLimits | None = None,
     spare: int = 1000,
+    *,
+    peek: bool = False,
 ) -> Batch:
     """Move up to so many jobs, in the transaction that is open on `conn`.
 
     Args:
         staying: ids of jobs that are left out.
         spare: so many of the first jobs in line may be locked by others.
+        peek: lock the jobs only to finish them.
 
     Raises:
+        Overtaken: only with `peek`.
         psycopg.Error: nothing of it may be committed.
         ActionRequired: neither: jobs were not finished as expected.
     """
@@ -78,7 +86,7 @@ def move(
     batch = Batch()
     moves = []
     asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": course.share}
-    for job in take(conn, adoption, asked):
+    for job in take(conn, adoption, asked, "peek" if peek else "take"):
         if isinstance(job, Left):
             batch.left.append(job)
             continue
@@ -93,16 +101,18 @@ def move(
     batch.left += [Left(one.job.id, one.job.kind, left[one.message_id]) for one in moves if one.message_id in left]
     done = [one.job for one in moves if one.message_id not in left]
     if done:
-        _finish(conn, library, [job.id for job in done])
+        _finish(conn, library, [job.id for job in done], were_locked=not peek)
     batch.moved = len(done)
     batch.reserved = sum(job.reserved for job in done)
     return batch
 
 
-def take(conn: psycopg.Connection[Any], adoption: AdoptionSettings, asked: Mapping[str, Any]) -> Iterator[Job | Left]:
-    """Lock due jobs by the library's own rule; those that fit a batch."""
+def take(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, asked: Mapping[str, Any], name: str = "take"
+) -> Iterator[Job | Left]:
+    """Due jobs by the library's own rule, which its statement of this name has; those that fit a batch."""
     configured = {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes}
-    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **configured})
+    return read_jobs(conn, adoption, adoption.at.statement(name), {**asked, **configured})
 
 
 def read_jobs(
@@ -174,11 +184,13 @@ def _native_name(conn: psycopg.Connection[Any], library: Library, native_id: str
     return json.dumps([conn.info.dbname, library.name, *library.table, native_id])
 
 
-def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str]) -> None:
+def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str], *, were_locked: bool) -> None:
     conn.execute(statement("adopt/enter_schema"), {"schema": library.table[0]})
     finished = 0
     for name in library.finishing():
         finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
+    if finished < len(ids) and not were_locked:
+        raise Overtaken
     if finished != len(ids):
         raise ActionRequired(
             f"expected to finish {len(ids)} jobs of {'.'.join(library.table)}, got {finished}: a trigger, a rule or "

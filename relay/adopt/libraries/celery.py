@@ -6,7 +6,7 @@ from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from psycopg.sql import SQL, Composable
+from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Content, Job, Untranslatable, parse
 from relay.adopt.library import Library, LibraryOptions
@@ -43,6 +43,10 @@ class Celery(Library):
 
     def names(self) -> Mapping[str, Composable]:
         return {**super().names(), "task": SQL(statement("adopt/celery/task"))}
+
+    def statement(self, name: str, **instead: Composable) -> Composed:
+        parts = {"peek": super().statement("peek", **instead)} if name == "take" else {}
+        return super().statement(name, **instead, **parts)
 
     def translate(self, job: Job) -> Content | Untranslatable:
         parsed = parse(job.body)

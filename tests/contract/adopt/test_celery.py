@@ -9,9 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import celery
+import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.exc import OperationalError
 
+from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.libraries.celery import Celery
 from tests.contract.adopt.stand_in import Conn, StandIn
 
@@ -133,6 +135,33 @@ class TestCelery(StandIn):
             self.move_all(mover)
         (moved,) = self.moved(conn)
         assert (moved.attempts, json.loads(moved.payload or "")[1]) == (0, alike)
+
+    def test_worker_does_not_wait_for_a_relay_and_no_task_runs_twice(
+        self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        first, *others = self.add(conn, 3)
+        fetched: list[str | None] = []
+        translate = Celery.translate
+
+        def fetch_meanwhile(library: Celery, job: Job) -> Content | Untranslatable:
+            if not fetched:
+                fetched.append(self.claim(conn))
+            return translate(library, job)
+
+        monkeypatch.setattr(Celery, "translate", fetch_meanwhile)
+        with self.mover(url) as mover:
+            mover.round()
+            assert (fetched, self.ids(conn), mover.trouble) == ([first], [], None)
+            mover.round()
+        assert self.ids(conn) == others
+
+    def test_task_that_stays_locked_stops_no_other(self, url: str, conn: Conn) -> None:
+        first, *others = self.add(conn, 3)
+        with self.mover(url) as mover, conn.transaction():
+            conn.execute("select from kombu_message where id = %s for update", [int(first)])
+            mover.round()
+            mover.round()
+            assert self.ids(conn) == others
 
     def _replace(self, conn: Conn, native_id: str, pattern: str, text: str) -> None:
         change = "update kombu_message set payload = regexp_replace(payload, %s, %s) where id = %s"
