@@ -19,7 +19,7 @@ from relay.adopt import catalog
 from relay.adopt.head_start import LOOK_EVERY_S, HeadStart
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
-from relay.adopt.moving import Batch, Overtaken, move
+from relay.adopt.moving import Batch, Overtaken, Unfinished, move
 from relay.adopt.shadow import copy
 from relay.adopt.staying import MOST, Staying
 from relay.adopt.writing import Course
@@ -74,6 +74,8 @@ class Mover:
         """Jobs, since the process began."""
         self.idle = False
         """Whether the last look found nothing to move."""
+        self.undone = False
+        """Whether the last round was rolled back, and the next one tries another way."""
         self._database = database
         self._wait = wait
         self._moved = moved
@@ -85,7 +87,8 @@ class Mover:
         self._head_start = HeadStart(adoption, database)
         self._reserved = 0
         self._was_full = False
-        self._was_overtaken = False
+        self._may_peek = True
+        self._rehearse = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
         self._look_s = 0.0
@@ -100,15 +103,14 @@ class Mover:
 
     def round(self) -> float:
         """Move a batch; returns the seconds until the next."""
-        started = time.monotonic()
+        started, self.undone = time.monotonic(), False
         try:
             waiting, batch = self._batch()
             self._watch()
             if batch is not None and self._course.share and self._course.may_return:
                 self._head_start.renew()
-        except Overtaken:
-            self._was_overtaken, self.idle = True, False
-            return SHORTEST_S
+        except (Overtaken, Unfinished) as error:
+            return self._undo(error)
         except RelayError as error:
             if isinstance(error, DatabaseTooSlow):
                 # A row that is small on disk can be huge as text.
@@ -145,6 +147,14 @@ class Mover:
             "staying": self._staying.shown(),
             "waits": self.trouble,
         }
+
+    def _undo(self, error: Overtaken | Unfinished) -> float:
+        if self._rehearse:  # Each job can be finished alone, or something has changed since.
+            self._batch_jobs = 1
+            self._note(f"the database refuses to finish a batch: {error}")
+        self.undone, self.idle = True, False
+        self._may_peek, self._rehearse = False, isinstance(error, Unfinished)
+        return SHORTEST_S
 
     def _idle_pause(self, look_s: float) -> float:
         """Seconds after a look that found nothing. One slow look, such as the first, must not cost the head start."""
@@ -193,12 +203,15 @@ class Mover:
 
     def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
         """After a full batch, look only a little past the jobs that others hold: a long look is most of the cost."""
-        peek = not (self._was_full or self._was_overtaken) and self.adoption.at.has("peek")
-        look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits, peek=peek)
+        peek = self._may_peek and self.adoption.at.has("peek")
+        look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
+        look = partial(look, peek=peek, rehearse=self._rehearse)
         batch = look(spare=3 * limit) if self._was_full else Batch()
         if not (batch.moved or batch.left):
             batch = look()
-        self._was_full, self._was_overtaken = batch.moved == limit, False
+        self._was_full, self._rehearse = batch.moved == limit, False
+        if batch.moved:
+            self._may_peek = batch.moved + len(batch.left) < min(limit, SMALL_BATCH)
         return batch
 
     def _watch(self) -> None:

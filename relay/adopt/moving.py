@@ -18,7 +18,7 @@ from psycopg.sql import SQL, Composed
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
-from relay.adopt.writing import ALL, Course, Move, write
+from relay.adopt.writing import ALL, GUILTY, Course, Move, words_of, write
 from relay.config.adoptions import AdoptionSettings
 from relay.errors import ActionRequired
 from relay.statements import statement
@@ -49,7 +49,11 @@ class Batch:
 
 
 class Overtaken(Exception):
-    """Somebody else has a job that was read without a lock. Nothing of the batch may be committed."""
+    """Somebody took or changed a job that was read without a lock."""
+
+
+class Unfinished(Exception):
+    """The database refuses to finish one of the jobs, and does not say which."""
 
 
 class LenientText(Loader):
@@ -69,42 +73,54 @@ def move(
     spare: int = 1000,
     *,
     peek: bool = False,
+    rehearse: bool = False,
 ) -> Batch:
     """Move up to so many jobs, in the transaction that is open on `conn`.
 
     Args:
         staying: ids of jobs that are left out.
         spare: so many of the first jobs in line may be locked by others.
-        peek: lock the jobs only to finish them.
+        peek: lock the jobs only after their messages are written.
+        rehearse: find out first which jobs cannot be finished. That is expensive.
 
     Raises:
-        Overtaken: only with `peek`.
-        psycopg.Error: nothing of it may be committed.
+        psycopg.Error, Overtaken, Unfinished: nothing of it may be committed.
         ActionRequired: neither: jobs were not finished as expected.
     """
     library: Library = adoption.at
-    batch = Batch()
-    moves = []
     asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": course.share}
-    for job in take(conn, adoption, asked, "peek" if peek else "take"):
-        if isinstance(job, Left):
-            batch.left.append(job)
-            continue
-        content = content_of(adoption, job)
-        if isinstance(content, Left):
-            batch.left.append(content)
-        elif limits is not None and (reason := limits.refusal(adoption, job, content)):
-            batch.left.append(Left(job.id, job.kind, reason))
-        else:
-            moves.append(Move(job, content, uuid5(NAMESPACE, _native_name(conn, library, job.id))))
+    jobs = list(take(conn, adoption, asked, "peek" if peek else "take"))
+    planned = [job if isinstance(job, Left) else _plan(conn, adoption, job, limits) for job in jobs]
+    batch = Batch(left=[one for one in planned if isinstance(one, Left)])
+    moves = [one for one in planned if isinstance(one, Move)]
+    if rehearse and moves:
+        refused = {one.id: one for one in _unfinishable(conn, library, [one.job for one in moves])}
+        batch.left += refused.values()
+        moves = [one for one in moves if one.job.id not in refused]
     left = dict(write(conn, adoption, moves, course))
     batch.left += [Left(one.job.id, one.job.kind, left[one.message_id]) for one in moves if one.message_id in left]
     done = [one.job for one in moves if one.message_id not in left]
+    if done and peek:
+        locked = list(take(conn, adoption, {**asked, "limit": len(jobs)}))
+        if any(job not in locked for job in done):
+            raise Overtaken
     if done:
-        _finish(conn, library, [job.id for job in done], were_locked=not peek)
+        # In no savepoint: the way back knows the finished rows by the id of the transaction.
+        _finish(conn, library, [job.id for job in done])
     batch.moved = len(done)
     batch.reserved = sum(job.reserved for job in done)
     return batch
+
+
+def _plan(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, job: Job, limits: SinkLimits | None
+) -> Move | Left:
+    content = content_of(adoption, job)
+    if isinstance(content, Left):
+        return content
+    if limits is not None and (reason := limits.refusal(adoption, job, content)):
+        return Left(job.id, job.kind, reason)
+    return Move(job, content, uuid5(NAMESPACE, _native_name(conn, adoption.at, job.id)))
 
 
 def take(
@@ -184,13 +200,26 @@ def _native_name(conn: psycopg.Connection[Any], library: Library, native_id: str
     return json.dumps([conn.info.dbname, library.name, *library.table, native_id])
 
 
-def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str], *, were_locked: bool) -> None:
+def _unfinishable(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> Iterator[Left]:
+    try:
+        with conn.transaction(force_rollback=True):
+            _finish(conn, library, [job.id for job in jobs])
+    except Unfinished as error:
+        if half := len(jobs) // 2:
+            yield from _unfinishable(conn, library, jobs[:half])
+            yield from _unfinishable(conn, library, jobs[half:])
+        else:
+            yield Left(jobs[0].id, jobs[0].kind, f"the database refuses to finish it: {error}")
+
+
+def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str]) -> None:
     conn.execute(statement("adopt/enter_schema"), {"schema": library.table[0]})
     finished = 0
-    for name in library.finishing():
-        finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
-    if finished < len(ids) and not were_locked:
-        raise Overtaken
+    try:
+        for name in library.finishing():
+            finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
+    except GUILTY as error:
+        raise Unfinished(words_of(error)) from error
     if finished != len(ids):
         raise ActionRequired(
             f"expected to finish {len(ids)} jobs of {'.'.join(library.table)}, got {finished}: a trigger, a rule or "

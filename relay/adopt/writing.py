@@ -77,7 +77,7 @@ def write(
             yield from write(conn, adoption, moves[:half], course)
             yield from write(conn, adoption, moves[half:], course)
         else:
-            yield moves[0].message_id, f"the database refuses its message: {_words(error)}"
+            yield moves[0].message_id, f"the database refuses its message: {words_of(error)}"
 
 
 def _insert(
@@ -116,7 +116,7 @@ def _headers(adoption: AdoptionSettings, one: Move) -> str:
     return json.dumps(message_headers(adoption, one.job, one.content), ensure_ascii=False)
 
 
-def _words(error: BaseException) -> str:
+def words_of(error: BaseException) -> str:
     """What the database says, without what it quotes of the job."""
     if isinstance(error, psycopg.Error) and error.sqlstate:
         return f"{(error.diag.message_primary or '').partition(':')[0]} ({error.sqlstate})"

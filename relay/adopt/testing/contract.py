@@ -102,8 +102,7 @@ class LibraryContract(CutoverContract):
         def relay() -> None:
             try:
                 with self.mover(url, batch_messages=3) as mover:
-                    while mover.round() == 0.0:
-                        pass
+                    self.move_all(mover)
             except BaseException as error:  # noqa: BLE001 - as above
                 failures.append(error)
 

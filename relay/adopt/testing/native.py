@@ -113,7 +113,7 @@ class NativeSide:
 
     def move_all(self, mover: Mover) -> None:
         """Until there is nothing to move, or no room."""
-        while mover.round() == 0.0:
+        while mover.round() == 0.0 or mover.undone:
             pass
         assert mover.trouble is None
 

@@ -17,6 +17,7 @@ from relay.statements import statement
 MOST_WAITING = 10
 """The messages behind a key are counted up to one more."""
 GROUPS = 20
+MOST_HOLDS = 1000
 
 
 def waiting(visit: Visit) -> Response:
@@ -57,9 +58,11 @@ def dead(visit: Visit) -> Response:
 
 def keys(visit: Visit) -> Response:
     asked = {"sink": visit.given.get("sink"), "everything": "all" in visit.given, "most_waiting": MOST_WAITING + 1}
-    holds = visit.panel(lambda database: database.rows(statement("dashboard/system/holds"), rows=lists.WINDOW))
+    holds = visit.panel(lambda database: database.rows(statement("dashboard/system/holds"), rows=MOST_HOLDS))
     page = _page(visit, "keys", asked)
-    return visit.render("keys", page=page, holds=holds, names=_sink_names(visit), most_waiting=MOST_WAITING)
+    return visit.render(
+        "keys", page=page, holds=holds, names=_sink_names(visit), most_waiting=MOST_WAITING, most_holds=MOST_HOLDS
+    )
 
 
 def _only(given: Mapping[str, str], *names: str) -> dict[str, str]:

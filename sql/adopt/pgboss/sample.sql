@@ -1,7 +1,7 @@
 select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.data, 'null')::text as body,
        j.group_id as key, j.start_after as run_at,
-       case when j.started_on is null then 0 else j.retry_count + 1 end as attempts,
-       j.retry_limit + 1 as max_attempts, j.priority, null::text as headers,
+       case when j.started_on is null then 0 else least(j.retry_count, 2147483646) + 1 end as attempts,
+       least(j.retry_limit, 2147483646) + 1 as max_attempts, j.priority, null::text as headers,
        extract(epoch from now() - j.created_on)::float8 as age
   from {jobs} j
  where j.state < 'active'

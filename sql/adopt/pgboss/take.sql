@@ -27,8 +27,8 @@ with recursive names(name) as (
 )
 select j.id || '/' || j.name as id, j.name as queue, j.name as kind, coalesce(j.data, 'null')::text as body,
        j.group_id as key, j.start_after as run_at,
-       case when j.started_on is null then 0 else j.retry_count + 1 end as attempts,
-       j.retry_limit + 1 as max_attempts, j.priority, null::text as headers
+       case when j.started_on is null then 0 else least(j.retry_count, 2147483646) + 1 end as attempts,
+       least(j.retry_limit, 2147483646) + 1 as max_attempts, j.priority, null::text as headers
   from first f
  cross join lateral (select j.* from {jobs} j where j.name = f.name and j.id = f.id offset 0 for update skip locked) j
  where j.state < 'active'

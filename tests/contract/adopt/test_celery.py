@@ -159,9 +159,39 @@ class TestCelery(StandIn):
         first, *others = self.add(conn, 3)
         with self.mover(url) as mover, conn.transaction():
             conn.execute("select from kombu_message where id = %s for update", [int(first)])
-            mover.round()
-            mover.round()
+            self.move_all(mover)
             assert self.ids(conn) == others
+            last_id = "select last_value from relay.outbox_id_seq"
+            before = self._row(conn, last_id)
+            for _ in range(3):
+                mover.round()
+            assert self._row(conn, last_id) == before, "it is not written and rolled back again and again"
+
+    def test_task_that_changes_meanwhile_moves_as_it_is_now(
+        self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        postponed, other = self.add(conn, 2)
+        translate = Celery.translate
+
+        def postpone_meanwhile(library: Celery, job: Job) -> Content | Untranslatable:
+            if job.id == postponed:
+                self._replace(conn, postponed, '"eta": null', '"eta": "2999-01-01T00:00:00+00:00"')
+            return translate(library, job)
+
+        monkeypatch.setattr(Celery, "translate", postpone_meanwhile)
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == [other]
+
+    def test_task_that_cannot_be_finished_stays_and_stops_no_other(self, url: str, conn: Conn) -> None:
+        ids = self.add(conn, 5)
+        conn.execute("update kombu_message set version = 32767 where id = %s", [int(ids.pop(2))])
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == ids
+        assert [one["reason"] for one in mover.shown()["staying"]] == [
+            "the database refuses to finish it: smallint out of range (22003)"
+        ]
 
     def _replace(self, conn: Conn, native_id: str, pattern: str, text: str) -> None:
         change = "update kombu_message set payload = regexp_replace(payload, %s, %s) where id = %s"

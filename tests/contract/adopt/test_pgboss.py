@@ -84,6 +84,15 @@ class TestPgBoss(StandIn):
         text = "select to_jsonb(j) - 'data' from pgboss.job j where id || '/' || name = %(id)s"
         return [row[0] for row in conn.execute(text.encode(), {"id": native_id})]
 
+    def test_counters_at_their_limit_stop_no_job(self, url: str, conn: Conn) -> None:
+        endless, worn, other = self.add(conn, 3)
+        change = "update pgboss.job set {} = 2147483647, started_on = now() where id || '/' || name = %s"
+        conn.execute(change.format("retry_limit").encode(), [endless])
+        conn.execute(change.format("retry_count").encode(), [worn])
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == [endless, other]
+
     def test_jobs_that_wait_for_each_other_are_left_to_pg_boss(self, url: str, conn: Conn) -> None:
         conn.execute(
             "insert into pgboss.job (name, policy, blocked, blocking) values ('app.send', 'singleton', false, false),"
