@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import closing
+
 import psycopg
 import pytest
 
 from relay.adopt.libraries.graphile_worker import GraphileWorker
+from relay.adopt.moving import move
+from relay.adopt.way_back import restore
+from relay.adopt.writing import Course
+from relay.statements import statement
 from tests.contract.adopt.stand_in import Conn, StandIn
 from tests.servers.node import npm_package
 
@@ -99,3 +105,17 @@ class TestGraphileWorker(StandIn):
             third = self.add(conn, queue="serial")[0]
             self.move_all(mover)
         assert [(one.native_id, one.key) for one in self.moved(conn)] == [(second, "serial"), (third, "serial")]
+
+    def test_jobs_of_a_queue_that_had_one_time_go_back_in_their_order(self, url: str, conn: Conn) -> None:
+        ids = self.add(conn, 6, queue="serial")
+        conn.execute("update graphile_worker._private_jobs set run_at = now()")
+        adoption = self.adoption()
+        with closing(psycopg.connect(url)) as relay:
+            assert move(relay, adoption, 5, (), Course(may_return=True)).moved == 5
+            relay.commit()
+            places = [place for (place,) in conn.execute(statement("adopt/testing/places"))]
+            for part in (places[:2], places[2:]):
+                restore(relay, adoption.at, part)
+            relay.commit()
+        in_any_order_of_equals = "select id::text from graphile_worker._private_jobs j order by run_at, j.id desc"
+        assert [native_id for (native_id,) in conn.execute(in_any_order_of_equals)] == ids
