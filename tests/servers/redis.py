@@ -201,9 +201,9 @@ class Sentinel:
         hosts = ",".join(f"{LOCALHOST}:{watcher.port}" for watcher in self.sentinels)
         return f"redis+sentinel://{CLIENT}:{CLIENT}@{hosts}/{self.name}/0"
 
-    def current(self) -> RedisServer:
-        """The primary, as the first of the sentinels says."""
-        with self.sentinels[0].client() as client:
+    def current(self, sentinel: int = 0) -> RedisServer:
+        """The primary, as one of the sentinels says."""
+        with self.sentinels[sentinel].client() as client:
             _, port = client.execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", self.name)
         return next(server for server in (self.primary, *self.replicas) if server.port == int(port))
 

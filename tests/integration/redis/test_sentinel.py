@@ -98,16 +98,21 @@ def test_too_few_sentinels_vouch_for_nobody(group: Sentinel) -> None:
 
 
 def test_sentinel_that_has_missed_a_fail_over_is_not_believed(group: Sentinel) -> None:
-    """It names the old primary as surely as the others name the new one; its configuration is older."""
-    stale = group.sentinels[2]
-    stale.server.freeze()
-    group.fail_over()
-    hosts = ",".join(f"{LOCALHOST}:{sentinel.port}" for sentinel in reversed(group.sentinels))
-    url = f"{group.url.partition('@')[0]}@{hosts}/{group.name}"
-    stale.server.thaw()
-    with streams(url, wait_replicas=0) as sink, group.current().client() as promoted:
-        assert group.current() == group.replica
-        wait_until(lambda: sends(sink, 1), what="a message getting through")
+    """It names its primary as surely as the others name the new one; its configuration is older."""
+    # One of the group would hear of the fail-over at once, so the stale one has a primary of its own.
+    with run_redis_sentinel(sentinels=1, replicas=0) as cut_off, group.replica.client() as promoted:
+        hosts = ",".join(f"{LOCALHOST}:{one.port}" for one in (*cut_off.sentinels, *group.sentinels[:2]))
+        url = f"{group.url.partition('@')[0]}@{hosts}/{group.name}"
+
+        def opens_and_sends() -> bool:
+            with suppress(SinkUnavailable), streams(url, wait_replicas=0) as sink:
+                return sends(sink, 1)
+            return False
+
+        group.fail_over()
+        # A fail-over by command asks no other sentinel: until the second one has heard of it, the majority is stale.
+        wait_until(lambda: group.current(1) == group.replica, timeout=30, what="the second sentinel knowing it")
+        wait_until(opens_and_sends, timeout=30, what="a message getting through")
         assert len(payloads(promoted)) == 1
 
 
