@@ -87,7 +87,7 @@ class Mover:
         self._head_start = HeadStart(adoption, database)
         self._reserved = 0
         self._was_full = False
-        self._may_peek = True
+        self._has_peek = self._may_peek = adoption.at.has("peek")
         self._rehearse = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
@@ -203,14 +203,13 @@ class Mover:
 
     def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
         """After a full batch, look only a little past the jobs that others hold: a long look is most of the cost."""
-        peek = self._may_peek and self.adoption.at.has("peek")
         look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
-        look = partial(look, peek=peek, rehearse=self._rehearse)
+        look = partial(look, peek=self._may_peek, rehearse=self._rehearse)
         batch = look(spare=3 * limit) if self._was_full else Batch()
         if not (batch.moved or batch.left):
             batch = look()
         self._was_full, self._rehearse = batch.moved == limit, False
-        if batch.moved:
+        if batch.moved and self._has_peek:
             self._may_peek = batch.moved + len(batch.left) < min(limit, SMALL_BATCH)
         return batch
 
