@@ -66,6 +66,17 @@ def build(
     return _rest(model, chosen, errors)
 
 
+def build_one_key(sources: Sources, model: type[M], path: KeyPath, key: str) -> M:
+    """The model from one key of the table at `path`. No other key is read, and no other secret is looked up.
+
+    Raises:
+        ConfigError: that key is wrong.
+    """
+    own = sources.copy()
+    own.resolve((*path, key))
+    return own.checked(build(own, model, path, only=(key,)))
+
+
 def plug_in(sources: Sources, path: KeyPath, load: Callable[[str], T]) -> T | None:
     """The class that is named at `path`. Without one it is not known either which further keys are right."""
     name = sources.at(*path)

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 
-from relay.config.check import build
+from relay.config.check import build, build_one_key
 from relay.config.sources import Sources
 from relay.config.types import Frozen, Seconds, Url
 
@@ -86,6 +86,4 @@ def runs_with_relay(sources: Sources) -> bool:
     Raises:
         ConfigError: it is no boolean.
     """
-    sources = sources.copy()
-    sources.resolve(("dashboard", "with_run"))
-    return sources.checked(build(sources, DashboardSettings, ("dashboard",), only=("with_run",))).with_run
+    return build_one_key(sources, DashboardSettings, ("dashboard",), "with_run").with_run

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
-from relay.config.check import build
+from relay.config.check import build, build_one_key
 from relay.config.sources import Sources
 from relay.config.types import Frozen, Seconds, Url
 
@@ -69,6 +69,4 @@ def runs_with_relay(sources: Sources) -> bool:
     Raises:
         ConfigError: it is neither true nor false.
     """
-    own = sources.copy()
-    own.resolve((*SECTION, "with_run"))
-    return own.checked(build(own, WatchdogSettings, SECTION, only=("with_run",))).with_run
+    return build_one_key(sources, WatchdogSettings, SECTION, "with_run").with_run
