@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final
 
-from relay.adopt.active_job import ActiveJobLibrary, RailsOptions, json_text
 from relay.adopt.jobs import Content, Job, Untranslatable
-from relay.adopt.ruby_yaml import Unreadable, class_of, read_object
+from relay.adopt.ruby.active_job import ActiveJobLibrary, RailsOptions, json_text
+from relay.adopt.ruby.ruby_yaml import Unreadable, class_of, read_object
 from relay.config.types import Seconds
 
 WRAPPER: Final = "ActiveJob::QueueAdapters::DelayedJobAdapter::JobWrapper"

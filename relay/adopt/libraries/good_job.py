@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal
 
-from relay.adopt.active_job import ActiveJobLibrary, RailsOptions
+from relay.adopt.ruby.active_job import ActiveJobLibrary, RailsOptions
 
 TIME: Final = "timestamp without time zone|timestamp(6) without time zone"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from relay.adopt.active_job import ActiveJobLibrary, ActiveJobOptions
 from relay.adopt.jobs import Content, Job, Untranslatable, parse
+from relay.adopt.ruby.active_job import ActiveJobLibrary, ActiveJobOptions
 
 
 class QueOptions(ActiveJobOptions):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import ClassVar, Final
 
-from relay.adopt.active_job import ActiveJobLibrary, RailsOptions
+from relay.adopt.ruby.active_job import ActiveJobLibrary, RailsOptions
 
 TIME: Final = "timestamp without time zone|timestamp(6) without time zone"
 _TEXT: Final = "character varying|character varying(255)|text"

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from relay.adopt.active_job import DEEPEST
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.libraries.delayed_job import WRAPPER, DelayedJob, DelayedJobOptions
 from relay.adopt.library import Place
+from relay.adopt.ruby.active_job import DEEPEST
 
 DATA = """\
   job_class: Billing::Note

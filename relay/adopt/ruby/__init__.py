@@ -1,0 +1,1 @@
+"""What the Ruby libraries share: jobs of ActiveJob become jobs of Sidekiq (`active_job.py`); YAML is only parsed."""
