@@ -20,6 +20,7 @@ from relay.adopt.head_start import LOOK_EVERY_S, HeadStart
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.moving import Batch, Overtaken, Unfinished, move
+from relay.adopt.natives import LEAD, NativeWorkers, watch
 from relay.adopt.shadow import copy
 from relay.adopt.staying import MOST, Staying
 from relay.adopt.writing import Course
@@ -39,8 +40,6 @@ FULL_S: Final = 0.25
 """Longest time between two looks while enough of its messages wait."""
 LOOKING: Final = 0.05
 """Part of the time that looks may take which find nothing: where others' jobs wait, they read them all."""
-SMALL_BATCH: Final = 15
-"""Jobs of a batch beside native workers: their claims step over the rows that a batch has locked, or wait for them."""
 SAY_EVERY_S: Final = 60.0
 WATCH_EVERY_S: Final = 2.0
 """So often it is noted who uses the table of a cut-over."""
@@ -85,9 +84,9 @@ class Mover:
         self._batch_jobs = adoption.batch_messages
         self._staying = Staying(adoption.name)
         self._head_start = HeadStart(adoption, database)
-        self._reserved = 0
+        self._natives = NativeWorkers(adoption)
+        self._last = Batch()
         self._was_full = False
-        self._has_peek = self._may_peek = adoption.at.has("peek")
         self._rehearse = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = SHORTEST_S
@@ -123,7 +122,7 @@ class Mover:
             self._pause = min(self._pause * 2, FULL_S)
             return self._pause
         self.moved += batch.moved
-        self._reserved = batch.reserved
+        self._last = batch
         self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)
         new = self._staying.note(batch.left)
         self._note(self._too_many() if batch.left and not new else None)
@@ -133,8 +132,7 @@ class Mover:
         self._pause = SHORTEST_S
         if batch.moved or batch.copied:
             self._moved()
-        rate = self._shared_rate()
-        return 0.0 if rate is None else max(0.0, (batch.moved - batch.reserved) / rate - (time.monotonic() - started))
+        return self._natives.pause(batch, time.monotonic() - started)
 
     def shown(self) -> Mapping[str, Any]:
         """What `relay status` says of it."""
@@ -144,6 +142,7 @@ class Mover:
             "sink": self.adoption.sink,
             "moved": self.moved,
             "share": self._course.share,
+            "shared_rate": self._natives.rate,
             "staying": self._staying.shown(),
             "waits": self.trouble,
         }
@@ -152,8 +151,10 @@ class Mover:
         if self._rehearse:  # Each job can be finished alone, or something has changed since.
             self._batch_jobs = 1
             self._note(f"the database refuses to finish a batch: {error}")
+        if isinstance(error, Overtaken):
+            self._natives.note_miss(str(error))
         self.undone, self.idle = True, False
-        self._may_peek, self._rehearse = False, isinstance(error, Unfinished)
+        self._rehearse = isinstance(error, Unfinished)
         return SHORTEST_S
 
     def _idle_pause(self, look_s: float) -> float:
@@ -162,11 +163,6 @@ class Mover:
         self._pause = min(self._pause * 2, longest) * random.uniform(0.8, 1.0)
         cost, self._look_s = min(look_s, self._look_s), look_s
         return max(self._pause, min(cost / LOOKING, LONGEST_LOOK_S))
-
-    def _shared_rate(self) -> int | None:
-        """Jobs a second while native workers run the other part of the jobs; None: as fast as it can."""
-        cutover = self.adoption.cutover
-        return cutover.shared_rate if cutover is not None and 0 < self._course.share < 100 else None
 
     def _batch(self) -> tuple[str | None, Batch | None]:
         """Why nothing may be moved, if so; and the batch, None where there is no room for one."""
@@ -183,14 +179,12 @@ class Mover:
             self._course = Course(self._share if share is None else share, may_return, shadow)
             if waiting is None:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
+            self._natives.look(conn, self._course.share)
             if not (self._course.share or shadow):
                 return None, Batch()
             if paused is not None or waiting >= self.adoption.ahead:
                 return None, None
             limit = min(self._batch_jobs, self.adoption.ahead - waiting)
-            if self._shared_rate() is not None:
-                # Jobs with a head start are in nobody's way.
-                limit = min(limit, max(SMALL_BATCH, 2 * self._reserved))
             if shadow:
                 return None, copy(conn, self.adoption, limit, self._course)
             if library.drain_first is not None:
@@ -199,18 +193,19 @@ class Mover:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
             if conn.execute(statement("adopt/turn"), asked).fetchone() != (True,):
                 return None, None
-            return None, self._move(conn, limit)
+            return None, self._move(conn, self._natives.limit(limit, self._last))
 
     def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
         """After a full batch, look only a little past the jobs that others hold: a long look is most of the cost."""
         look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
-        look = partial(look, peek=self._may_peek, rehearse=self._rehearse)
-        batch = look(spare=3 * limit) if self._was_full else Batch()
+        look, they_wait = partial(look, rehearse=self._rehearse), self._natives.would_wait
+        lead = LEAD if they_wait else 0
+        batch = look(spare=3 * limit, lead=lead) if self._was_full else Batch()
         if not (batch.moved or batch.left):
-            batch = look()
+            batch, lead = look(peek=they_wait and not self._rehearse), 0
+        if batch.moved:
+            self._natives.note_move(conn, lead)
         self._was_full, self._rehearse = batch.moved == limit, False
-        if batch.moved and self._has_peek:
-            self._may_peek = batch.moved + len(batch.left) < min(limit, SMALL_BATCH)
         return batch
 
     def _watch(self) -> None:
@@ -239,10 +234,3 @@ class Mover:
             self._say_at = time.monotonic() + SAY_EVERY_S
             log.error("jobs are not moved", code="adoption_failed", adoption=self.adoption.name, reason=trouble)
         self.trouble = trouble
-
-
-def watch(database: Database, adoption: AdoptionSettings) -> None:
-    """Note who uses the native table of a cut-over now. Raises as `Database.query` does."""
-    schema, table = adoption.at.table
-    for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
-        database.run(statement(name), {"adoption": adoption.name, "schema": schema, "table": table})

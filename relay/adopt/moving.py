@@ -49,7 +49,7 @@ class Batch:
 
 
 class Overtaken(Exception):
-    """Somebody took or changed a job that was read without a lock."""
+    """Somebody took or changed a job that was read without a lock. The argument is its id."""
 
 
 class Unfinished(Exception):
@@ -72,6 +72,7 @@ def move(
     limits: SinkLimits | None = None,
     spare: int = 1000,
     *,
+    lead: int = 0,
     peek: bool = False,
     rehearse: bool = False,
 ) -> Batch:
@@ -80,6 +81,7 @@ def move(
     Args:
         staying: ids of jobs that are left out.
         spare: so many of the first jobs in line may be locked by others.
+        lead: so many of the first jobs in line are left to native workers, if the library has a statement `peek`.
         peek: lock the jobs only after their messages are written.
         rehearse: find out first which jobs cannot be finished. That is expensive.
 
@@ -88,7 +90,7 @@ def move(
         ActionRequired: neither: jobs were not finished as expected.
     """
     library: Library = adoption.at
-    asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": course.share}
+    asked = {"limit": limit, "spare": spare, "lead": lead, "staying": list(staying), "share": course.share}
     jobs = list(take(conn, adoption, asked, "peek" if peek else "take"))
     planned = [job if isinstance(job, Left) else _plan(conn, adoption, job, limits) for job in jobs]
     batch = Batch(left=[one for one in planned if isinstance(one, Left)])
@@ -102,8 +104,8 @@ def move(
     done = [one.job for one in moves if one.message_id not in left]
     if done and peek:
         locked = list(take(conn, adoption, {**asked, "limit": len(jobs)}))
-        if any(job not in locked for job in done):
-            raise Overtaken
+        if missed := [job.id for job in done if job not in locked]:
+            raise Overtaken(missed[0])
     if done:
         # In no savepoint: the way back knows the finished rows by the id of the transaction.
         _finish(conn, library, [job.id for job in done])
@@ -128,7 +130,7 @@ def take(
 ) -> Iterator[Job | Left]:
     """Due jobs by the library's own rule, which its statement of this name has; those that fit a batch."""
     configured = {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes}
-    return read_jobs(conn, adoption, adoption.at.statement(name), {**asked, **configured})
+    return read_jobs(conn, adoption, adoption.at.statement(name), {"lead": 0, **asked, **configured})
 
 
 def read_jobs(

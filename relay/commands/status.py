@@ -108,6 +108,8 @@ def _adoption(said: dict[str, Any]) -> str:
     if "moved" not in said:
         return str(said["waits"])
     parts = [f"{counted(said['moved'], 'job')} of {said['library']} moved from {said['table']}"]
+    if rate := said.get("shared_rate"):
+        parts.append(f"makes way for native workers: at most {counted(rate, 'job')} a second (shared_rate)")
     parts += [f"{counted(one['jobs'], 'job')} of {one['kind']} left: {one['reason']}" for one in said["staying"]]
     return "; ".join([*parts, *([f"waits: {said['waits']}"] if said["waits"] else [])])
 

@@ -11,7 +11,7 @@ from relay.config.check import build, fields_of, plug_in
 from relay.config.registry import load_library
 from relay.config.sources import Sources
 from relay.config.tree import nearest
-from relay.config.types import NAME, Count, Frozen, Size
+from relay.config.types import NAME, Count, CountOrZero, Frozen, Size
 from relay.errors import UsageError
 from sinks.base import BadOption
 from sinks.quantities import Seconds
@@ -36,6 +36,8 @@ class AdoptKeys(Frozen):
     scheduled: Literal["due", "now"] = "due"
     otherwise: Literal["leave", "raw"] = "leave"
     """What becomes of a job that cannot be translated."""
+    shared_rate: CountOrZero = 500
+    """While native workers run: jobs a second that one relay takes of those that they see; 0: it does not make way."""
     batch_messages: Count = 200
     batch_bytes: Size = 4 * 2**20
     message_bytes: Size = 64 * 2**20
@@ -63,8 +65,6 @@ class CutoverSettings(Frozen):
     """Whether shadow copies go to destinations of their own, or only have their header."""
     head_start: Seconds = 3.0
     """A new job of the share waits at most so long for a relay, before native workers see it; 0: not at all."""
-    shared_rate: Count = 500
-    """Jobs a second that one relay takes from among those that native workers see, while the share is below 100."""
     gates: Gates = Gates()
 
 

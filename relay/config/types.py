@@ -97,6 +97,7 @@ Url = Annotated[
 Seconds = Annotated[quantities.Seconds, AfterValidator(_positive)]
 Size = quantities.Size
 Count = Annotated[int, BeforeValidator(_no_boolean), Field(ge=1, le=quantities.LARGEST)]
+CountOrZero = Annotated[int, BeforeValidator(_no_boolean), Field(ge=0, le=quantities.LARGEST)]
 Shards = Annotated[int, BeforeValidator(_no_boolean), Field(ge=1, le=1024)]
 Bucket = Annotated[int, BeforeValidator(_no_boolean), Field(ge=0, le=100)]
 Lower = BeforeValidator(lambda value: value.lower() if isinstance(value, str) else value)

@@ -8,8 +8,8 @@ from typing import NamedTuple
 from psycopg.sql import SQL
 
 from relay.adopt.inventory import KindCount
-from relay.adopt.mover import watch
 from relay.adopt.moving import filters
+from relay.adopt.natives import watch
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.cutover.shadow import has_trigger
 from relay.cutover.steps import State

@@ -9,7 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.inventory import KindCount, count_jobs
 from relay.adopt.library import Library
-from relay.adopt.mover import watch
+from relay.adopt.natives import watch
 from relay.config.adoptions import AdoptionSettings
 from relay.cutover.gates import Gate, look_at_gates
 from relay.cutover.shadow import missing_rights

@@ -13,6 +13,7 @@ worker claims and finishes one; it inherits the tests.
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
@@ -21,6 +22,7 @@ import psycopg
 
 from relay.adopt.catalog import problems
 from relay.adopt.moving import move, take
+from relay.adopt.natives import EXACT_COUNTS, LOOK_EVERY_S
 from relay.adopt.testing.cutover import CutoverContract
 from relay.adopt.testing.native import LATER_S, Conn
 
@@ -115,6 +117,17 @@ class LibraryContract(CutoverContract):
         with self.mover(url) as mover:
             self.move_all(mover)
         assert sorted([*done, *self.ids(conn)]) == sorted(ids)
+
+    def test_relay_notices_a_native_worker(self, url: str, conn: Conn) -> None:
+        """By its updates or deletes in the main table."""
+        self.add(conn)
+        with psycopg.connect(url, autocommit=True) as worker:
+            self.complete(worker, self.claim(worker) or "")
+        deadline = time.monotonic() + 60
+        with self.mover(url, shared_rate=100) as mover:
+            while conn.info.server_version >= EXACT_COUNTS and mover.shown()["shared_rate"] is None:
+                assert time.monotonic() < deadline
+                time.sleep(min(mover.round(), LOOK_EVERY_S))
 
     def test_scheduled_job_stays_until_it_is_due(self, url: str, conn: Conn) -> None:
         (later,) = self.add(conn, due_in=LATER_S)

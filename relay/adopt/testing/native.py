@@ -108,8 +108,9 @@ class NativeSide:
 
     @contextmanager
     def mover(self, url: str, share: int = 100, **keys: Any) -> Iterator[Mover]:
+        """One that does not pause for native workers, unless it gets a `shared_rate`."""
         with closing(Database(url, brief=True)) as database:
-            yield Mover(self.adoption(**keys), database, wait=lambda _: True, share=share)
+            yield Mover(self.adoption(**{"shared_rate": 0, **keys}), database, wait=lambda _: True, share=share)
 
     def move_all(self, mover: Mover) -> None:
         """Until there is nothing to move, or no room."""

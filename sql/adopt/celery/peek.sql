@@ -11,5 +11,9 @@
      and (%(kinds)s::text[] is null or t.kind like any (%(kinds)s::text[]))
      and j.id <> all (%(staying)s::text[]::bigint[])
      and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
+     -- The lead stays unlocked. "offset" in the outer query would lock the rows that it skips.
+     and j.id >= (select f.id from {jobs} f
+                   where f.visible and f."timestamp" is null
+                   order by f."timestamp", f.id offset %(lead)s limit 1)
    order by j."timestamp", j.id
    limit %(limit)s

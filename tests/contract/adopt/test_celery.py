@@ -13,9 +13,12 @@ import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.exc import OperationalError
 
+from relay.adopt import natives
 from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.libraries.celery import Celery
+from relay.adopt.mover import Mover
 from tests.contract.adopt.stand_in import Conn, StandIn
+from tests.servers.base import wait_until
 
 
 def broker_of(url: str) -> str:
@@ -136,39 +139,58 @@ class TestCelery(StandIn):
         (moved,) = self.moved(conn)
         assert (moved.attempts, json.loads(moved.payload or "")[1]) == (0, alike)
 
+    @pytest.fixture
+    def beside(self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mover]:
+        """A relay that has seen a worker, and has just moved the first task."""
+        monkeypatch.setattr(natives, "QUIET_S", 3600)
+        monkeypatch.setattr(natives, "FIRST_EVERY_S", 3600)
+        self.add(conn)
+        self.claim(conn)
+        with self.mover(url, shared_rate=10**9, batch_messages=5) as mover:
+            wait_until(lambda: mover.round() and mover.shown()["shared_rate"])
+            self.add(conn)
+            mover.round()
+            conn.execute("delete from relay.outbox")
+            yield mover
+
     def test_worker_does_not_wait_for_a_relay_and_no_task_runs_twice(
-        self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch
+        self, conn: Conn, beside: Mover, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         first, *others = self.add(conn, 3)
-        fetched: list[str | None] = []
-        translate = Celery.translate
-
-        def fetch_meanwhile(library: Celery, job: Job) -> Content | Untranslatable:
-            if not fetched:
-                fetched.append(self.claim(conn))
-            return translate(library, job)
-
-        monkeypatch.setattr(Celery, "translate", fetch_meanwhile)
-        with self.mover(url) as mover:
-            mover.round()
-            assert (fetched, self.ids(conn), mover.trouble) == ([first], [], None)
-            mover.round()
+        fetched = self._fetch_during_next_batch(conn, monkeypatch)
+        beside.round()
+        assert (fetched, self.ids(conn), beside.trouble) == ([first], [], None)
+        beside.round()
         assert self.ids(conn) == others
 
-    def test_task_that_stays_locked_stops_no_other(self, url: str, conn: Conn) -> None:
+    def test_first_tasks_of_a_backlog_are_left_to_workers_but_not_for_ever(
+        self, conn: Conn, beside: Mover, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        ids = self.add(conn, natives.LEAD + 20)
+        beside.round()
+        fetched = self._fetch_during_next_batch(conn, monkeypatch)
+        beside.round()
+        assert (fetched, self.ids(conn)[5:]) == ([ids[5]], ids[natives.LEAD + 5 :][:5])
+        beside._natives._first_at = 0
+        beside.round()
+        assert self.ids(conn)[10:] == ids[6:11]
+        self.move_all(beside)
+        assert sorted([*fetched, *self.ids(conn)], key=str) == sorted(ids)
+
+    def test_task_that_stays_locked_stops_no_other(self, conn: Conn, beside: Mover) -> None:
         first, *others = self.add(conn, 3)
-        with self.mover(url) as mover, conn.transaction():
+        with conn.transaction():
             conn.execute("select from kombu_message where id = %s for update", [int(first)])
-            self.move_all(mover)
+            self.move_all(beside)
             assert self.ids(conn) == others
             last_id = "select last_value from relay.outbox_id_seq"
             before = self._row(conn, last_id)
             for _ in range(3):
-                mover.round()
+                beside.round()
             assert self._row(conn, last_id) == before, "it is not written and rolled back again and again"
 
     def test_task_that_changes_meanwhile_moves_as_it_is_now(
-        self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch
+        self, conn: Conn, beside: Mover, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         postponed, other = self.add(conn, 2)
         translate = Celery.translate
@@ -179,19 +201,29 @@ class TestCelery(StandIn):
             return translate(library, job)
 
         monkeypatch.setattr(Celery, "translate", postpone_meanwhile)
-        with self.mover(url) as mover:
-            self.move_all(mover)
+        self.move_all(beside)
         assert self.ids(conn) == [other]
 
-    def test_task_that_cannot_be_finished_stays_and_stops_no_other(self, url: str, conn: Conn) -> None:
+    def test_task_that_cannot_be_finished_stays_and_stops_no_other(self, conn: Conn, beside: Mover) -> None:
         ids = self.add(conn, 5)
         conn.execute("update kombu_message set version = 32767 where id = %s", [int(ids.pop(2))])
-        with self.mover(url) as mover:
-            self.move_all(mover)
+        self.move_all(beside)
         assert self.ids(conn) == ids
-        assert [one["reason"] for one in mover.shown()["staying"]] == [
+        assert [one["reason"] for one in beside.shown()["staying"]] == [
             "the database refuses to finish it: smallint out of range (22003)"
         ]
+
+    def _fetch_during_next_batch(self, conn: Conn, monkeypatch: pytest.MonkeyPatch) -> list[str | None]:
+        fetched: list[str | None] = []
+        translate = Celery.translate
+
+        def fetch_meanwhile(library: Celery, job: Job) -> Content | Untranslatable:
+            if not fetched:
+                fetched.append(self.claim(conn))
+            return translate(library, job)
+
+        monkeypatch.setattr(Celery, "translate", fetch_meanwhile)
+        return fetched
 
     def _replace(self, conn: Conn, native_id: str, pattern: str, text: str) -> None:
         change = "update kombu_message set payload = regexp_replace(payload, %s, %s) where id = %s"

@@ -12,7 +12,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from relay.adopt.head_start import HeadStart
-from relay.adopt.mover import SMALL_BATCH, Mover
+from relay.adopt.mover import Mover
+from relay.adopt.natives import SMALL_BATCH
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.cutover import head_start, steps
@@ -80,13 +81,15 @@ def test_commands_create_and_drop_the_trigger(half: Half) -> None:
     assert half.sql(TRIGGERS) == [(0,)]
 
 
-def test_jobs_that_native_workers_see_move_in_small_batches_below_100(half: Half) -> None:
+def test_jobs_that_native_workers_see_move_in_small_batches(half: Half) -> None:
     half.sql(ADD)
     mover = half.mover()
     assert 0 < mover.round() <= SMALL_BATCH
     assert mover.moved == SMALL_BATCH
+    half.database.query("select pg_stat_force_next_flush()")
     steps.set_share(half.database, "jobs", 100, step="set")
-    assert (mover.round(), mover.moved) == (0, 200)
+    assert mover.round() > 0, "at 100 they are not stopped yet"
+    assert mover.moved == 2 * SMALL_BATCH
 
 
 def test_no_job_passes_an_earlier_one_of_its_key(half: Half) -> None:

@@ -1,0 +1,106 @@
+"""Who else uses the native table; and a relay makes way for its workers.
+
+Native claims step over the rows that a batch has locked, or wait for them. So beside native workers a relay takes small
+batches, and pauses. A share below 100 says that they run. At 100 the table's statistics tell, as few libraries register
+their workers: a worker updates or deletes rows, and relays count their own changes in `relay.own_changes`.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import Any, Final
+
+import psycopg
+
+from relay.adopt.moving import Batch
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.statements import statement
+
+SMALL_BATCH: Final = 15
+"""Jobs of a batch beside native workers."""
+LEAD: Final = 30
+"""So many first jobs of a backlog stay for workers that wait for locked rows: more than they claim during a batch."""
+FIRST_EVERY_S: Final = 5.0
+"""If the first jobs did not move for so long, a batch locks them: perhaps no worker serves their queue."""
+LOOK_EVERY_S: Final = 0.25
+QUIET_S: Final = 15.0
+"""After so long without a change, native workers count as stopped. An idle session reports its counts within 10 s."""
+EXACT_COUNTS: Final = 150_000
+"""From this version on, a session of PostgreSQL can report its counts at a commit."""
+
+
+class NativeWorkers:
+    """Those of one adoption, as one mover sees them."""
+
+    def __init__(self, adoption: AdoptionSettings) -> None:
+        schema, table = adoption.at.table
+        self.rate: int | None = None
+        """Jobs a second that the mover may take of those that they see; None: it need not make way."""
+        self.would_wait = False
+        """Whether the next batch has to keep its locks away from the first jobs in line: see `peek` of a library."""
+        self._shared_rate = adoption.shared_rate or None
+        self._skip_locked = not adoption.at.has("peek")
+        self._names = {"schema": schema, "table": table, "native": f"{schema}.{table}"}
+        self._relations: list[int] = []
+        self._changes = math.inf
+        self._theirs = 0
+        self._quiet_at = 0.0
+        self._look_at = 0.0
+        self._first_at = 0.0
+        self._missed: str | None = None
+
+    def look(self, conn: psycopg.Connection[Any], share: int) -> None:
+        """Find out whether they run. Call it before a batch, in its transaction."""
+        if share < 100 or conn.info.server_version < EXACT_COUNTS:
+            self._relations, self._look_at = [], 0.0
+        elif time.monotonic() >= self._look_at:
+            self._read_counts(conn)
+        now = time.monotonic()
+        they_run = now < self._quiet_at if share == 100 else share > 0
+        self.rate = self._shared_rate if they_run else None
+        self.would_wait = self.rate is not None and not self._skip_locked and now < self._first_at
+
+    def note_move(self, conn: psycopg.Connection[Any], lead: int) -> None:
+        """Tell all relays that the changes of this transaction are no worker's. Call it after its last change.
+
+        Args:
+            lead: how many first jobs the batch has left to native workers.
+        """
+        if not lead:
+            self._first_at = time.monotonic() + FIRST_EVERY_S
+        if self._relations:
+            conn.execute(statement("adopt/watch/count"), {**self._names, "relations": self._relations})
+
+    def note_miss(self, job_id: str) -> None:
+        """A peek saw this job, and it could not be locked. A worker takes a job only once: else it stays locked."""
+        if job_id == self._missed:
+            self._first_at = 0.0
+        self._missed = job_id
+
+    def limit(self, jobs: int, last: Batch) -> int:
+        """How many of so many jobs the next batch may have. Jobs with a head start are in nobody's way."""
+        return jobs if self.rate is None else min(jobs, max(SMALL_BATCH, 2 * last.reserved))
+
+    def pause(self, batch: Batch, took_s: float) -> float:
+        """Seconds after this batch."""
+        return 0.0 if self.rate is None else max(0.0, (batch.moved - batch.reserved) / self.rate - took_s)
+
+    def _read_counts(self, conn: psycopg.Connection[Any]) -> None:
+        # In this order, a relay's commit between the two reads can only make the difference too small.
+        self._relations, changes = conn.execute(statement("adopt/watch/changes"), self._names).fetchone() or ([], 0)
+        ((own,),) = conn.execute(statement("adopt/watch/own_changes"), self._names)
+        theirs = changes - own
+        if changes < self._changes:  # The first look, or the statistics were reset, as by a crash.
+            self._theirs = min(theirs, 0)
+        if theirs > self._theirs:
+            self._theirs, self._quiet_at = theirs, time.monotonic() + QUIET_S
+        self._changes, self._look_at = changes, time.monotonic() + LOOK_EVERY_S
+
+
+def watch(database: Database, adoption: AdoptionSettings) -> None:
+    """Note who uses the native table of a cut-over now. Raises as `Database.query` does."""
+    schema, table = adoption.at.table
+    for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
+        database.run(statement(name), {"adoption": adoption.name, "schema": schema, "table": table})
