@@ -11,13 +11,14 @@ from benchmarks.adopt.backlog import fill
 from benchmarks.adopt.moving import STEADY_JOBS, Load, Trial
 from benchmarks.report import Report, arguments
 from benchmarks.stage import SERVER
-from relay.config.adoptions import CutoverSettings
+from relay.config.adoptions import AdoptKeys
 from tests.drill.application import Application, program_of
 from tests.drill.natives import NATIVES
 from tests.servers.base import Server
 from tests.servers.postgres import migrate, new_cluster, new_database
 
-LOADS = ("full_speed", "shared", "steady")
+LOADS = ("full_speed", "backlog", "steady")
+RATE = AdoptKeys.model_fields["shared_rate"].default
 AT_ONCE = 10
 """Jobs of one claim in PgQueuer, pg-boss and River, for their CPU time. For a p99 they claim one, which gives more
 samples; pg-boss claims two, as with one it pauses after each job."""
@@ -27,9 +28,10 @@ def main() -> None:
     parser = arguments("adopt")
     parser.add_argument("--moving", nargs="*", choices=NATIVES, default=list(NATIVES), help="of these libraries")
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=LOADS)
+    parser.add_argument("--shares", nargs="+", type=int, default=(50, 100), help="beside a native worker")
     parser.add_argument("--inventory", nargs="*", choices=inventory.LIBRARIES, default=inventory.LIBRARIES)
     parser.add_argument("--jobs", type=int, default=30_000, help="that wait to be moved")
-    parser.add_argument("--rate", type=int, default=CutoverSettings().shared_rate, help="shared_rate of the cut-over")
+    parser.add_argument("--rate", type=int, default=RATE, help="shared_rate of the adoption")
     parser.add_argument("--rows", type=int, default=10_000_000, help="of a table whose inventory is taken")
     asked = parser.parse_args()
     report = Report("adopt", check=asked.check)
@@ -49,18 +51,29 @@ def measure(report: Report, postgres: str, server: Server, library: str, asked: 
         native = Trial(postgres, server, replace(application, at_once=AT_ONCE), asked.jobs, asked.rate).native_cpu()
         report.add(f"{library}: native claim and completion, server CPU", native * 1e6, "µs/job")
         trial = Trial(postgres, server, application, asked.jobs, asked.rate)
-        for name in asked.loads:
-            load: Load = getattr(trial, name)()
-            what = f"{library}: {name}"
-            if name == "steady":
+        if "full_speed" in asked.loads:
+            add_cost(report, f"{library}: full speed", trial.full_speed(), native)
+        for share in asked.shares:
+            if "backlog" in asked.loads:
+                what, load = f"{library}: backlog at {share}", trial.backlog(share)
+                add_cost(report, what, load, native)
+                add_claims(report, what, load)
+            if "steady" in asked.loads:
+                what, load = f"{library}: steady at {share}", trial.steady(share)
                 report.add(f"{what}, moved", 100 * load.moved / STEADY_JOBS, "%")
-            else:
-                report.add(f"{what}, moved", load.moved / load.seconds, "jobs/s")
-                cpu = f"{load.cpu * 1e6:.0f} µs/job"
-                report.add(f"{what}, server CPU against native", load.cpu / native, "times", versus=cpu, at_most=2)
-            alone, beside = (quantiles(claims, n=100, method="inclusive")[98] for claims in (load.alone, load.beside))
-            versus = f"{beside:.2f} ms of {len(load.beside)}, alone {alone:.2f} ms of {len(load.alone)}"
-            report.add(f"{what}, p99 of native claims", beside / alone, "times", versus=versus, at_most=1.5)
+                add_claims(report, what, load)
+
+
+def add_cost(report: Report, what: str, load: Load, native: float) -> None:
+    report.add(f"{what}, moved", load.moved / load.seconds, "jobs/s")
+    cpu = f"{load.cpu * 1e6:.0f} µs/job"
+    report.add(f"{what}, server CPU against native", load.cpu / native, "times", versus=cpu, at_most=2)
+
+
+def add_claims(report: Report, what: str, load: Load) -> None:
+    alone, beside = (quantiles(claims, n=100, method="inclusive")[98] for claims in (load.alone, load.beside))
+    versus = f"{beside:.2f} ms of {len(load.beside)}, alone {alone:.2f} ms of {len(load.alone)}"
+    report.add(f"{what}, p99 of native claims", beside / alone, "times", versus=versus, at_most=1.5)
 
 
 if __name__ == "__main__":

@@ -58,14 +58,14 @@ class Load(NamedTuple):
 
 
 @contextmanager
-def adopted(url: str, library: str, **cutover: Any) -> Iterator[Outbox]:
+def adopted(url: str, library: str, **keys: Any) -> Iterator[Outbox]:
     """With a sink that costs nothing."""
     with tempfile.TemporaryDirectory() as name:
         outbox = Outbox(url, Path(name), ScriptedBroker(Path(name)))
         outbox.configure(
             {"main": {"type": "memory", "keep": False, "batch_messages": 500, "lease": "30s"}},
-            adopt={"jobs": {"library": library, "sink": "main", **NATIVES[library].keys}},
-            cutover={"jobs": cutover},
+            adopt={"jobs": {"library": library, "sink": "main", **NATIVES[library].keys, **keys}},
+            cutover={"jobs": {}},
             database={"timeout": "30s"},
         )
         yield outbox
@@ -90,25 +90,19 @@ class Trial:
             return sum(used - before.get(pid, 0) for pid, used in after.items()) / (len(journal.ended) - first)
 
     def full_speed(self) -> Load:
-        """A backlog at a share of 100. It is gone in seconds, so there is one turn."""
-        with self._copy(100) as outbox, self._worker(outbox, logged=True) as journal:
-            with self._claims() as alone:
-                _turn(journal)
-            with self._on(max(CORES)), psycopg.connect(outbox.url, autocommit=True) as conn, outbox.relay():
-                began, before = time.monotonic(), _moved(conn)
-                with self._claims() as beside:
-                    journal.allow(math.inf)
-                    wait_until(lambda: _moved(conn) + len(journal.ended) > 0.9 * self._jobs, timeout=600, interval=0.05)
-                moved, seconds = _moved(conn) - before, time.monotonic() - began
-                return Load(alone, beside, moved, seconds, _relay_cpu(outbox) / _moved(conn))
+        """A backlog, and no native worker."""
+        with self._copy(100) as outbox, psycopg.connect(outbox.url, autocommit=True) as conn, outbox.relay():
+            began, before = time.monotonic(), _moved(conn)
+            wait_until(lambda: _moved(conn) > 0.9 * self._jobs, timeout=600, interval=0.05)
+            return Load([], [], _moved(conn) - before, time.monotonic() - began, _relay_cpu(outbox) / _moved(conn))
 
-    def shared(self) -> Load:
-        """A backlog at a share of 50. Neither side runs out of jobs."""
+    def backlog(self, share: int) -> Load:
+        """Neither side runs out of jobs."""
         alone: list[float] = []
         beside: list[float] = []
         moved, seconds, cpu = 0, 0.0, 0.0
         with (
-            self._copy(50) as outbox,
+            self._copy(share) as outbox,
             psycopg.connect(outbox.url, autocommit=True) as conn,
             self._worker(outbox, logged=True) as journal,
             self._on(max(CORES)),
@@ -121,14 +115,14 @@ class Trial:
                     if times is beside:
                         moved, seconds, cpu = moved + _moved(conn) - before, seconds + took, cpu + _relay_cpu(outbox)
                 times += claims
-            assert _moved(conn) + len(journal.ended) / 2 < self._jobs / 2, "too few --jobs"
+            assert _moved(conn) * 100 / share + len(journal.ended) < self._jobs, "too few --jobs"
             return Load(alone, beside, moved, seconds, cpu / _moved(conn))
 
-    def steady(self) -> Load:
-        """New jobs at a share of 50, and a worker that keeps up."""
+    def steady(self, share: int) -> Load:
+        """New jobs, and a worker that keeps up."""
         alone: list[float] = []
         beside: list[float] = []
-        with self._copy(50) as outbox, psycopg.connect(outbox.url, autocommit=True) as conn:
+        with self._copy(share) as outbox, psycopg.connect(outbox.url, autocommit=True) as conn:
             producer = Producer(conn, self._application.library)
             producer.write(100)
             with self._worker(outbox, logged=True) as journal, self._on(max(CORES)):
@@ -204,8 +198,8 @@ def _relay_cpu(outbox: Outbox) -> float:
 
 
 def _moved(conn: psycopg.Connection[Any]) -> int:
-    ((last,),) = conn.execute("select pg_sequence_last_value(pg_get_serial_sequence('relay.outbox', 'id'))")
-    return last or 0
+    ((moved,),) = conn.execute("select sum(cardinality(ids)) from relay.moves")
+    return moved or 0
 
 
 def _cpu(outbox: Outbox, which: str) -> dict[int, float]:
