@@ -196,11 +196,11 @@ class Mover:
             return None, self._move(conn, self._natives.limit(limit, self._last))
 
     def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
-        """After a full batch, look only a little past the jobs that others hold: a long look is most of the cost."""
+        """In a backlog, look only a little past the jobs that others hold: a long look is most of the cost."""
         look = partial(move, conn, self.adoption, limit, self._staying.ids(), self._course, self._limits)
         look, they_wait = partial(look, rehearse=self._rehearse), self._natives.would_wait
         lead = LEAD if they_wait else 0
-        batch = look(spare=3 * limit, lead=lead) if self._was_full else Batch()
+        batch = look(spare=3 * limit, lead=lead) if self._was_full or lead else Batch()
         if not (batch.moved or batch.left):
             batch, lead = look(peek=they_wait and not self._rehearse), 0
         if batch.moved:
@@ -220,6 +220,7 @@ class Mover:
         if wrong:
             raise ActionRequired("; ".join(wrong))
         self._checked = self._database.connections
+        self._natives = NativeWorkers(self.adoption)  # Another server, or one that crashed, has other statistics.
 
     def _too_many(self) -> str:
         return (

@@ -12,18 +12,24 @@ import time
 from typing import Any, Final
 
 import psycopg
+import structlog
+from psycopg.sql import SQL
 
 from relay.adopt.moving import Batch
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.statements import statement
 
+log = structlog.get_logger("relay")
+
 SMALL_BATCH: Final = 15
 """Jobs of a batch beside native workers."""
+BATCHES_A_SECOND: Final = 33
+"""If the rate needs more small batches, they grow instead."""
 LEAD: Final = 30
 """So many first jobs of a backlog stay for workers that wait for locked rows: more than they claim during a batch."""
 FIRST_EVERY_S: Final = 5.0
-"""If the first jobs did not move for so long, a batch locks them: perhaps no worker serves their queue."""
+"""If the first jobs were left for so long, a batch locks them: perhaps no worker serves their queue."""
 LOOK_EVERY_S: Final = 0.25
 QUIET_S: Final = 15.0
 """After so long without a change, native workers count as stopped. An idle session reports its counts within 10 s."""
@@ -40,15 +46,17 @@ class NativeWorkers:
         """Jobs a second that the mover may take of those that they see; None: it need not make way."""
         self.would_wait = False
         """Whether the next batch has to keep its locks away from the first jobs in line: see `peek` of a library."""
+        self._name = adoption.name
         self._shared_rate = adoption.shared_rate or None
         self._skip_locked = not adoption.at.has("peek")
         self._names = {"schema": schema, "table": table, "native": f"{schema}.{table}"}
         self._relations: list[int] = []
+        self._unreported = 0
         self._changes = math.inf
         self._theirs = 0
         self._quiet_at = 0.0
         self._look_at = 0.0
-        self._first_at = 0.0
+        self._first_at = math.inf
         self._missed: str | None = None
 
     def look(self, conn: psycopg.Connection[Any], share: int) -> None:
@@ -57,9 +65,11 @@ class NativeWorkers:
             self._relations, self._look_at = [], 0.0
         elif time.monotonic() >= self._look_at:
             self._read_counts(conn)
+        if self._relations:
+            ((self._unreported,),) = conn.execute(statement("adopt/watch/unreported"), {"relations": self._relations})
         now = time.monotonic()
         they_run = now < self._quiet_at if share == 100 else share > 0
-        self.rate = self._shared_rate if they_run else None
+        self._set_rate(self._shared_rate if they_run else None)
         self.would_wait = self.rate is not None and not self._skip_locked and now < self._first_at
 
     def note_move(self, conn: psycopg.Connection[Any], lead: int) -> None:
@@ -68,31 +78,39 @@ class NativeWorkers:
         Args:
             lead: how many first jobs the batch has left to native workers.
         """
-        if not lead:
-            self._first_at = time.monotonic() + FIRST_EVERY_S
+        self._first_at = min(self._first_at, time.monotonic() + FIRST_EVERY_S) if lead else math.inf
         if self._relations:
-            conn.execute(statement("adopt/watch/count"), {**self._names, "relations": self._relations})
+            count = SQL(statement("adopt/watch/count")).format(unreported=SQL(statement("adopt/watch/unreported")))
+            conn.execute(count, {**self._names, "relations": self._relations, "before": self._unreported})
 
     def note_miss(self, job_id: str) -> None:
         """A peek saw this job, and it could not be locked. A worker takes a job only once: else it stays locked."""
-        if job_id == self._missed:
-            self._first_at = 0.0
+        self._first_at = 0.0 if job_id == self._missed else min(self._first_at, time.monotonic() + FIRST_EVERY_S)
         self._missed = job_id
 
     def limit(self, jobs: int, last: Batch) -> int:
         """How many of so many jobs the next batch may have. Jobs with a head start are in nobody's way."""
-        return jobs if self.rate is None else min(jobs, max(SMALL_BATCH, 2 * last.reserved))
+        if self.rate is None:
+            return jobs
+        return min(jobs, max(SMALL_BATCH, self.rate // BATCHES_A_SECOND, 2 * last.reserved))
 
     def pause(self, batch: Batch, took_s: float) -> float:
         """Seconds after this batch."""
         return 0.0 if self.rate is None else max(0.0, (batch.moved - batch.reserved) / self.rate - took_s)
 
+    def _set_rate(self, rate: int | None) -> None:
+        if rate is not None and self.rate is None:
+            log.info("relay makes way for native workers", code="making_way", adoption=self._name, shared_rate=rate)
+        elif rate is None and self.rate is not None:
+            log.info("relay no longer makes way for native workers", code="making_way_ended", adoption=self._name)
+        self.rate = rate
+
     def _read_counts(self, conn: psycopg.Connection[Any]) -> None:
         # In this order, a relay's commit between the two reads can only make the difference too small.
-        self._relations, changes = conn.execute(statement("adopt/watch/changes"), self._names).fetchone() or ([], 0)
+        ((self._relations, changes),) = conn.execute(statement("adopt/watch/changes"), self._names)
         ((own,),) = conn.execute(statement("adopt/watch/own_changes"), self._names)
         theirs = changes - own
-        if changes < self._changes:  # The first look, or the statistics were reset, as by a crash.
+        if changes < self._changes:  # The first look, or the statistics were reset.
             self._theirs = min(theirs, 0)
         if theirs > self._theirs:
             self._theirs, self._quiet_at = theirs, time.monotonic() + QUIET_S

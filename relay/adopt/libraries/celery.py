@@ -42,7 +42,8 @@ class Celery(Library):
         return {"jobs": self.table, "queues": (self.table[0], self.options.queue_table)}
 
     def names(self) -> Mapping[str, Composable]:
-        return {**super().names(), "task": SQL(statement("adopt/celery/task"))}
+        names = {**super().names(), "task": SQL(statement("adopt/celery/task"))}
+        return {**names, "waiting": SQL(statement("adopt/celery/waiting")).format(**names)}
 
     def statement(self, name: str, **instead: Composable) -> Composed:
         parts = {"peek": super().statement("peek", **instead)} if name == "take" else {}

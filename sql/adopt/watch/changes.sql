@@ -1,8 +1,11 @@
--- The native table with its partitions, and how many of their rows anybody has updated or deleted. Any role may read that.
-select array_agg(t.relid::oid) as relations,
-       sum(pg_stat_get_tuples_updated(t.relid) + pg_stat_get_tuples_deleted(t.relid))::bigint as changes
-  from pg_class c
-  join pg_namespace n on n.oid = c.relnamespace
- cross join lateral (select c.oid as relid union select relid from pg_partition_tree(c.oid)) t
- where n.nspname = %(schema)s and c.relname = %(table)s
-having count(*) > 0
+-- The native table with its partitions or children, and how many of their rows anybody has updated or deleted. Any role may
+-- read that.
+with recursive family (relid) as (
+  select c.oid from pg_class c join pg_namespace n on n.oid = c.relnamespace
+   where n.nspname = %(schema)s and c.relname = %(table)s
+  union
+  select i.inhrelid from family f join pg_inherits i on i.inhparent = f.relid
+)
+select coalesce(array_agg(relid), '{}') as relations,
+       coalesce(sum(pg_stat_get_tuples_updated(relid) + pg_stat_get_tuples_deleted(relid)), 0)::bigint as changes
+  from family

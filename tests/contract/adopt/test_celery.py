@@ -141,16 +141,13 @@ class TestCelery(StandIn):
 
     @pytest.fixture
     def beside(self, url: str, conn: Conn, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mover]:
-        """A relay that has seen a worker, and has just moved the first task."""
+        """A relay of the queue "celery" that has seen a worker."""
         monkeypatch.setattr(natives, "QUIET_S", 3600)
         monkeypatch.setattr(natives, "FIRST_EVERY_S", 3600)
         self.add(conn)
         self.claim(conn)
-        with self.mover(url, shared_rate=10**9, batch_messages=5) as mover:
+        with self.mover(url, shared_rate=10**9, batch_messages=5, queues=["celery"]) as mover:
             wait_until(lambda: mover.round() and mover.shown()["shared_rate"])
-            self.add(conn)
-            mover.round()
-            conn.execute("delete from relay.outbox")
             yield mover
 
     def test_worker_does_not_wait_for_a_relay_and_no_task_runs_twice(
@@ -166,14 +163,18 @@ class TestCelery(StandIn):
     def test_first_tasks_of_a_backlog_are_left_to_workers_but_not_for_ever(
         self, conn: Conn, beside: Mover, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        ids = self.add(conn, natives.LEAD + 20)
+        self.add(conn, natives.LEAD, queue="abandoned")
+        self.add(conn, 2, due_in=3600)
+        ids = self.add(conn, natives.LEAD)
+        self.poison(conn)
+        ids += self.add(conn, 20)
         beside.round()
+        monkeypatch.setattr(natives, "FIRST_EVERY_S", 0)
         fetched = self._fetch_during_next_batch(conn, monkeypatch)
         beside.round()
-        assert (fetched, self.ids(conn)[5:]) == ([ids[5]], ids[natives.LEAD + 5 :][:5])
-        beside._natives._first_at = 0
+        assert (fetched, self.ids(conn)) == ([ids[0]], ids[natives.LEAD :][:9]), "also after a batch that was not full"
         beside.round()
-        assert self.ids(conn)[10:] == ids[6:11]
+        assert self.ids(conn)[9:] == ids[1:6]
         self.move_all(beside)
         assert sorted([*fetched, *self.ids(conn)], key=str) == sorted(ids)
 

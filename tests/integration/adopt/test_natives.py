@@ -28,6 +28,10 @@ create table jobs (id bigserial primary key, kind text, account text, payload js
 create table even partition of jobs for values with (modulus 2, remainder 0);
 create table odd partition of jobs for values with (modulus 2, remainder 1)
 """
+INHERITED = """
+create table child () inherits (jobs);
+insert into child (id, kind, payload) select -n, 'Send', '[]' from generate_series(1, 1000) n
+"""
 TOUCHING = """
 create function touch() returns trigger language plpgsql
   as 'begin update jobs set account = old.id where id = (select max(id) from jobs); return null; end';
@@ -74,14 +78,16 @@ def scene(outbox: Outbox, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
 
 
 @every_postgres
-@pytest.mark.parametrize("table", ["select", PARTITIONED, TOUCHING], ids=["plain", "partitioned", "trigger"])
+@pytest.mark.parametrize(
+    "table", ["select", PARTITIONED, INHERITED, TOUCHING], ids=["plain", "parts", "child", "trigger"]
+)
 def test_one_change_of_a_worker_counts_and_none_of_relays_or_producers(scene: Scene, table: str) -> None:
     scene.outbox.sql(table)
-    movers = [scene.mover(), scene.mover(), scene.mover(shared_rate=0)]
+    movers = [scene.mover(), scene.mover(shared_rate=1000), scene.mover(shared_rate=0)]
     assert [scene.batch(mover) for mover in movers * 3] == [FULL] * 9
     scene.work("update jobs set account = 'claimed'")
-    assert [scene.batch(mover) for mover in movers] == [SMALL_BATCH, SMALL_BATCH, FULL]
-    assert [mover.shown()["shared_rate"] for mover in movers] == [500, 500, None]
+    assert [scene.batch(mover) for mover in movers] == [SMALL_BATCH, 2 * SMALL_BATCH, FULL]
+    assert [mover.shown()["shared_rate"] for mover in movers] == [500, 1000, None]
     assert scene.batch(scene.mover()) == SMALL_BATCH, "a relay that starts later does not know how long ago that was"
 
 
@@ -98,14 +104,24 @@ def test_relay_makes_way_until_the_workers_have_stopped(scene: Scene, monkeypatc
 
 
 def test_workers_are_seen_after_the_statistics_were_reset(scene: Scene) -> None:
-    """A crash or a failover resets them."""
-    running = scene.mover()
-    assert [scene.batch(running) for _ in range(3)] == [FULL] * 3
+    """A crash or a failover resets them, and ends all sessions."""
+    frozen, running = scene.mover(), scene.mover()
+    assert [scene.batch(mover) for mover in (frozen, running, running, running)] == [FULL] * 4
     scene.outbox.sql("select pg_stat_reset()")
-    movers = [running, scene.mover()]
-    assert [scene.batch(mover) for mover in movers] == [FULL] * 2
+    frozen._database.close()
+    movers = [running, frozen, scene.mover()]
+    assert [scene.batch(mover) for mover in movers] == [FULL] * 3
     scene.work()
-    assert [scene.batch(mover) for mover in movers] == [SMALL_BATCH] * 2
+    assert [scene.batch(mover) for mover in movers] == [SMALL_BATCH] * 3
+
+
+def test_worker_is_seen_that_used_the_same_session_before(scene: Scene) -> None:
+    """As behind a pooler."""
+    mover = scene.mover()
+    scene.batch(mover)
+    mover._database.run("delete from public.jobs")
+    scene.batch(mover)
+    assert scene.batch(mover) == SMALL_BATCH
 
 
 def test_count_does_not_wait_for_a_frozen_relay(scene: Scene) -> None:
