@@ -30,7 +30,7 @@ def main() -> None:
     parser.add_argument("--loads", nargs="+", choices=LOADS, default=LOADS)
     parser.add_argument("--shares", nargs="+", type=int, default=(50, 100), help="beside a native worker")
     parser.add_argument("--inventory", nargs="*", choices=inventory.LIBRARIES, default=inventory.LIBRARIES)
-    parser.add_argument("--jobs", type=int, default=30_000, help="that wait to be moved")
+    parser.add_argument("--jobs", type=int, default=50_000, help="that wait to be moved")
     parser.add_argument("--rate", type=int, default=RATE, help="shared_rate of the adoption")
     parser.add_argument("--rows", type=int, default=10_000_000, help="of a table whose inventory is taken")
     asked = parser.parse_args()

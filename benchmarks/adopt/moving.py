@@ -93,7 +93,7 @@ class Trial:
         """A backlog, and no native worker."""
         with self._copy(100) as outbox, psycopg.connect(outbox.url, autocommit=True) as conn, outbox.relay():
             began, before = time.monotonic(), _moved(conn)
-            wait_until(lambda: _moved(conn) > 0.9 * self._jobs, timeout=600, interval=0.05)
+            wait_until(lambda: _moved(conn) > self._jobs / 3, timeout=600, interval=0.05)
             return Load([], [], _moved(conn) - before, time.monotonic() - began, _relay_cpu(outbox) / _moved(conn))
 
     def backlog(self, share: int) -> Load:
@@ -107,7 +107,7 @@ class Trial:
             self._worker(outbox, logged=True) as journal,
             self._on(max(CORES)),
         ):
-            for times in [alone, beside, beside, alone]:  # so the machine's noise meets both
+            for times in [alone, beside, beside, alone] * 2:  # so the machine's noise meets both
                 with outbox.relay() if times is beside else nullcontext():
                     before = _moved(conn)
                     with self._claims() as claims:
