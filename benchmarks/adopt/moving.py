@@ -1,7 +1,8 @@
 """A native worker of `tests/drill/` and a real relay: with a backlog, and with steady traffic.
 
 The time of a native claim is the one that the server logs for its statement, so it is the same for every language. The
-worker and its sessions have one core, the relay and its sessions another: else claims would mostly wait for a core.
+worker and its sessions have one core, the relay and its sessions another: else claims would mostly wait for a core. For
+the same reason the worker's sessions run before the worker, which in production has a machine of its own.
 """
 
 from __future__ import annotations
@@ -11,8 +12,9 @@ import os
 import re
 import tempfile
 import time
+import warnings
 from collections.abc import Iterator
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -168,10 +170,20 @@ class Trial:
         for pid in (0, self._server.pid):
             os.sched_setaffinity(pid, CORES)
 
+    def _prefer_sessions(self) -> None:
+        with psycopg.connect(self._postgres) as conn:
+            for (pid,) in conn.execute("select pid from pg_stat_activity where usename = 'native'"):
+                try:
+                    with suppress(ProcessLookupError):
+                        os.sched_setscheduler(pid, os.SCHED_FIFO, os.sched_param(1))
+                except PermissionError:
+                    warnings.warn("without CAP_SYS_NICE, a p99 includes the wait for a core", stacklevel=1)
+
     @contextmanager
     def _claims(self) -> Iterator[list[float]]:
         claim = re.compile(CLAIMS.get(self._application.library, "skip locked"), re.IGNORECASE)
         times: list[float] = []
+        self._prefer_sessions()
         with self._server.log.open(errors="replace") as log:
             log.seek(0, 2)
             yield times
