@@ -80,7 +80,7 @@ def test_sentinels_replace_a_primary_that_goes_on_serving(
     sentinels of the wrong side vouch for the old primary, a second fail-over promotes it again before it was demoted, a
     name in DNS moves, a node of a cluster is demoted.
     """
-    with run_redis_sentinel(version, replicas=replicas) as group:
+    with run_redis_sentinel(version, replicas=replicas, down_after_s=1) as group:
         at = {"url": group.url, "send_timeout": "2s", "lease": "10s"}
         outbox.configure(
             {"events": {"type": "redis-stream", "order": "key", "shards": 4, **at}, "jobs": {"type": "sidekiq", **at}},

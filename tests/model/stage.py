@@ -119,7 +119,9 @@ def stage(sinks: Collection[str], postgres: int, redis: str) -> Iterator[Stage]:
             server,
             has_redis,
             slots=stack.enter_context(run_cluster(redis)) if _any(sinks, "slots") else None,
-            sentinel=stack.enter_context(run_redis_sentinel(redis)) if _any(sinks, "sentinel") else None,
+            sentinel=stack.enter_context(run_redis_sentinel(redis, down_after_s=1))
+            if _any(sinks, "sentinel")
+            else None,
             kafka=stack.enter_context(kafka.new_cluster(BROKERS)) if _any(sinks, "kafka") else None,
             sqs=sqs,
             before_sqs=stack.enter_context(FaultProxy.before(sqs.url)) if sqs else None,

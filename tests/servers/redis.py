@@ -214,6 +214,15 @@ class Sentinel:
             client.execute_command("SENTINEL FAILOVER", self.name)
         wait_until(lambda: self.current() != before, timeout=20, what="another primary")
 
+    def agree_on(self, primary: RedisServer) -> bool:
+        """Whether each sentinel names it and is connected to it. After a fail-over each calls it disconnected first."""
+        for sentinel in self.sentinels:
+            with sentinel.client() as client:
+                said = client.execute_command("SENTINEL MASTER", self.name)
+            if said["port"] != primary.port or said["is_disconnected"]:
+                return False
+        return True
+
     def part(self) -> None:
         """Let neither sentinels nor replicas reach the primary, which goes on serving everybody else."""
         with self.primary.client() as client:
@@ -235,8 +244,15 @@ CLIENT = "client"
 
 
 @contextmanager
-def run_redis_sentinel(version: str = DEFAULT_VERSION, sentinels: int = 3, replicas: int = 1) -> Iterator[Sentinel]:
-    """A primary and replicas under sentinels that fail over within about two seconds."""
+def run_redis_sentinel(
+    version: str = DEFAULT_VERSION, sentinels: int = 3, replicas: int = 1, *, down_after_s: int = 60
+) -> Iterator[Sentinel]:
+    """A primary and replicas under sentinels.
+
+    Args:
+        down_after_s: a server counts as down after so long. On a busy machine a living one can be silent for a second,
+            so only a test that waits for that should lower it.
+    """
     with ExitStack() as stack:
         login = ["--masteruser", GUARD, "--masterauth", GUARD]
         servers = [stack.enter_context(run_redis(version, *login)) for _ in range(1 + replicas)]
@@ -246,7 +262,9 @@ def run_redis_sentinel(version: str = DEFAULT_VERSION, sentinels: int = 3, repli
                     client.execute_command("ACL SETUSER", user, "on", f">{user}", "~*", "&*", "+@all")
                 if number:
                     client.execute_command("REPLICAOF", LOCALHOST, servers[0].port)
-        watchers = [stack.enter_context(_run_sentinel(version, servers[0].port)) for _ in range(sentinels)]
+        watchers = [
+            stack.enter_context(_run_sentinel(version, servers[0].port, down_after_s)) for _ in range(sentinels)
+        ]
         clients = [stack.enter_context(watcher.client()) for watcher in watchers]
         wait_until(
             lambda: all(_sees(client, sentinels, replicas) for client in clients),
@@ -257,7 +275,7 @@ def run_redis_sentinel(version: str = DEFAULT_VERSION, sentinels: int = 3, repli
 
 
 @contextmanager
-def _run_sentinel(version: str, primary_port: int) -> Iterator[RedisServer]:
+def _run_sentinel(version: str, primary_port: int, down_after_s: int) -> Iterator[RedisServer]:
     with tempfile.TemporaryDirectory(prefix="relay-test-sentinel-") as name:
         file = Path(name) / "sentinel.conf"
         port = free_port()
@@ -266,8 +284,8 @@ def _run_sentinel(version: str, primary_port: int) -> Iterator[RedisServer]:
             f"sentinel monitor primary {LOCALHOST} {primary_port} 2\n"
             f"sentinel auth-user primary {GUARD}\n"
             f"sentinel auth-pass primary {GUARD}\n"
-            "sentinel down-after-milliseconds primary 1000\n"
-            "sentinel failover-timeout primary 3000\n"
+            f"sentinel down-after-milliseconds primary {1000 * down_after_s}\n"
+            f"sentinel failover-timeout primary {3000 * down_after_s}\n"
         )
         argv = [*find_redis(version), str(file), "--sentinel"]
         with run_server(argv, ready=lambda: _answers(port), name="redis-sentinel") as server:

@@ -19,13 +19,15 @@ from sinks.redis.stream import RedisStreamSink
 from sinks.testing import batch, message
 from tests.redis_sinks import payloads, streams
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
-from tests.servers.redis import Sentinel, find_redis, run_redis, run_redis_sentinel
+from tests.servers.redis import GUARD, Sentinel, find_redis, run_redis, run_redis_sentinel
 from tests.servers.sqs_stub import certificate
+
+soon_down = pytest.mark.parametrize("group", [{"down_after_s": 1}], indirect=True, ids=["soon down"])
 
 
 @pytest.fixture
-def group() -> Iterator[Sentinel]:
-    with run_redis_sentinel() as group:
+def group(request: pytest.FixtureRequest) -> Iterator[Sentinel]:
+    with run_redis_sentinel(**getattr(request, "param", {})) as group:
         yield group
 
 
@@ -37,6 +39,7 @@ def sends(sink: RedisStreamSink, number: int) -> bool:
 
 
 @pytest.mark.full
+@soon_down
 def test_sentinels_name_the_next_primary_when_one_dies(group: Sentinel) -> None:
     # The first one of them does not answer.
     with streams(group.url.replace("@", f"@{LOCALHOST}:{free_port()},")) as sink, group.replica.client() as promoted:
@@ -131,14 +134,28 @@ def test_batch_counts_only_if_its_primary_is_not_replaced_meanwhile(
         def replaced(*requests: bytes) -> list[Any]:
             answers = call(*requests)
             group.fail_over()
+            wait_until(lambda: group.agree_on(group.replica), what="all sentinels knowing it")
             return answers
 
         monkeypatch.setattr(connection, "call", replaced)
         claim = batch([message(2)])
-        with pytest.raises(SinkUnavailable, match=r"another primary|are replacing") as caught:
+        with pytest.raises(SinkUnavailable, match="another primary") as caught:
             sink.send(claim)
         assert caught.value.unknown
         wait_until(lambda: _outcomes(sink, claim) == [DELIVERED], what="the new primary having it")
+
+
+def test_nothing_is_sent_while_the_primary_is_being_replaced(group: Sentinel, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sentinels, "FRESH_S", 0.0)
+    with streams(group.url, wait_replicas=0) as sink, group.primary.client() as primary:
+        assert sends(sink, 1)
+        with group.replica.client() as replica, group.sentinels[0].client() as sentinel:
+            replica.execute_command("ACL SETUSER", GUARD, "-slaveof", "-replicaof")  # So the fail-over does not end.
+            sentinel.execute_command("SENTINEL FAILOVER", group.name)
+        with pytest.raises(SinkUnavailable, match="are replacing") as caught:
+            sink.send(batch([message(2)]))
+        assert not caught.value.unknown
+        assert len(payloads(primary)) == 1
 
 
 def test_silent_sentinel_costs_little(group: Sentinel) -> None:
@@ -154,6 +171,7 @@ def test_silent_sentinel_costs_little(group: Sentinel) -> None:
     assert statistics.median(taken) < 0.4, "it is not waited for each time"
 
 
+@soon_down
 def test_each_replica_that_could_be_promoted_must_confirm(group: Sentinel) -> None:
     """Until the sentinels hold it for gone: then it is not promoted either."""
     with group.primary.client() as client, streams(group.url, timeout=1.0) as sink:
@@ -168,6 +186,7 @@ def test_each_replica_that_could_be_promoted_must_confirm(group: Sentinel) -> No
         assert len(payloads(client)) == 2
 
 
+@soon_down
 def test_replica_that_returns_counts_again(group: Sentinel) -> None:
     group.replica.server.freeze()
     with streams(group.url, timeout=0.6) as sink, group.sentinels[0].client() as watcher:
