@@ -151,6 +151,8 @@ class KafkaCluster:
             return len(found.partitions) == partitions and all(p.leader >= 0 for p in found.partitions.values())
 
         wait_until(has_leaders, what=f"leaders of topic {name}")
+        with self._consumer("read_uncommitted") as consumer:
+            _ends(consumer, [name])  # The metadata names a leader before that broker serves the partition.
         return name
 
     def delete_topic(self, name: str) -> None:

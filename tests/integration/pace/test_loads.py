@@ -15,7 +15,6 @@ from sinks.base import SinkConfig, SinkUnavailable
 from sinks.testing import batch, message
 from sinks.window import Load, Wanted
 from tests import kafka_sinks
-from tests.servers.base import wait_until
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster, new_name
 from tests.servers.redis import every_redis
@@ -82,15 +81,6 @@ def test_stream(redis_url: str, redis_client: Any, user: Any) -> None:
         assert (every.load(DEPTH), one.load(DEPTH)) == (Load(5, 4), Load(0))
 
 
-def _answers(sink: Any) -> bool:
-    """Kafka's metadata names the leader of a new partition before that broker serves it."""
-    try:
-        sink.load(DEPTH)
-    except SinkUnavailable:
-        return False
-    return True
-
-
 def test_kafka(kafka: KafkaCluster) -> None:
     topic, groups = kafka.new_topic(partitions=2), [new_name(), new_name()]
 
@@ -101,7 +91,6 @@ def test_kafka(kafka: KafkaCluster) -> None:
             consumer.commit(offsets=offsets, asynchronous=False)
 
     with made("kafka", kafka.client, topic=topic, consumer_groups=groups) as sink:
-        wait_until(lambda: _answers(sink), what="the leaders of the new topic")
         assert sink.load(DEPTH) == Load(0)
         with kafka_sinks.opened(kafka.client, topic, exactly_once=True, claims_topic=new_name(), timeout=30) as sender:
             kafka_sinks.deliver_all(sender, [message(number, key=str(number)) for number in range(1, 21)])
