@@ -107,7 +107,7 @@ class NativeWorkers:
 
     def _read_counts(self, conn: psycopg.Connection[Any]) -> None:
         # In this order, a relay's commit between the two reads can only make the difference too small.
-        ((self._relations, changes),) = conn.execute(statement("adopt/watch/changes"), self._names)
+        ((self._relations, changes, _),) = conn.execute(statement("adopt/watch/counts"), self._names)
         ((own,),) = conn.execute(statement("adopt/watch/own_changes"), self._names)
         theirs = changes - own
         if changes < self._changes:  # The first look, or the statistics were reset.
@@ -120,5 +120,6 @@ class NativeWorkers:
 def watch(database: Database, adoption: AdoptionSettings) -> None:
     """Note who uses the native table of a cut-over now. Raises as `Database.query` does."""
     schema, table = adoption.at.table
-    for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
-        database.run(statement(name), {"adoption": adoption.name, "schema": schema, "table": table})
+    inserts = statement("adopt/watch/inserts").format(counts=statement("adopt/watch/counts"))
+    for sql in (statement("adopt/watch/sessions"), inserts):
+        database.run(sql, {"adoption": adoption.name, "schema": schema, "table": table})
