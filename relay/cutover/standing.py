@@ -48,6 +48,8 @@ class Ours(NamedTuple):
     """Delivered a second, over the last minute."""
     to_copy: int
     """New native jobs that have no shadow copy yet."""
+    shared_rate: int | None
+    """Jobs a second that the relays which make way for native workers take at most, together; None: none does."""
 
 
 class Step(NamedTuple):

@@ -15,6 +15,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.harness.cutover import Cutover
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
@@ -63,6 +64,7 @@ def test_jobs_move_by_share_and_come_back(queue: Outbox, tmp_path: Path) -> None
         wait_until(lambda: status(queue)["native"]["due"] == 200 - len(sent(queue)))
         some = sent(queue)
         assert 30 < len(some) < 90
+        wait_until(lambda: "make way for native workers: at most 500 jobs a second" in run(queue, "status", "jobs"))
         queue.broker.script(batch="unavailable")
         run(queue, "set", "jobs", "100")
         wait_until(lambda: todo(queue) == 0)
@@ -129,6 +131,15 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         assert "deployed: connections older than the last change of share: " in told
         run(queue, "pause", "jobs")
         assert "relays take 0 % since" in run(queue, "status", "jobs")
+
+
+def test_insert_into_a_child_table_is_a_leak(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {})
+    outbox.sql("create table child () inherits (jobs)")
+    before = json.loads(outbox.run_relay("cutover", "leaks", "jobs", "--json").stdout)
+    outbox.sql("insert into child (id, kind, payload) values (1, 'Send', '[]'); select pg_stat_force_next_flush()")
+    assert before["inserted_at"] is None
+    assert "new jobs were last written there" in cutover("leaks", code=3)
 
 
 def test_what_has_no_cutover_is_told(queue: Outbox) -> None:

@@ -89,6 +89,8 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, standing: Standing)
         f"{ours.dead:,} dead; oldest {age(ours.oldest_seconds)}; {ours.can_return:,} can go back; "
         f"{ours.per_second:.2f} delivered a second"
     )
+    if ours.shared_rate is not None:
+        click.echo(f"relays make way for native workers: at most {ours.shared_rate:,} jobs a second (shared_rate)")
     if state.shadow:
         click.echo(f"shadow copies are on; jobs that have none yet: {ours.to_copy:,}")
     for warning in standing.warnings:
