@@ -122,6 +122,8 @@ class Library:
     run_at: ClassVar[str | None] = None
     """The column of the main table whose time alone keeps native workers from a new job; it must keep microseconds. If
     it has no time zone, `values` has a `time_zone`. None: there is none, and relays get no head start."""
+    small_batch: ClassVar[int] = 15
+    """Jobs of a batch beside native workers. More jobs cost less CPU each, and native claims step over more locks."""
     drain_first: ClassVar[str | None] = None
     """How to end native workers, where they cannot run beside the relay; None: they can."""
     Options: ClassVar[type[LibraryOptions]] = LibraryOptions

@@ -22,8 +22,6 @@ from relay.statements import statement
 
 log = structlog.get_logger("relay")
 
-SMALL_BATCH: Final = 15
-"""Jobs of a batch beside native workers."""
 BATCHES_A_SECOND: Final = 33
 """If the rate needs more small batches, they grow instead."""
 LEAD: Final = 30
@@ -48,6 +46,7 @@ class NativeWorkers:
         """Whether the next batch has to keep its locks away from the first jobs in line: see `peek` of a library."""
         self._name = adoption.name
         self._shared_rate = adoption.shared_rate or None
+        self._small_batch = adoption.at.small_batch
         self._skip_locked = not adoption.at.has("peek")
         self._names = {"schema": schema, "table": table, "native": f"{schema}.{table}"}
         self._relations: list[int] = []
@@ -92,7 +91,7 @@ class NativeWorkers:
         """How many of so many jobs the next batch may have. Jobs with a head start are in nobody's way."""
         if self.rate is None:
             return jobs
-        return min(jobs, max(SMALL_BATCH, self.rate // BATCHES_A_SECOND, 2 * last.reserved))
+        return min(jobs, max(self._small_batch, self.rate // BATCHES_A_SECOND, 2 * last.reserved))
 
     def pause(self, batch: Batch, took_s: float) -> float:
         """Seconds after this batch."""

@@ -16,6 +16,7 @@ class River(Library):
     title = "River (Go), from its migration 6 on"
     tables: ClassVar = {"jobs": "river_job", "queues": "river_queue", "leader": "river_leader"}
     run_at = "scheduled_at"
+    small_batch = 50  # Its workers claim and complete in batches too. Batches of 15 cost three times their CPU a job.
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",

@@ -67,6 +67,12 @@ class TestRiver(StandIn):
         text = "select to_jsonb(j) - 'args' from river_job j where id = %(id)s::bigint"
         return [row[0] for row in conn.execute(text.encode(), {"id": native_id})]
 
+    def test_batch_beside_native_workers_is_larger_than_for_other_libraries(self, url: str, conn: Conn) -> None:
+        self.add(conn, 100)
+        with self.mover(url, share=99, shared_rate=500) as mover:
+            mover.round()
+        assert mover.moved == 50
+
     def test_paused_queue_waits_and_a_unique_job_is_left_to_river_until_it_is_available(
         self, url: str, conn: Conn
     ) -> None:

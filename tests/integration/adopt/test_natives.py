@@ -11,8 +11,8 @@ import psycopg
 import pytest
 
 from relay.adopt import natives
+from relay.adopt.library import Library
 from relay.adopt.mover import Mover
-from relay.adopt.natives import SMALL_BATCH
 from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.cutover import ADOPT, TABLE
@@ -21,6 +21,7 @@ from tests.servers.base import wait_until
 from tests.servers.postgres import OLDEST_VERSION, every_postgres
 
 FULL = 40
+SMALL_BATCH = Library.small_batch
 PARTITIONED = """
 drop table jobs;
 create table jobs (id bigserial primary key, kind text, account text, payload json, run_at timestamptz default now())

@@ -12,8 +12,8 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from relay.adopt.head_start import HeadStart
+from relay.adopt.library import Library
 from relay.adopt.mover import Mover
-from relay.adopt.natives import SMALL_BATCH
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.cutover import head_start, steps
@@ -84,12 +84,12 @@ def test_commands_create_and_drop_the_trigger(half: Half) -> None:
 def test_jobs_that_native_workers_see_move_in_small_batches(half: Half) -> None:
     half.sql(ADD)
     mover = half.mover()
-    assert 0 < mover.round() <= SMALL_BATCH
-    assert mover.moved == SMALL_BATCH
+    assert 0 < mover.round() <= Library.small_batch
+    assert mover.moved == Library.small_batch
     half.database.query("select pg_stat_force_next_flush()")
     steps.set_share(half.database, "jobs", 100, step="set")
     assert mover.round() > 0, "at 100 they are not stopped yet"
-    assert mover.moved == 2 * SMALL_BATCH
+    assert mover.moved == 2 * Library.small_batch
 
 
 def test_no_job_passes_an_earlier_one_of_its_key(half: Half) -> None:
@@ -119,7 +119,7 @@ def test_jobs_that_go_back_keep_their_time(half: Half) -> None:
     half.sql(ADD)
     half.turn_on()
     half.mover().round()
-    assert roll_back(half.database, half.adoption, "main", say=print, advance=print).back == SMALL_BATCH
+    assert roll_back(half.database, half.adoption, "main", say=print, advance=print).back == Library.small_batch
     assert half.sql("select count(*), count(distinct run_at) from jobs") == [(200, 1)]
 
 
