@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -254,14 +255,16 @@ def run_redis_sentinel(
             so only a test that waits for that should lower it.
     """
     with ExitStack() as stack:
-        login = ["--masteruser", GUARD, "--masterauth", GUARD]
-        servers = [stack.enter_context(run_redis(version, *login)) for _ in range(1 + replicas)]
+        options = ["--masteruser", GUARD, "--masterauth", GUARD, "--repl-diskless-sync-delay", "0"]
+        servers = [stack.enter_context(run_redis(version, *options)) for _ in range(1 + replicas)]
         for number, server in enumerate(servers):
             with server.client() as client:
                 for user in (GUARD, CLIENT):
                     client.execute_command("ACL SETUSER", user, "on", f">{user}", "~*", "&*", "+@all")
                 if number:
                     client.execute_command("REPLICAOF", LOCALHOST, servers[0].port)
+        for server in servers[1:]:  # A sentinel asks a server only every ten seconds.
+            wait_until(partial(_is_linked, server), what="the replica's link")
         watchers = [
             stack.enter_context(_run_sentinel(version, servers[0].port, down_after_s)) for _ in range(sentinels)
         ]
@@ -292,9 +295,16 @@ def _run_sentinel(version: str, primary_port: int, down_after_s: int) -> Iterato
             yield RedisServer(server, port)
 
 
+def _is_linked(replica: RedisServer) -> bool:
+    with replica.client() as client:
+        return bool(client.info("replication").get("master_link_status") == "up")
+
+
 def _sees(client: redis.Redis, sentinels: int, replicas: int) -> bool:
     primary = client.execute_command("SENTINEL MASTER", "primary")
-    return bool(primary["num-other-sentinels"] == sentinels - 1 and primary["num-slaves"] == replicas)
+    # It promotes only a replica that has told it of its link.
+    linked = [one for one in client.execute_command("SENTINEL SLAVES", "primary") if one["master-link-status"] == "ok"]
+    return bool(primary["num-other-sentinels"] == sentinels - 1 and len(linked) == replicas)
 
 
 @pytest.fixture(scope="session")
