@@ -15,6 +15,7 @@ import psycopg
 import structlog
 from psycopg.sql import SQL
 
+from relay.adopt.library import Library
 from relay.adopt.moving import Batch
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -46,7 +47,7 @@ class NativeWorkers:
         """Whether the next batch has to keep its locks away from the first jobs in line: see `peek` of a library."""
         self._name = adoption.name
         self._shared_rate = adoption.shared_rate or None
-        self._small_batch = adoption.at.small_batch
+        self._small_batch = _small_batch(adoption)
         self._skip_locked = not adoption.at.has("peek")
         self._names = {"schema": schema, "table": table, "native": f"{schema}.{table}"}
         self._relations: list[int] = []
@@ -116,9 +117,17 @@ class NativeWorkers:
         self._changes, self._look_at = changes, time.monotonic() + LOOK_EVERY_S
 
 
+def _small_batch(adoption: AdoptionSettings) -> int:
+    """At a low rate it has fewer jobs: no head start is renewed during the pause after it."""
+    library: Library = adoption.at
+    if not adoption.head_start:
+        return library.small_batch
+    return min(library.small_batch, math.ceil(adoption.shared_rate * adoption.head_start / 3))
+
+
 def watch(database: Database, adoption: AdoptionSettings) -> None:
     """Note who uses the native table of a cut-over now. Raises as `Database.query` does."""
     schema, table = adoption.at.table
-    inserts = statement("adopt/watch/inserts").format(counts=statement("adopt/watch/counts"))
-    for sql in (statement("adopt/watch/sessions"), inserts):
+    for name in ("adopt/watch/sessions", "adopt/watch/inserts"):
+        sql = statement(name).format(counts=statement("adopt/watch/counts"))
         database.run(sql, {"adoption": adoption.name, "schema": schema, "table": table})

@@ -48,6 +48,13 @@ def turn_off(database: Database, adoption: AdoptionSettings, say: Say) -> None:
     _alter(database, [drop], say, "the trigger for a head start changes no more jobs, but was not dropped")
 
 
+def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """A warning, if the table could have the trigger and does not."""
+    if not adoption.head_start or adoption.at.time_column() is None or _installed(database, adoption) is not None:
+        return []
+    return [f"{FEWER}: the table has no trigger for a head start; relay cutover set creates it, or prints its SQL"]
+
+
 def _installed(database: Database, adoption: AdoptionSettings) -> str | None:
     found = database.query(statement("cutover/head_start/installed"), names(adoption))
     return found[0][0] if found else None

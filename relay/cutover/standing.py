@@ -11,6 +11,7 @@ from relay.adopt.inventory import KindCount, count_jobs
 from relay.adopt.library import Library
 from relay.adopt.natives import watch
 from relay.config.adoptions import AdoptionSettings
+from relay.cutover import head_start
 from relay.cutover.gates import Gate, look_at_gates
 from relay.cutover.shadow import missing_rights
 from relay.cutover.steps import State, not_started, read_state, running_state
@@ -49,7 +50,7 @@ class Ours(NamedTuple):
     to_copy: int
     """New native jobs that have no shadow copy yet."""
     shared_rate: int | None
-    """Jobs a second that the relays which make way for native workers take at most, together; None: none does."""
+    """Most jobs without a head start that a relay takes a second, while it makes way; None: no relay makes way."""
 
 
 class Step(NamedTuple):
@@ -137,6 +138,7 @@ def look(database: Database, adoption: AdoptionSettings) -> Standing:
     gates = list(look_at_gates(database, adoption, state, counts)) if state.finished_at is None else []
     warnings = [line for (line,) in database.query(statement("cutover/warnings"), asked)]
     warnings += missing_rights(database, adoption) if state.shadow else []
+    warnings += head_start.missing(database, adoption) if 0 < state.share < 100 else []
     return Standing(state, _sum(counts), count_messages(database, adoption), gates, log, warnings)
 
 

@@ -7,6 +7,7 @@ select count(*), extract(epoch from clock_timestamp() - min(o.created_at))::floa
        (select count(*) from relay.dead d where d.sink = %(sink)s and d.headers ->> 'adopted_from' = %(adoption)s),
        (select count(*) / 60::float8 from relay.ledger l where l.adoption = %(adoption)s and l.at > now() - interval '1 minute'),
        (select count(*) from relay.shadow_jobs s where s.adoption = %(adoption)s),
-       (select sum((r.adoptions -> %(adoption)s ->> 'shared_rate')::bigint)::bigint from relay.live_relays r)
+       -- A rollback runs this too: nothing that a relay says may make it fail.
+       (select max(substring(r.adoptions -> %(adoption)s ->> 'shared_rate' from '^[0-9]{1,18}$')::bigint) from relay.live_relays r)
   from relay.outbox o
  where o.sink = %(sink)s and o.headers ->> 'adopted_from' = %(adoption)s

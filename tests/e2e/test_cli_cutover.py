@@ -64,7 +64,7 @@ def test_jobs_move_by_share_and_come_back(queue: Outbox, tmp_path: Path) -> None
         wait_until(lambda: status(queue)["native"]["due"] == 200 - len(sent(queue)))
         some = sent(queue)
         assert 30 < len(some) < 90
-        wait_until(lambda: "make way for native workers: at most 500 jobs a second" in run(queue, "status", "jobs"))
+        wait_until(lambda: "as the share is below 100: each takes at most 500 jobs" in run(queue, "status", "jobs"))
         queue.broker.script(batch="unavailable")
         run(queue, "set", "jobs", "100")
         wait_until(lambda: todo(queue) == 0)
@@ -122,7 +122,8 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         shop.execute("insert into procrastinate_jobs (queue_name, task_name) values ('other', 'app.send')")
         wait_until(lambda: queue.sql("select 1 from relay.native_sessions where application = 'shop' and writes"))
         found = queue.run_relay("cutover", "leaks", "jobs")
-        assert (found.returncode, found.stderr) == (3, 'Error: the native table of "jobs" is still used\n')
+        assert found.returncode == 3
+        assert found.stderr == 'Error: the native table of "jobs" was used since the last change of share\n'
         assert "postgres  shop" in found.stdout
         assert "native worker 1 is alive" in found.stdout
         run(queue, "set", "jobs", "100")
@@ -133,13 +134,33 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         assert "relays take 0 % since" in run(queue, "status", "jobs")
 
 
-def test_insert_into_a_child_table_is_a_leak(outbox: Outbox) -> None:
+def test_use_of_a_child_table_is_a_leak(outbox: Outbox) -> None:
     cutover = Cutover(outbox, {})
     outbox.sql("create table child () inherits (jobs)")
     before = json.loads(outbox.run_relay("cutover", "leaks", "jobs", "--json").stdout)
     outbox.sql("insert into child (id, kind, payload) values (1, 'Send', '[]'); select pg_stat_force_next_flush()")
     assert before["inserted_at"] is None
     assert "new jobs were last written there" in cutover("leaks", code=3)
+    with psycopg.connect(outbox.url, application_name="shop") as shop:
+        shop.execute("update child set kind = 'Other'")
+        assert "postgres  shop" in cutover("leaks", code=3)
+
+
+def test_reset_of_the_statistics_hides_no_later_insert(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {})
+    insert = "insert into jobs (kind, payload) select 'Send', '[]' from generate_series(1, {}); "
+    insert += "select pg_stat_force_next_flush()"
+    outbox.sql(insert.format(100))
+    outbox.run_relay("cutover", "leaks", "jobs")
+    outbox.sql("update relay.cutovers set inserted_at = null; select pg_stat_reset()")
+    outbox.sql(insert.format(1))
+    assert "new jobs were last written there" in cutover("leaks", code=3)
+
+
+def test_rollback_does_not_depend_on_what_relays_say_of_themselves(outbox: Outbox) -> None:
+    cutover = Cutover(outbox, {})
+    outbox.sql("""insert into relay.relays (worker, adoptions) values ('odd', '{"jobs": {"shared_rate": 1.5}}')""")
+    assert "native workers run every job" in cutover("rollback", "--yes")
 
 
 def test_what_has_no_cutover_is_told(queue: Outbox) -> None:

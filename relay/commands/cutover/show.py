@@ -53,13 +53,13 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
     else:
         _print_leaks(found)
     if any(found):
-        raise CheckFailed(f'the native table of "{name}" is still used')
+        raise CheckFailed(f'the native table of "{name}" was used since the last change of share')
 
 
 def _print_leaks(found: Leaks) -> None:
     if not any(found):
         click.echo("no new jobs, and nobody but relays was seen at the native table since the last change of share")
-        click.echo("clients that read for a moment can be missed; without pg_read_all_stats most readers are")
+        click.echo("clients that stay for a moment can be missed, and most readers if relays lack pg_read_all_stats")
     if found.sessions:
         titles = ("ROLE", "APPLICATION", "ADDRESS", "ACCESS", "FIRST SEEN", "LAST SEEN")
         rows = [
@@ -87,10 +87,12 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, standing: Standing)
         f"relay, sink {sink}: {ours.waiting:,} waiting (ahead = {adoption.ahead:,}), "
         f"{ours.failed_before:,} of them failed before, "
         f"{ours.dead:,} dead; oldest {age(ours.oldest_seconds)}; {ours.can_return:,} can go back; "
-        f"{ours.per_second:.2f} delivered a second"
+        f"{ours.per_second:.2f} delivered a second in the last minute"
     )
     if ours.shared_rate is not None:
-        click.echo(f"relays make way for native workers: at most {ours.shared_rate:,} jobs a second (shared_rate)")
+        why = "the share is below 100" if state.share < 100 else "they may still run"
+        limit = f"each takes at most {ours.shared_rate:,} jobs a second that have no head start (shared_rate)"
+        click.echo(f"relays make way for native workers, as {why}: {limit}")
     if state.shadow:
         click.echo(f"shadow copies are on; jobs that have none yet: {ours.to_copy:,}")
     for warning in standing.warnings:

@@ -2,9 +2,10 @@
 -- statement may name the table, or a function that does. What a session does may be hidden from this role
 -- (pg_read_all_stats): then only a lock tells, which all can see.
 with looked as materialized (
-  select c.oid, c.relname::text as name
-    from pg_class c join pg_namespace n on n.oid = c.relnamespace
-   where n.nspname = %(schema)s and c.relname = %(table)s
+  select counts.relations, %(table)s::name::text as name from (
+{counts}
+  ) counts
+   where cardinality(counts.relations) > 0
 ), called as materialized (
   select distinct p.proname::text as name
     from looked
@@ -18,7 +19,7 @@ with looked as materialized (
     from looked
    cross join pg_stat_activity a
    cross join lateral (select exists (select from called where strpos(a.query, called.name) > 0) as one) calls
-    left join pg_locks l on l.pid = a.pid and l.relation = looked.oid
+    left join pg_locks l on l.pid = a.pid and l.relation = any (looked.relations)
          and l.database = (select d.oid from pg_database d where d.datname = current_database())
    where a.datname = current_database() and coalesce(a.backend_type, 'client backend') = 'client backend'
      and a.usename is not null and a.pid <> pg_backend_pid()

@@ -64,6 +64,7 @@ def half(outbox: Outbox) -> Iterator[Half]:
 
 
 def test_commands_create_and_drop_the_trigger(half: Half) -> None:
+    assert "has no trigger for a head start" in half.cutover("status")
     assert "head start" not in half.cutover("set", "50")
     assert half.reserved() == 0, "no relay is alive"
     mover = half.mover()
@@ -90,6 +91,15 @@ def test_jobs_that_native_workers_see_move_in_small_batches(half: Half) -> None:
     steps.set_share(half.database, "jobs", 100, step="set")
     assert mover.round() > 0, "at 100 they are not stopped yet"
     assert mover.moved == 2 * Library.small_batch
+
+
+def test_pause_at_a_low_rate_does_not_outlast_the_head_start(half: Half) -> None:
+    half.sql(ADD)
+    assert half.adoption.cutover is not None
+    brief = half.adoption.model_copy(update={"cutover": half.adoption.cutover.model_copy(update={"head_start": 3.0})})
+    mover = Mover(brief, half.database, wait=lambda _: True)
+    assert mover.round() <= 1
+    assert mover.moved == 1
 
 
 def test_no_job_passes_an_earlier_one_of_its_key(half: Half) -> None:
