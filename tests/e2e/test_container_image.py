@@ -19,7 +19,7 @@ import pytest
 
 from tests.harness.outbox import Outbox
 from tests.servers.base import free_port, wait_until
-from tests.servers.docker import BUILD_S, ROOT, Engine
+from tests.servers.docker import BUILD_S, Engine
 from tests.servers.index import run_index
 from tests.servers.sqs_stub import certificate
 
@@ -79,7 +79,9 @@ def test_size_and_contents(docker: Engine, relay_image: str, relay_base: str) ->
     assert folder.endswith("/site-packages/relay/sql")
 
 
-def test_builds_from_an_index_behind_a_certificate_of_its_own(docker: Engine, relay_base: str, tmp_path: Path) -> None:
+def test_builds_from_an_index_behind_a_certificate_of_its_own(
+    docker: Engine, relay_base: str, build_context: str, tmp_path: Path
+) -> None:
     """All that pip gets comes from there, also what builds the wheel; without the certificate nothing does.
 
     The same could go wrong where the index is trusted and what it links to is not: the files come from there too.
@@ -89,11 +91,11 @@ def test_builds_from_an_index_behind_a_certificate_of_its_own(docker: Engine, re
         arguments = [f"BASE={relay_base}", f"PIP_INDEX_URL={index.url}/simple"]
         build = ["build", "--network", "host", "--target", "build"]
         build += [part for argument in arguments for part in ("--build-arg", argument)]
-        untrusted = docker.run(*build, str(ROOT), timeout=BUILD_S)
+        untrusted = docker.run(*build, build_context, timeout=BUILD_S)
         assert untrusted.returncode != 0
         assert "CERTIFICATE_VERIFY_FAILED" in untrusted.stdout + untrusted.stderr
         assert index.served == []
-        docker(*build, "--build-arg", f"CA_CERTIFICATE={files[0].read_text()}", str(ROOT), timeout=BUILD_S)
+        docker(*build, "--build-arg", f"CA_CERTIFICATE={files[0].read_text()}", build_context, timeout=BUILD_S)
     for name in ("psycopg", "redis", "confluent_kafka", "botocore", "hatchling"):
         assert any(f"/{name}-" in path for path in index.served), name
 

@@ -107,10 +107,19 @@ def relay_base(docker: Engine) -> str:
 
 
 @pytest.fixture(scope="session")
-def relay_image(docker: Engine, relay_base: str) -> str:
+def build_context(tmp_path_factory: pytest.TempPathFactory) -> str:
+    """A copy of the project. Docker fails if a file vanishes while it looks, even an ignored one: coverage's do."""
+    copy = tmp_path_factory.mktemp("context")
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns(".*", "__pycache__"), dirs_exist_ok=True)
+    shutil.copy(ROOT / ".dockerignore", copy)
+    return str(copy)
+
+
+@pytest.fixture(scope="session")
+def relay_image(docker: Engine, relay_base: str, build_context: str) -> str:
     """The image of the Dockerfile."""
     options = ["--network", "host", "--build-arg", f"BASE={relay_base}", "--tag", IMAGE]
-    docker("build", *options, str(ROOT), timeout=BUILD_S)
+    docker("build", *options, build_context, timeout=BUILD_S)
     return IMAGE
 
 
