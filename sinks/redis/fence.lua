@@ -13,7 +13,8 @@
 --       8  for a ledger: "positions", or the prefix of the keys that count pushes; else empty
 --       then for each earlier claim the ids of the messages that it held
 --       then commands, each with the messages that it pushes:
---          n, n arguments of the command, how many messages, how many arguments a message, those arguments.
+--          n, n arguments of the command, how many messages, how many arguments a message, 1 if the command is called
+--          for each message and 0 if once for all, the messages' arguments.
 --          Where one without messages fails, the next one is not tried and fails with the same error.
 --
 -- A mark is "revoked", or "done" with a line "ID ERROR" for each message that was not delivered; that of a part also
@@ -119,37 +120,41 @@ end
 
 local at, position, unmet = FIRST + 1 + EARLIER, 0, false
 while at <= #ARGV do
-  local command, members = {}, {}
-  for i = at + 1, at + ARGV[at] do command[#command + 1] = ARGV[i] end
-  at = at + 1 + ARGV[at]
-  local count, width = tonumber(ARGV[at]), tonumber(ARGV[at + 1])
-  at = at + 2
-  for _ = 1, count do
+  local fixed = tonumber(ARGV[at])
+  local command = {unpack(ARGV, at + 1, at + fixed)}
+  at = at + 1 + fixed
+  local count, width, singly = tonumber(ARGV[at]), tonumber(ARGV[at + 1]), ARGV[at + 2] == '1'
+  at = at + 3
+  -- The next call has `size` arguments, for the first `waiting` of `members`. Both tables are used again.
+  local size, members, waiting = fixed, {}, 0
+  for nth = 1, count do
     position = position + 1
     if not delivered[ids[position]] then
       if keys[position] and stuck[keys[position]] then
         fail(ids[position], 'BEHIND')
       else
-        members[#members + 1] = position
-        for i = at, at + width - 1 do command[#command + 1] = ARGV[i] end
+        for i = 1, width do command[size + i] = ARGV[at + i - 1] end
+        size, waiting = size + width, waiting + 1
+        members[waiting] = position
       end
     end
     at = at + width
-  end
-  if count == 0 then
-    unmet = error_of(redis.pcall(unpack(command)))
-  elseif #members > 0 then
-    local reply = not unmet and redis.pcall(unpack(command))
-    local reason = unmet or error_of(reply)
-    if not reason and LEDGER ~= '' then
-      for _, member in ipairs(members) do note(ids[member], reply) end
+    if waiting > 0 and (singly or nth == count) then
+      local reply = not unmet and redis.pcall(unpack(command, 1, size))
+      local reason = unmet or error_of(reply)
+      for i = 1, waiting do
+        local member = members[i]
+        if reason then
+          fail(ids[member], reason)
+          if keys[member] and keys[member] ~= '0' then stuck[keys[member]] = true end
+        elseif LEDGER ~= '' then
+          note(ids[member], reply)
+        end
+      end
+      size, waiting = fixed, 0
     end
-    for _, member in ipairs(reason and members or {}) do
-      fail(ids[member], reason)
-      if keys[member] and keys[member] ~= '0' then stuck[keys[member]] = true end
-    end
   end
-  unmet = count == 0 and unmet
+  unmet = count == 0 and error_of(redis.pcall(unpack(command)))
 end
 
 local mark = {'done'}

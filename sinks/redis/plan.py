@@ -11,7 +11,7 @@ from typing import Final
 
 from sinks.base import ARRIVED, DELIVERED, Batch, Message, Outcome, Reject, Retry, Unsendable
 from sinks.key_order import BatchOutcomes
-from sinks.redis.connection import Argument, bulk, bulks
+from sinks.redis.connection import Argument, bulks
 from sinks.redis.errors import BEFORE, outcome_of
 
 MAX_PER_COMMAND: Final = 1000
@@ -41,7 +41,7 @@ class Command:
     __slots__ = ("arguments", "key", "many", "packed")
 
     def __init__(self, key: str, *command: Argument, needs: Sequence[Argument] = (), many: bool = False) -> None:
-        condition: list[Argument] = [len(needs), *needs, 0, 0] if needs else []
+        condition: list[Argument] = [len(needs), *needs, 0, 0, 0] if needs else []
         arguments = [*condition, len(command), *command]
         self.key = key
         self.many = many
@@ -50,18 +50,17 @@ class Command:
 
 
 Push = tuple[Command, bytes, int]
-"""How to push one message: the command, the message's own arguments encoded in RESP, and their number.
-
-The number is the same for all messages of a command that takes `many`.
-"""
+"""How to push one message: the command, the message's own arguments encoded in RESP, and their number."""
 
 
 @dataclass(slots=True)
 class _Group:
-    """Messages that one command pushes."""
+    """Messages that have the same command, and `width` arguments each."""
 
     command: Command
     width: int
+    singly: bool
+    """True if the command is called for each message, and False if once for all."""
     ids: list[int]
     packed: list[bytes]
 
@@ -89,14 +88,14 @@ class Part:
         self.arguments = 0
         for group in groups:
             count = len(group.ids)
-            self.packed += [group.command.packed, bulk(count), bulk(group.width), *group.packed]
-            self.arguments += group.command.arguments + 2 + count * group.width
+            self.packed += [group.command.packed, bulks([count, group.width, int(group.singly)]), *group.packed]
+            self.arguments += group.command.arguments + 3 + count * group.width
 
 
 class Plan:
     """The Redis commands that push one batch, and the outcomes of the messages that are not pushed.
 
-    `push` encodes one message. Messages share a command where possible; if `ordered`, each has its own, in id order.
+    `push` encodes one message. Messages share a call where possible; if `ordered`, each has its own, in id order.
     `ledger` is the result of `RedisSink.ledger_argument`.
     """
 
@@ -178,11 +177,11 @@ class Plan:
                 outcomes[position] = Retry(f"the message could not be encoded: {type(error).__name__}")
                 continue
             group = groups.get(command)
-            if group is None or len(group.ids) == MAX_PER_COMMAND:
-                group = _Group(command, width, [], [])
+            if group is None or group.width != width or len(group.ids) == MAX_PER_COMMAND:
+                if ordered:
+                    groups.clear()  # A message that joined an earlier group would overtake this one.
+                group = groups[command] = _Group(command, width, ordered or not command.many, [], [])
                 self._groups.append(group)
-                if command.many and not ordered:
-                    groups[command] = group
             group.ids.append(message.id)
             group.packed.append(packed)
         decided = zip(messages, outcomes, strict=True)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from random import Random
 from uuid import UUID
 
+import pytest
 import redis
 
 from sinks.base import DELIVERED, Number
@@ -70,6 +72,25 @@ def test_full_stream_holds_its_messages(redis_url: str, redis_client: redis.Redi
     redis_client.xadd("full", {"a": "b"}, id="18446744073709551615-18446744073709551615")
     with streams(redis_url) as sink:
         assert names(sink.send(batch([message(1, headers={"to": "full"}), message(2)]))) == ["Defer", "Delivered"]
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_entries_of_mixed_shapes_and_streams_keep_their_fields_and_order(redis_url, redis_client, ordered):
+    redis_client.xadd("full", {"a": "b"}, id="18446744073709551615-18446744073709551615")
+    random, messages, expected, stuck = Random(1), [], {"a": [], "b": []}, set()
+    for number in range(1, 3001):
+        to = "full" if number % 700 == 0 else random.choices("ab", [9, 1])[0]
+        key = random.choices([None, *"klmnop"])[0]
+        headers = {"to": to} | {f"h{n}": "x" for n in range(random.choices([0, 1, 5], [8, 1, 1])[0])}
+        messages.append(message(number, key=key, payload=b"%d" % number, headers=headers))
+        if to == "full":
+            stuck |= {key} if ordered and key else set()
+        elif key not in stuck:
+            expected[to].append((b"%d" % number, 4 + len(headers) + bool(key)))
+    with streams(redis_url, ordered=ordered) as sink:
+        outcomes = sink.send(batch(messages))
+    assert {to: [(one["payload"], len(one)) for one in entries(redis_client, to)] for to in "ab"} == expected
+    assert outcomes.count(DELIVERED) == sum(map(len, expected.values()))
 
 
 def test_more_headers_than_an_entry_takes(redis_url: str, redis_client: redis.Redis) -> None:
