@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import re
+import struct
+from binascii import hexlify
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import lru_cache, partial
 from itertools import accumulate
 from typing import Any, Final
+from uuid import UUID
 
 from sinks.base import REPLAY, SHADOW, Message, Number, Unsendable
 
@@ -99,14 +102,26 @@ def check_not_apart(message: Message) -> None:
 
 def rfc3339(microseconds: int) -> str:
     """Format microseconds since 1970 as `2026-01-31T12:00:00.000000Z`."""
-    second, fraction = divmod(microseconds, 1_000_000)
-    return _second(second) % fraction
+    return rfc3339_bytes(microseconds).decode()
+
+
+def rfc3339_bytes(microseconds: int) -> bytes:
+    """As `rfc3339`, in ASCII."""
+    return _second(microseconds // 1_000_000) % (microseconds % 1_000_000)
 
 
 @lru_cache(maxsize=1024)
-def _second(second: int) -> str:
+def _second(second: int) -> bytes:
     """Return a format string for the microseconds of this second. The messages of a batch share few seconds."""
-    return datetime.fromtimestamp(second, UTC).isoformat()[:19] + ".%06dZ"
+    return datetime.fromtimestamp(second, UTC).isoformat()[:19].encode() + b".%06dZ"
+
+
+_UUID_GROUPS: Final = struct.Struct("8s4s4s4s12s").unpack
+
+
+def uuid_bytes(value: UUID) -> bytes:
+    """Return `str(value).encode()`, in half the time."""
+    return b"-".join(_UUID_GROUPS(hexlify(value.int.to_bytes(16))))
 
 
 def replay_of(message: Message) -> int | None:

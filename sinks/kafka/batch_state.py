@@ -14,6 +14,7 @@ A transaction is atomic, so with transactions one wave holds all messages.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import NamedTuple, cast
 
@@ -158,9 +159,12 @@ class BatchState:
             return False
         if limits.hold([record.size for record in records]):
             return True
-        sizes: list[list[int]] = [[] for _ in range(self.partitions)]
-        anywhere = [record.size for record in records if not record.key]
+        by_key: defaultdict[bytes | None, list[int]] = defaultdict(list)
         for record in records:
-            if record.key:
-                sizes[murmur2(record.key, self.partitions)].append(record.size)
-        return all(limits.hold(of_partition + anywhere) for of_partition in sizes)
+            by_key[record.key].append(record.size)
+        anywhere = by_key[None] + by_key[b""]
+        sizes = [list(anywhere) for _ in range(self.partitions)]
+        for key, of_key in by_key.items():
+            if key:
+                sizes[murmur2(key, self.partitions)] += of_key
+        return all(map(limits.hold, sizes))

@@ -47,7 +47,7 @@ DEEPEST: Final = 100
 """The most levels of arrays and objects in the JSON that Ruby's library reads and writes (`max_nesting`)."""
 _NUMBER: Final = re.compile(rb"(?<!\d)\d++(?:\.\d++(?:[eE][+-]?\d++)?|[eE][+-]?\d++)")
 """A JSON number that Ruby reads as a Float. Each run of digits is scanned once, however long it is."""
-_SHAPES: Final = bytes.maketrans(b"123456789E", b"000000000e")
+_SHAPES: Final = bytes.maketrans(b"123456789E{", b"000000000e[")
 _MANY_DIGITS: Final = b"0" * 200
 _ESCAPE: Final = re.compile(rb"\\(?:u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F])|.)")
 """An escape in a JSON string. The group matches only half a surrogate pair."""
@@ -189,10 +189,10 @@ def _check_readable(text: bytes, deepest: int, place: str) -> None:
         deepest: the most levels of arrays and objects.
         place: the text's name in the error.
     """
-    if text.count(b"[") + text.count(b"{") > deepest and (depth := nesting_depth(text)) > deepest:
+    shapes = text.translate(_SHAPES)
+    if shapes.count(b"[") > deepest and (depth := nesting_depth(text)) > deepest:
         raise Unsendable(f"{place} {depth} levels deep; a job holds at most {deepest}, as Ruby reads JSON")
     # A regular expression for the same shapes takes ten times as long.
-    shapes = text.translate(_SHAPES)
     may_be_large = b"0e000" in shapes or b"0e+000" in shapes or _MANY_DIGITS in shapes
     if may_be_large and any(math.isinf(float(number)) for number in _NUMBER.findall(without_strings(text))):
         raise Unsendable(f"a number in the {place} is larger than any Float of Ruby")

@@ -17,11 +17,12 @@ from sinks.redis.plan import MAX_PER_COMMAND, Command, Plan, Push, check_size
 from sinks.redis.url import RedisOptions
 from sinks.template import Template
 from sinks.window import Load, Wanted
-from sinks.wire import destination_of, header_text, rfc3339
+from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes
 
 _ANY: Final = b"$%d\r\n%b\r\n"
-_FIELDS: Final = b"".join(bulk(name) + _ANY for name in ("message_id", "kind", "created_at", "payload"))
-"""The format of an entry's first four fields in RESP. It takes the length and the bytes of each value."""
+_VALUES: Final = {"message_id": b"$36\r\n%b\r\n", "kind": _ANY, "created_at": b"$27\r\n%b\r\n", "payload": _ANY}
+_FIELDS: Final = b"".join(bulk(name) + value for name, value in _VALUES.items())
+"""The format of an entry's first four fields in RESP. It takes each value, after its length if that varies."""
 _KEY: Final = bulk("key") + _ANY
 
 _COUNT: Final = "return #redis.call('XRANGE', KEYS[1], ARGV[1], '+', 'COUNT', ARGV[2])"
@@ -95,9 +96,10 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consum
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         largest, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)
+        sole = self.sole_destination
 
         def push(message: Message) -> Push:
-            stream = self.key_of(message)
+            stream = sole if sole and not message.headers else self.key_of(message)
             if envelope is not None:
                 message = envelope.wrap(message).as_message(message)
             return xadd(stream), *_entry(message, largest)
@@ -205,10 +207,10 @@ def _entry(message: Message, largest: int) -> tuple[bytes, int]:
 
     Raises `Unsendable` if its data or a header has more than `largest` bytes, or it has too many headers.
     """
-    data = message.data
+    data, kind = message.data, message.kind.encode()
     check_size(data, largest)
-    uuid, kind, at = str(message.message_id).encode(), message.kind.encode(), rfc3339(message.created_us).encode()
-    packed, count = _FIELDS % (len(uuid), uuid, len(kind), kind, len(at), at, len(data), data), 8
+    uuid, at = uuid_bytes(message.message_id), rfc3339_bytes(message.created_us)
+    packed, count = _FIELDS % (uuid, len(kind), kind, at, len(data), data), 8
     if message.key is not None:
         key = message.key.encode()
         packed, count = packed + _KEY % (len(key), key), 10

@@ -99,7 +99,7 @@ def test_only_what_is_not_acknowledged_is_sent_again(sink: KafkaSink) -> None:
     assert sink.send(batch(sent)) == [DELIVERED] * 100
     first, second = StubProducer.made
     assert first.purged
-    assert first.taken + second.taken == [str(one.message_id) for one in sent]
+    assert first.taken + second.taken == [str(one.message_id).encode() for one in sent]
     assert len(first.taken) == 29
     assert sink.clients_replaced == 1
 

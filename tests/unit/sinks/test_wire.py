@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import json
 import pickle
+from uuid import UUID
 
 import pytest
 
 from sinks.base import read_headers
-from sinks.wire import digits_kept, header_text, json_text, rfc3339
+from sinks.wire import digits_kept, header_text, json_text, rfc3339, uuid_bytes
 
 
 @pytest.mark.parametrize(
@@ -49,3 +50,8 @@ def test_a_number_with_digits_is_a_number() -> None:
 def test_what_json_does_not_have_never_leaves() -> None:
     with pytest.raises(ValueError, match="JSON"):
         json_text(float("nan"))
+
+
+@pytest.mark.parametrize("text", ["00000000-0000-0000-0000-000000000001", "ff92f5c0-7b1e-7a55-9f3e-2f6c1d1b6a0f"])
+def test_uuid_bytes(text):
+    assert uuid_bytes(UUID(text)) == text.encode()
