@@ -59,9 +59,12 @@ class Number(float):
         self.text = text
 
 
+_HEADERS_DECODER = json.JSONDecoder(parse_float=Number)  # `json.loads` would build one for each message.
+
+
 def read_headers(text: bytes | bytearray | str) -> Any:
     """Parse headers from JSON. A number with a fraction or an exponent becomes a `Number`."""
-    return json.loads(text, parse_float=Number)
+    return _HEADERS_DECODER.decode(text if isinstance(text, str) else text.decode(errors="surrogatepass"))
 
 
 class Message(NamedTuple):

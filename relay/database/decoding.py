@@ -34,7 +34,7 @@ def headers_of(binary: bytes) -> Mapping[str, Any]:
         Unreadable: Python, or a sink, could not handle them.
     """
     text = bytes(binary[1:]) if binary[:1] == bytes([JSONB_VERSION]) else bytes(binary)
-    if text.count(b"{") + text.count(b"[") > DEEPEST and depth_of(text) > DEEPEST:
+    if len(text) > DEEPEST and text.count(b"{") + text.count(b"[") > DEEPEST and depth_of(text) > DEEPEST:
         raise Unreadable(f"its headers are nested deeper than {DEEPEST} levels")
     try:
         found = read_headers(text)
