@@ -61,6 +61,8 @@ def fill(release, postgres, kafka, elasticmq, folder):
                 "create table todo (id bigserial primary key, task text not null,"
                 " run_at timestamptz not null default now())"
             )
+        if release.schema >= 25:
+            sinks["paused"]["fair_by"] = "{header.tenant}"
         deployment.configure(sinks, **sections)
         deployment.must(release, "migrate")
         deployment.must(release, "apply")
@@ -69,6 +71,9 @@ def fill(release, postgres, kafka, elasticmq, folder):
             _failed_and_waiting(filled)
             if release.schema >= 20:
                 _states_of_schema_20(filled)
+            if release.schema >= 25:
+                filled.write("paused.made", "urgent", priority="'urgent'")
+                filled.write("paused.made", "low", priority="'low'", headers="""'{"tenant": "other"}'""")
             with deployment.refusing_settles():
                 _in_doubt(filled, kafka, elasticmq)
                 relay.kill()

@@ -23,7 +23,7 @@ PUBLIC_MODULES = {
     ],
 }  # fmt: skip
 """The modules that applications and plug-ins import, by schema."""
-PUBLIC_MODULES[22] = PUBLIC_MODULES[21] = PUBLIC_MODULES[20]
+PUBLIC_MODULES[25] = PUBLIC_MODULES[22] = PUBLIC_MODULES[21] = PUBLIC_MODULES[20]
 
 CHANGED_BY_20 = [
     # Defaults that schema 20 changed. The page on upgrading has them.
@@ -77,7 +77,7 @@ def offered(release, tmp_path_factory):
 
 
 def unexplained(release, lost):
-    accepted = CHANGED_BY_25 + (CHANGED_BY_20 if release.schema == 2 else [])
+    accepted = (CHANGED_BY_25 if release.schema < 25 else []) + (CHANGED_BY_20 if release.schema == 2 else [])
     return sorted(line for line in lost if not any(re.search(pattern, line) for pattern in accepted))
 
 

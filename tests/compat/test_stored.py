@@ -60,6 +60,16 @@ COMMANDS = {
         "cutover rollback todo --yes --json",
         "cutover finish todo",
     ],
+    25: [
+        "sinks --json",
+        "routes --json",
+        "status --sink paused --json",
+        "cutover status --json",
+        "publish stream.made [1] --priority urgent --json",
+        "pause paused --reason again --json",
+        "dead show 999999 --json",
+        "erase --key d --yes --json",
+    ],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
