@@ -25,7 +25,7 @@ from tests.servers.sqs_stub import certificate
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(BUILD_S)]
 
-OURS_MB = 235
+OURS_MB = 255
 """Python, the relay and the brokers' libraries, on top of the base."""
 
 

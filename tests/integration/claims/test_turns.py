@@ -3,6 +3,7 @@
 from collections import Counter
 from contextlib import ExitStack, closing
 from itertools import chain
+from statistics import median
 
 import pytest
 
@@ -258,4 +259,5 @@ def test_buffers_a_delivery_stay_flat_beside_a_held_snapshot(backlog, monkeypatc
             buffers.append((read_buffers(sink.queue.database) - before) / 20)
     print("buffers a delivery:", [round(one) for one in buffers])
     third = rounds // 3
-    assert sum(buffers[-third:]) <= 1.5 * sum(buffers[:third])
+    # Medians, because the count of a round includes what autovacuum reads meanwhile.
+    assert median(buffers[-third:]) <= 1.5 * median(buffers[:third])
