@@ -1,4 +1,4 @@
-"""What routing adds to an insert: rows whose sink the trigger finds, against rows that name it."""
+"""What an insert costs: with and without routing, and for a single row against a plain table."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ import time
 from pathlib import Path
 
 from benchmarks.report import Report
-from benchmarks.stage import PAYLOAD_BYTES, Stage, stage
+from benchmarks.stage import PAYLOAD_BYTES, Stage, cpu_of, stage
 
 ROWS = 20_000
 ROUNDS = 15
+STATEMENTS = 500
 
 CONFIGURATION = """
 [sinks.emails]
@@ -37,6 +38,8 @@ insert into relay.outbox (sink, shard, kind, key, payload, message_id)
 select %(sink)s, %(shard)s, 'SendReceipt', n::text, json_build_array(n, repeat('x', %(bytes)s)), gen_random_uuid()
   from generate_series(1, %(rows)s) n
 """
+PLAIN_TABLE = "create table plain (id uuid primary key default gen_random_uuid(), kind text, key text, payload json)"
+ONE_ROW = "insert into {table} (kind, key, payload) values ('order.made', %s, %s::json)"
 
 
 def main() -> None:
@@ -54,7 +57,23 @@ def main() -> None:
                 f"routed insert against plain, PostgreSQL {postgres}", min(routed) / min(plain), "times",
                 versus=f"the same rows with sink and shard given, best of {ROUNDS}", at_most=1.4,
             )  # fmt: skip
+            single_rows(report, here, postgres)
     report.finish()
+
+
+def single_rows(report: Report, here: Stage, postgres: int) -> None:
+    """PostgreSQL prepares a table's checks, trigger conditions and index conditions again for each statement."""
+    here.conn.execute(PLAIN_TABLE)
+    here.conn.execute("set synchronous_commit = off")
+    backend, payload = here.conn.info.backend_pid, '"' + "x" * (PAYLOAD_BYTES - 2) + '"'
+    cpu_s: dict[str, list[float]] = {"relay.outbox": [], "plain": []}
+    for table in [*cpu_s] * ROUNDS:
+        before = cpu_of(backend)
+        for number in range(STATEMENTS):
+            here.conn.execute(ONE_ROW.format(table=table), [str(number), payload], prepare=True)
+        cpu_s[table].append(cpu_of(backend) - before)
+    for table, times in cpu_s.items():
+        report.add(f"server CPU, one row into {table}, PostgreSQL {postgres}", min(times) / STATEMENTS * 1e6, "µs")
 
 
 def seconds(here: Stage, sink: str | None, shard: int | None) -> float:

@@ -121,13 +121,21 @@ class Relay(Contestant):
         relay = [sys.executable, "-m", "relay", "--config", HERE / "relay.toml"]
         run_quietly(*relay, "migrate", RELAY_DATABASE_URL=self.url)
         run_quietly(*relay, "apply", RELAY_DATABASE_URL=self.url)
+        self._run, self._brokers = [*relay, "run", "--sink", self.sink], brokers
+        self._start()
+
+    def tune_for_latency(self) -> None:
+        self._programs.pop().stop()
+        self._start("--processes", "1")
+
+    def _start(self, *options: str) -> None:
         port = free_port()
 
         def ready() -> bool:
             return requests.get(f"http://{LOCALHOST}:{port}/readyz", timeout=5).ok
 
-        options = ["--sink", self.sink, "--http", f"{LOCALHOST}:{port}"]
-        self.run(*relay, "run", *options, ready=ready, RELAY_DATABASE_URL=self.url, **brokers)
+        argv = [*self._run, *options, "--http", f"{LOCALHOST}:{port}"]
+        self.run(*argv, ready=ready, RELAY_DATABASE_URL=self.url, **self._brokers)
 
 
 class RelayToKafka(Relay):
