@@ -15,6 +15,12 @@ from uuid import UUID
 
 from sinks.base import REPLAY, SHADOW, Message, Number, Unsendable
 
+_ENCODERS: Final = {
+    ascii_only: json.JSONEncoder(ensure_ascii=ascii_only, allow_nan=False, separators=(",", ":"))
+    for ascii_only in (False, True)
+}
+"""By `ascii_only`. `json.dumps` would build one for each call."""
+
 
 def json_text(value: Any, *, ascii_only: bool = False) -> str:
     """Return `value` as compact JSON. Non-ASCII characters are escaped only if `ascii_only`.
@@ -22,14 +28,16 @@ def json_text(value: Any, *, ascii_only: bool = False) -> str:
     Raises:
         ValueError: it holds NaN or Infinity, which no JSON reader has to take.
     """
-    return json.dumps(value, ensure_ascii=ascii_only, allow_nan=False, separators=(",", ":"))
+    return _ENCODERS[bool(ascii_only)].encode(value)
 
 
 def digits_kept(value: Any, *, ascii_only: bool = False) -> str:
     """Like `json_text`, but write each `Number` with its original digits. Slower."""
-    write = partial(digits_kept, ascii_only=ascii_only)
     if isinstance(value, Number):
         return value.text
+    if type(value) is int:
+        return str(value)
+    write = partial(digits_kept, ascii_only=ascii_only)
     if isinstance(value, dict):
         return f"{{{','.join(f'{write(name)}:{write(content)}' for name, content in value.items())}}}"
     if isinstance(value, list):
