@@ -17,8 +17,8 @@ from sinks.base import DELIVERED
 from tests.servers.redis import RedisServer, run_redis
 
 TENANTS = 1000
-MESSAGES = 50_000
-ROUNDS = 3
+MESSAGES = 100_000
+ROUNDS = 5
 BATCH = 1000
 CLAIMS = 40
 SMALL_BACKLOG = 2 * CLAIMS * BATCH
@@ -27,6 +27,8 @@ POSTGRES = 18
 SINKS = {
     "plain": "",
     "fair": 'fair_by = "{header.tenant}"',
+    "plain-large": "batch_messages = 5000",
+    "fair-large": 'batch_messages = 5000\nfair_by = "{header.tenant}"',
     "plain-ordered": 'order = "key"',
     "fair-ordered": 'order = "key"\nfair_by = "{header.tenant}"',
 }
@@ -50,11 +52,12 @@ def main() -> None:
     parser.add_argument("--only", choices=["throughput", "backlog"], help="run one part")
     asked = parser.parse_args()
     report = Report("fairness", check=asked.check)
-    with tempfile.TemporaryDirectory() as folder, run_redis() as redis:
+    with tempfile.TemporaryDirectory() as folder, run_redis("redis:7.0") as redis:
         configuration = "".join(SINK.format(name=name, url=redis.url, keys=keys) for name, keys in SINKS.items())
         with stage(POSTGRES, configuration, Path(folder)) as here:
             if asked.only != "backlog":
                 throughput(report, here, redis, ("plain", "fair"), "without order")
+                throughput(report, here, redis, ("plain-large", "fair-large"), "without order, batches of 5,000")
                 throughput(report, here, redis, ("plain-ordered", "fair-ordered"), "in order")
             if asked.only != "throughput":
                 backlog(report, here, asked.backlog)
