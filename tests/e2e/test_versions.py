@@ -38,6 +38,12 @@ TOOLS = {
 }
 """What the tests below need of the dev group."""
 
+NEED_BULLMQ = [
+    "tests/unit/redis/test_bullmq_options.py",
+    "tests/unit/config/test_registry.py::test_every_sink_of_this_package_loads",
+]
+"""Tests in the folders of other extras that run only in the environment of bullmq."""
+
 TESTS = {
     "relay": [
         "tests/unit/commands",
@@ -71,7 +77,7 @@ TESTS = {
     "sqs": ["tests/unit/sqs", "tests/contract/test_sqs_contract.py", "tests/integration/doctor/test_sqs.py"],
     "http": ["tests/unit/http", "tests/contract/test_http_contract.py", "tests/integration/http"],
     "sns": ["tests/unit/sinks/test_sns_options.py", "tests/integration/sns"],
-    "bullmq": ["tests/contract/test_bullmq_contract.py", "tests/integration/redis/test_bullmq.py"],
+    "bullmq": ["tests/contract/test_bullmq_contract.py", "tests/integration/redis/test_bullmq.py", *NEED_BULLMQ],
     "delayed-job": ["tests/unit/adopt", "tests/contract/adopt/test_delayed_job.py"],
     "dashboard": [
         "tests/unit/test_dashboard.py",
@@ -107,6 +113,7 @@ def versions(installation: Installation) -> dict[str, Version]:
 def run_tests(installation: Installation, tests: list[str]) -> None:
     """They must pass. A path that is gone, or one without tests, fails too."""
     options = ["-q", "--tb=short", "-p", "no:cacheprovider"]
+    options += [f"--deselect={test}" for test in NEED_BULLMQ if test not in tests]
     installation.run(
         "python", ["-m", "pytest", *options, *tests], cwd=ROOT, check=True, AWS_EC2_METADATA_DISABLED="true"
     )
