@@ -342,7 +342,11 @@ def new_cluster(brokers: int = 1, *, plugins: Path | None = None, **settings: st
         for broker in nodes:
             stack.callback(broker.kill)  # nobody needs its data any more
             broker.start(wait=False)
-        wait_until(lambda: all(broker.answers() for broker in nodes), timeout=120, what="Kafka being ready")
+        try:
+            wait_until(lambda: all(broker.answers() for broker in nodes), timeout=120, what="Kafka being ready")
+        except TimeoutError as error:
+            error.add_note("\n".join(broker.server.tail() for broker in nodes))
+            raise
         yield KafkaCluster(nodes)
 
 
