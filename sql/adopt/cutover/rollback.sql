@@ -36,7 +36,8 @@ select array(select json_object_keys(o.native)), array_agg(o.ctid::text)
 -- Deletes messages and restores their jobs exactly: a row that the library keeps after a success is updated, and a deleted one is
 -- inserted. Returns the jobs' ids, kinds and queues, and the number restored. The sink must be halted. The library's schema is in
 -- the search_path, for its triggers, so every operator is qualified. Only the row version that the move wrote is updated: any
--- other row with that id may be another job, and the table's key then refuses the insert.
+-- other row with that id may be another job, and the table's key then refuses the insert. Kept rows are locked first,
+-- because the library's clean-up may delete one that this statement's snapshot still shows.
 with gone as materialized (
   delete from relay.outbox o
    where o.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and o.native is not null
@@ -45,18 +46,23 @@ with gone as materialized (
 ), noted as (
   insert into relay.moves (adoption, ids) select g.adoption, pg_catalog.array_agg(g.id) from gone g group by g.adoption
 ), back as materialized (
-  select g.native, pg_catalog.json_populate_record(null::{jobs}, g.native) as job from gone g order by g.id
+  select g.id, g.native, pg_catalog.json_populate_record(null::{jobs}, g.native) as job from gone g order by g.id
+), kept as materialized (
+  select array(select r.id
+                 from back r
+                 join {jobs} j on {same} and j.xmin::pg_catalog.text operator(pg_catalog.=) (r.native operator(pg_catalog.->>) '')
+                  for update of j) as ids
 ), changed as (
   update {jobs} j set {changes}
-    from back r
-   where {same} and j.xmin::pg_catalog.text operator(pg_catalog.=) (r.native operator(pg_catalog.->>) '')
+    from back r, kept k
+   where r.id operator(pg_catalog.=) any (k.ids)
+     and {same} and j.xmin::pg_catalog.text operator(pg_catalog.=) (r.native operator(pg_catalog.->>) '')
   returning 1 as one
 ), added as (
   insert into {jobs} ({columns}) overriding system value
   select {values}
-    from back r
-   where not exists (select from {jobs} j
-                      where {same} and j.xmin::pg_catalog.text operator(pg_catalog.=) (r.native operator(pg_catalog.->>) ''))
+    from back r, kept k
+   where r.id operator(pg_catalog.<>) all (k.ids)
   returning 1 as one
 )
 select pg_catalog.array_agg(g.native_id), pg_catalog.array_agg(g.kind), pg_catalog.array_agg(g.queue),

@@ -14,7 +14,7 @@ from relay.adopt.cutover.steps import roll_back
 from relay.adopt.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
-from tests.harness.cutover import Cutover
+from tests.harness.cutover import ADOPT, TABLE, Cutover
 from tests.harness.outbox import Outbox
 from tests.integration.adopt import procrastinate
 from tests.servers.base import wait_until
@@ -78,6 +78,26 @@ def test_clean_up_that_saw_a_job_finished_does_not_delete_it_after_the_rollback(
         cleaned.result()
     assert outbox.sql("select status::text from procrastinate_jobs") == [("todo",)] * 2
     assert "waiting for locks, held by: process" in said[0]
+
+
+def test_jobs_that_a_clean_up_deletes_during_the_rollback_come_back(outbox):
+    outbox.sql(f"{TABLE}; alter table jobs add finished_at timestamptz")
+    outbox.sql("insert into jobs (kind, payload) select 'Send', '1' from generate_series(1, 3)")
+    kept = {"empty": ["finished_at"], "done": {"finished_at": "now()"}}
+    outbox.configure(adopt={"jobs": ADOPT | kept}, cutover={"jobs": {}})
+    adoption = load(None, outbox.environment).adopt["jobs"]
+    waiting = "select pid from pg_stat_activity where wait_event_type = 'Lock' and datname = current_database()"
+    with ThreadPoolExecutor(1) as pool, closing(Database(outbox.url, brief=True)) as database:
+        steps.start(database, adoption)
+        steps.set_share(database, "jobs", 100, step="set")
+        Mover(adoption, database, wait=lambda _: True).round()
+        with psycopg.connect(outbox.url) as clean_up:
+            assert clean_up.execute("delete from jobs where finished_at is not null and id < 3").rowcount == 2
+            rolled_back = pool.submit(roll_back, database, adoption, "main", on_notice=print, advance=print)
+            wait_until(lambda: outbox.sql(waiting))
+        assert rolled_back.result().back == 3
+    assert outbox.sql("select id, finished_at from jobs order by id") == [(1, None), (2, None), (3, None)]
+    assert outbox.count() == 0
 
 
 def test_failed_rollback_does_not_leave_the_sink_halted(outbox: Outbox) -> None:
