@@ -157,6 +157,7 @@ def test_name_that_leads_elsewhere_now_is_followed(monkeypatch: pytest.MonkeyPat
     port = free_port()
     with run_redis(port=port) as old, run_redis("redis:6.2", "--bind", "127.0.0.2", port=port), old.client() as client:
         with streams(f"redis://primary.test:{port}/0") as sink, redis.Redis("127.0.0.2", port) as new:
+            wait_until(new.ping, what="the second server")  # `run_redis` has asked the first, which has the same port.
 
             def reaches_new() -> bool:
                 assert list(sink.send(batch([message(1)]))) == [DELIVERED]
