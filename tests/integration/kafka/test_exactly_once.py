@@ -71,7 +71,8 @@ def killed_while_sending(kafka: KafkaCluster, topic: str) -> tuple[int, UUID]:
             last = next(lines)
         time.sleep(random.random() * 0.02)  # so that it is killed anywhere
         sender.kill()
-        last = [last, *lines][-1]
+        # Unbuffered, `print` writes a line in pieces. Nothing was sent under the token of one that is cut off.
+        last = [line for line in (last, *lines) if line.endswith("\n")][-1]
     number, token = last.split()
     return int(number), UUID(token)
 
