@@ -55,7 +55,7 @@ def to_record(
     if envelope is None:
         value = None if tombstone else payload if payload is not None else body or b""
         key = None if key_text is None else key_text.encode()
-        headers = [(MESSAGE_ID, uuid_bytes(message_id)), _kind_header(kind), (CREATED_AT, rfc3339_bytes(created_us))]
+        headers = [(MESSAGE_ID, uuid_bytes(message_id)), (KIND, kind.encode()), (CREATED_AT, rfc3339_bytes(created_us))]
         size += 4 * len(kind)
         if given:
             texts = [(name, header_text(content)) for name, content in given.items() if name not in RESERVED]
@@ -72,11 +72,6 @@ def to_record(
     time_ms = created_us // 1000 if time_ms is None else time_ms
     # A call of `Record` takes twice as long.
     return tuple.__new__(Record, (topic, value, key, time_ms, headers, size, -1, None))
-
-
-@lru_cache(maxsize=4096)
-def _kind_header(kind: str) -> tuple[str, bytes]:
-    return KIND, kind.encode()
 
 
 def as_binary_event(record: Record) -> Record:

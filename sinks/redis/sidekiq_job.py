@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from sinks.base import Message, Unsendable
-from sinks.wire import digits_kept, is_number, json_text, nesting_depth, rfc3339, without_strings
+from sinks.wire import digits_kept, is_number, json_text, nesting_depth, rfc3339_bytes, uuid_bytes, without_strings
 
 ACTIVE_JOB_CLASS: Final = "ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper"
 """Rails' own name, which Sidekiq 8's adapter keeps as an alias of its `Sidekiq::ActiveJob::Wrapper`."""
@@ -48,6 +48,7 @@ DEEPEST: Final = 100
 _NUMBER: Final = re.compile(rb"(?<!\d)\d++(?:\.\d++(?:[eE][+-]?\d++)?|[eE][+-]?\d++)")
 """A JSON number that Ruby reads as a Float. Each run of digits is scanned once, however long it is."""
 _SHAPES: Final = bytes.maketrans(b"123456789E{", b"000000000e[")
+"""Makes all digits, both exponent letters and both opening brackets alike, so that one search finds each."""
 _MANY_DIGITS: Final = b"0" * 200
 _ESCAPE: Final = re.compile(rb"\\(?:u[dD][89abAB]..\\u[dD][c-fC-F]..|(u[dD][89a-fA-F])|.)")
 """An escape in a JSON string. The group matches only half a surrogate pair."""
@@ -135,7 +136,7 @@ class JobWriter:
         self._retry = retry
         self._active_job = active_job
         self._enqueued = b',"enqueued_at":' + seconds(claimed_us)
-        self._enqueued_text = rfc3339(claimed_us).encode()
+        self._enqueued_text = rfc3339_bytes(claimed_us)
         self._starts: dict[tuple[str, str], bytes] = {}
 
     def write(self, message: Message, queue: str, asked: Mapping[str, Any], *, scheduled: bool) -> bytes:
@@ -178,7 +179,7 @@ class JobWriter:
     def _job_data(self, message: Message, queue: str, arguments: bytes) -> bytes:
         """Return the job's data as `ActiveJob::Core#serialize` writes it; locale and time zone are the worker's own
         defaults."""
-        job_class, job_id = json_text(message.kind).encode(), str(message.message_id).encode()
+        job_class, job_id = json_text(message.kind).encode(), uuid_bytes(message.message_id)
         return _JOB_DATA % (job_class, job_id, json_text(queue).encode(), arguments, self._enqueued_text)
 
 

@@ -20,9 +20,8 @@ from sinks.window import Load, Wanted
 from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes
 
 _ANY: Final = b"$%d\r\n%b\r\n"
-_VALUES: Final = {"message_id": b"$36\r\n%b\r\n", "kind": _ANY, "created_at": b"$27\r\n%b\r\n", "payload": _ANY}
-_FIELDS: Final = b"".join(bulk(name) + value for name, value in _VALUES.items())
-"""The format of an entry's first four fields in RESP. It takes each value, after its length if that varies."""
+_FIELDS: Final = b"".join(bulk(name) + _ANY for name in ("message_id", "kind", "created_at", "payload"))
+"""The format of an entry's first four fields in RESP. It takes the length and the bytes of each value."""
 _KEY: Final = bulk("key") + _ANY
 
 _COUNT: Final = "return #redis.call('XRANGE', KEYS[1], ARGV[1], '+', 'COUNT', ARGV[2])"
@@ -92,14 +91,14 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consum
         return self.config.name if stream.text == "{sink}" else stream.constant
 
     def key_of(self, message: Message) -> str:
-        return destination_of(message, self.config.options.stream.render(message, self.config.name))
+        stream = self.sole_destination or self.config.options.stream.render(message, self.config.name)
+        return destination_of(message, stream)
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         largest, envelope, xadd = self.fence.largest_argument, self._envelope, cache(self._xadd)
-        sole = self.sole_destination
 
         def push(message: Message) -> Push:
-            stream = sole if sole and not message.headers else self.key_of(message)
+            stream = self.key_of(message)
             if envelope is not None:
                 message = envelope.wrap(message).as_message(message)
             return xadd(stream), *_entry(message, largest)
@@ -210,7 +209,7 @@ def _entry(message: Message, largest: int) -> tuple[bytes, int]:
     data, kind = message.data, message.kind.encode()
     check_size(data, largest)
     uuid, at = uuid_bytes(message.message_id), rfc3339_bytes(message.created_us)
-    packed, count = _FIELDS % (uuid, len(kind), kind, at, len(data), data), 8
+    packed, count = _FIELDS % (len(uuid), uuid, len(kind), kind, len(at), at, len(data), data), 8
     if message.key is not None:
         key = message.key.encode()
         packed, count = packed + _KEY % (len(key), key), 10
