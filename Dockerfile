@@ -18,7 +18,8 @@ RUN [ -z "$CA_CERTIFICATE" ] \
  || { echo "$CA_CERTIFICATE" > /usr/local/share/ca-certificates/build.crt && update-ca-certificates; }
 RUN python3 -m venv --without-pip /opt/relay
 WORKDIR /src
-COPY pyproject.toml README.md CHANGELOG.md LICENSE ./
+COPY pyproject.toml VERSION README.md CHANGELOG.md LICENSE ./
+COPY release/version.py release/
 COPY relay relay
 COPY sinks sinks
 COPY sql sql
@@ -33,6 +34,8 @@ RUN cd /opt/relay/lib/python3*/site-packages/botocore/data \
 
 
 FROM ${BASE}
+LABEL org.opencontainers.image.title="outbox-relay" org.opencontainers.image.licenses="Apache-2.0"
+LABEL org.opencontainers.image.version="0.1.0"
 # tini is the first process: signals reach the relay from its first moment, and orphans are reaped.
 RUN apt-get update -qq \
  && apt-get install -qq -y --no-install-recommends ca-certificates python3 tini \

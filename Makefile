@@ -26,7 +26,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-fast test-long check format docs schema crash drill model bench clean
+.PHONY: help venv demo test test-fast test-long check format docs schema release crash drill model bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -38,6 +38,7 @@ help:
 	@echo 'make docs              the searchable manual, in build/site'
 	@echo 'make format            put files into the form that check wants'
 	@echo 'make schema            write sql/schema.sql from the migrations'
+	@echo 'make release           the next patch version; VERSION=1.2.0 names another'
 	@echo 'make crash KILLS=200   relays killed at random points: counts lost, duplicates, out of order'
 	@echo 'make drill JOBS=10000  a cut-over of every library, beside its workers, with faults and a rollback'
 	@echo 'make model SEEDS=20 SECONDS=60   random worlds, faults and commands: every promise is checked'
@@ -57,12 +58,12 @@ else
 endif
 
 # bullmq pins a croniter that pgqueuer, of the dev group, rules out. Adding a job needs none.
-$(VENV)/installed: pyproject.toml tests/sinks_plugin/pyproject.toml | $(BIN)/python
+$(VENV)/installed: pyproject.toml VERSION tests/sinks_plugin/pyproject.toml | $(BIN)/python
 	$(INSTALL) --editable '.[$(EXTRAS)]' --editable tests/sinks_plugin --group dev
 	$(INSTALL) --no-deps 'bullmq>=3.4,<4'
 	@touch $@ $(VENV)/demo-installed
 
-$(VENV)/demo-installed: pyproject.toml | $(BIN)/python
+$(VENV)/demo-installed: pyproject.toml VERSION | $(BIN)/python
 	$(INSTALL) --editable '.[demo]'
 	@touch $@
 
@@ -102,6 +103,10 @@ format: venv
 
 schema: venv
 	$(BIN)/python -m tests.schema_file
+
+# Only the command line names the version: many shells have a variable VERSION of their own.
+release:
+	@$(PYTHON) -m release.bump $(if $(filter command line,$(origin VERSION)),'$(VERSION)')
 
 crash: venv
 	$(BIN)/python -m tests.crash --kills $(KILLS)

@@ -32,11 +32,16 @@ def build_wheel(folder: Path) -> Path:
 def copy_checkout(folder: Path) -> Path:
     """A new folder with what the package is built from, uncommitted changes included."""
     folder.mkdir()
-    for name in ["pyproject.toml", "Makefile", *PYPROJECT["tool"]["hatch"]["build"]["targets"]["sdist"]["include"]]:
+    for name in [
+        "pyproject.toml",
+        "Makefile",
+        *PYPROJECT["tool"]["hatch"]["build"]["targets"]["sdist"]["only-include"],
+    ]:
+        (folder / name).parent.mkdir(exist_ok=True)
         if (ROOT / name).is_dir():
             shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
         else:
-            shutil.copy(ROOT / name, folder)
+            shutil.copy(ROOT / name, folder / name)
     return folder
 
 

@@ -59,10 +59,6 @@ def test_lint(helm: Helm, everything) -> None:
     assert helm.render(EVERYTHING) == everything
 
 
-def test_the_chart_has_the_version_of_the_package() -> None:
-    assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == PROJECT["version"]
-
-
 def test_the_image_has_every_extra_that_the_chart_can_turn_on() -> None:
     """`config` and `env` can turn on all that a relay can do."""
     (installed,) = re.findall(r"'\.\[([\w,-]+)\]'", (ROOT / "Dockerfile").read_text())

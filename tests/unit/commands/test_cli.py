@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from importlib.metadata import version
 from pathlib import Path
 
 import click
@@ -72,7 +73,7 @@ def test_every_command_is_where_the_table_says(name: str, capsys: pytest.Capture
 
 def test_version(tmp_path: Path) -> None:
     done = relay("--version", cwd=tmp_path)
-    assert (done.returncode, done.stdout) == (0, "relay 0.1.0\n")
+    assert (done.returncode, done.stdout) == (0, f"relay {version('outbox-relay')}\n")
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,60 @@
+"""The version of a source tree. The package's build runs this file, so it imports only the standard library.
+
+The file `VERSION` has the number of the last release. A later commit that changes what we ship is a development
+version of the next one: the third after 1.4.0 is 1.4.1.dev3. A tree without git history, such as an archive, a shallow
+clone or the context of an image, has only that file. So a test requires that the tip of main is a release.
+"""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[1]
+NOT_SHIPPED: Final = (
+    ".ci",
+    ".gitignore",
+    "CONTRIBUTING.md",
+    "Makefile",
+    "benchmarks",
+    "clients/ruby/spec",
+    "clients/ruby/test",
+    "constraints/dev.txt",
+    "tests",
+)
+"""The paths whose changes need no new version."""
+
+
+def released(root: Path = ROOT) -> str:
+    """Return the version of the last release."""
+    return (root / "VERSION").read_text(encoding="utf-8-sig").strip()
+
+
+def next_patch(version: str) -> str:
+    """Return the smallest version of a release after this one."""
+    major, minor, patch = version.split(".")
+    return f"{major}.{minor}.{int(patch) + 1}"
+
+
+def current(root: Path = ROOT) -> str:
+    """Return the version of the commit that is checked out."""
+    changes = _commits_since_release(root)
+    return f"{next_patch(released(root))}.dev{changes}" if changes else released(root)
+
+
+def _commits_since_release(root: Path) -> int:
+    def git(*arguments: str) -> str:
+        return subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True, check=True).stdout.strip()
+
+    # Without this check, a copy inside another project would count the commits of that project.
+    if not (root / ".git").exists():
+        return 0
+    try:
+        if git("show", "HEAD:VERSION") != released(root):
+            return 0  # The release is not committed yet.
+        release = git("log", "-1", "--no-show-signature", "--format=%H", "--", "VERSION")
+        shipped = [".", *(f":(exclude){path}" for path in NOT_SHIPPED)]
+        return int(git("rev-list", "--count", "--full-history", f"{release}..HEAD", "--", *shipped))
+    except (OSError, subprocess.CalledProcessError):  # There is no git, or it refuses a folder of another user.
+        return 0
