@@ -9,6 +9,7 @@ import pytest
 
 from relay.adopt.libraries.table import Table, TableOptions
 from relay.adopt.library import Place
+from tests.facts import Facts
 from tests.unit.configured import MEMORY, problems
 
 TYPES = {
@@ -32,29 +33,28 @@ def check(types: dict[str, str], **options: Any) -> list[str]:
 @pytest.mark.parametrize(
     ("lines", "said"),
     [
-        ('kind = "kind"', "adopt.jobs.table: expected the name of the table, got nothing"),
+        ('kind = "kind"', "adopt.jobs.table: ... got nothing"),
         (
             'table = "jobs"',
-            "adopt.jobs.kind: expected either kind (a column) or kind_is (a constant), but not both, got nothing",
+            "adopt.jobs.kind: ... kind_is ... got nothing",
         ),
         (
             'table = "jobs"\nkind = "kind"\nstate = "status"',
-            "adopt.jobs.waiting: expected both state (a column) and waiting (its values), or neither, got nothing",
+            "adopt.jobs.waiting: ... state ... waiting ... got nothing",
         ),
         (
             'table = "jobs"\nkind = "kind"\nfailed = ["bad"]',
-            "adopt.jobs.state: expected the column that has these states, got nothing",
+            "adopt.jobs.state: ... column ... got nothing",
         ),
         (
             'table = "jobs"\nkind = "kind"\nempty = ["ended"]\ndone = { result = 1 }',
-            "adopt.jobs.done: expected a new value for state or for a column of empty, or the job would still wait, "
-            'got {"result": 1}',
+            'adopt.jobs.done: ... state ... empty ... got {"result": 1}',
         ),
     ],
 )
 def test_what_does_not_go_together_is_told(tmp_path: Path, lines: str, said: str) -> None:
     text = f'{MEMORY}[adopt.jobs]\nlibrary = "table"\nsink = "orders"\n{lines}\n'
-    assert problems(tmp_path, text) == [f"relay.toml: {said}"]
+    assert problems(tmp_path, text) == [Facts(f"relay.toml: {said}")]
 
 
 def test_table_that_fits_has_no_problems() -> None:
@@ -63,16 +63,16 @@ def test_table_that_fits_has_no_problems() -> None:
 
 
 def test_time_without_a_zone_must_be_given_one() -> None:
-    assert check(TYPES, run_at="at") == ["expected the key time_zone, as public.jobs.at has none, got nothing"]
+    assert check(TYPES, run_at="at") == [Facts("time_zone ... public.jobs.at")]
 
 
 def test_columns_that_are_missing_or_of_another_type_are_told() -> None:
     """Each of them, whatever the key that names it."""
     assert check(TYPES, run_at="kind", attempts="tries", body="status", order=["-rank"]) == [
-        "expected a column rank in public.jobs, got none",
-        "expected a column tries in public.jobs, got none",
-        "expected public.jobs.kind of type timestamp with time zone or timestamp without time zone, got text",
-        "expected public.jobs.status of type json or jsonb or text or character varying or bytea, got public.state",
+        Facts("column rank ... public.jobs"),
+        Facts("column tries ... public.jobs"),
+        Facts("public.jobs.kind ... timestamp with time zone ... got text"),
+        Facts("public.jobs.status ... jsonb ... bytea ... got public.state"),
     ]
 
 

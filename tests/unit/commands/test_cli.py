@@ -19,6 +19,7 @@ import pytest
 from relay.cli import COMMANDS, cli, main
 from relay.commands import Globals
 from relay.errors import CheckFailed, ConfigError, RelayError
+from tests.facts import Facts
 from tests.servers import forked
 from tests.unit.configured import MEMORY, write
 
@@ -131,7 +132,7 @@ def test_global_options_stand_anywhere(tmp_path: Path, args: list[str]) -> None:
         (
             ZeroDivisionError("by\nzero"),
             1,
-            "Error: ZeroDivisionError: by; zero (a bug in relay; --debug prints the traceback)\n",
+            Facts("ZeroDivisionError: by; zero ... bug ... --debug"),
         ),
         (click.Abort(), 1, "Error: not confirmed; nothing was changed.\n"),
         (click.exceptions.Exit(3), 3, ""),

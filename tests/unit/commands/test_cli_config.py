@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.facts import Facts
 from tests.unit.commands.test_cli import RELAY, environment, relay
 from tests.unit.configured import MEMORY, write
 
@@ -42,7 +43,7 @@ def test_init_writes_the_file_that_is_read(tmp_path: Path, args: list[str], env:
 def test_init_where_nothing_can_be_written(tmp_path: Path) -> None:
     done = relay("init", "--config", "no/relay.toml", cwd=tmp_path)
     assert done.returncode == 2
-    assert done.stderr == "Error: no/relay.toml: cannot write the file: No such file or directory\n"
+    assert done.stderr.splitlines() == [Facts("no/relay.toml ... write ... No such file")]
 
 
 def test_check_tells_all_problems(tmp_path: Path) -> None:

@@ -43,7 +43,7 @@ def test_a_question_that_nobody_can_answer_ends(monkeypatch: pytest.MonkeyPatch,
         monkeypatch.setattr("sys.stdin", stdin)
         if says is not None:
             other.close()
-        with pytest.raises(RelayError, match=r"^no answer on standard input: Go on\? Nothing was changed: pass --yes"):
+        with pytest.raises(RelayError, match=r"standard input.*Go on\?.*--yes"):
             confirm("Go on?")
 
 

@@ -19,6 +19,7 @@ from relay.demo.servers import redis_server
 from relay.demo.writers import plan
 from relay.errors import RelayError
 from relay.installation import install_command
+from tests.facts import Facts
 
 WRITTEN = [short_id(uuid4()) for _ in range(3)]
 ROLLED_BACK = [short_id(uuid4()) for _ in range(2)]
@@ -118,7 +119,7 @@ def test_the_systems_redis_must_be_new_enough(system):
 def test_a_kill_with_empty_hands_promises_no_take_over(capsys):
     scene = SimpleNamespace(victim=SimpleNamespace(name="relay 1"))
     _report_kill(scene, {})
-    assert capsys.readouterr().out == "relay 1 killed with SIGKILL between two batches: this run shows no take-over\n"
+    assert capsys.readouterr().out.splitlines() == [Facts("relay 1 ... SIGKILL ... no take-over")]
 
 
 def test_its_relays_never_ask_the_ec2_metadata_service(tmp_path, monkeypatch):

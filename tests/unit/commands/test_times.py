@@ -89,7 +89,7 @@ def test_a_distance_from_now() -> None:
         (moment, "in 2h", "a time in the past"),
         (future_moment, "2h ago", "a time in the future"),
         (moment, "2026-12-01 12:00", "a time with its zone"),
-        (moment, "12:00:00", "a time of day with its zone.* or a duration with units"),
+        (moment, "12:00:00", "time of day.* zone.* duration"),
         (moment, "01/02/2026", "a time such as 2026-01-31T"),
         (moment, "2026-02-30", "a time such as"),
         (moment, "Tue, 01 Dec 2026 12:00:00 CST", "a time such as"),

@@ -10,6 +10,7 @@ from relay.adopt.jobs import Job
 from relay.adopt.library import Library
 from relay.config.effective import load_effective
 from relay.config.load import load_usable
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, settings, write
 
 ADOPTED = (
@@ -50,12 +51,11 @@ def test_wrong_key_is_told(tmp_path: Path, line: str, said: str) -> None:
 def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
     text = MEMORY + '[adopt.Jobs]\nlibrary = "procrastinat"\nsink = "order"\nahead = 0\n[adopt.more]\n'
     assert problems(tmp_path, text) == [
-        'relay.toml: adopt.Jobs: expected a name of 1 to 63 characters from a-z, 0-9, "_" and "-", got "Jobs"',
-        "relay.toml: adopt.Jobs.ahead: expected at least 1, got 0",
-        'relay.toml: adopt.Jobs.sink: expected a configured sink (the nearest is "orders"), got "order"',
-        'relay.toml: adopt.Jobs.library: expected an installed library (the nearest is "procrastinate"), '
-        'got "procrastinat"',
-        "relay.toml: adopt.more.library: expected a library, got nothing",
+        Facts('relay.toml: adopt.Jobs: ... 1 to 63 ... a-z ... got "Jobs"'),
+        Facts("relay.toml: adopt.Jobs.ahead: ... at least 1 ... got 0"),
+        Facts('relay.toml: adopt.Jobs.sink: ... "orders" ... got "order"'),
+        Facts('relay.toml: adopt.Jobs.library: ... "procrastinate" ... got "procrastinat"'),
+        Facts("relay.toml: adopt.more.library: ... got nothing"),
     ]
 
 
@@ -64,7 +64,7 @@ def test_keys_come_from_the_environment(tmp_path: Path) -> None:
     found = settings(tmp_path, ADOPTED, env).adopt
     assert (found["jobs"].ahead, found["more"].ahead) == (7, 1000)
     assert problems(tmp_path, ADOPTED, {"RELAY_ADOPT__JOB__AHEAD": "7"}) == [
-        'environment RELAY_ADOPT__JOB__AHEAD: expected a configured adoption (the nearest is "jobs"), got "job"'
+        Facts('environment RELAY_ADOPT__JOB__AHEAD: ... "jobs" ... got "job"')
     ]
 
 

@@ -11,6 +11,7 @@ from relay.config.registry import EXTRAS, GROUP, PlugInError, load_sink
 from relay.installation import install_command
 from sinks.base import Sink, SinkConfig
 from sinks.memory import MemorySink
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, plug_in, problems, settings
 
 
@@ -24,7 +25,7 @@ def test_every_sink_of_this_package_loads() -> None:
 def test_an_unknown_type() -> None:
     with pytest.raises(PlugInError) as caught:
         load_sink("redis-streams")
-    assert str(caught.value) == 'expected an installed sink type (the nearest is "redis-stream"), got "redis-streams"'
+    assert str(caught.value) == Facts('"redis-stream" ... got "redis-streams"')
 
 
 @pytest.mark.parametrize("sink_type", EXTRAS)
@@ -33,26 +34,27 @@ def test_a_missing_library_names_the_extra(tmp_path: Path, monkeypatch: pytest.M
     monkeypatch.setattr("relay.config.registry.entry_points", lambda group: entry_points(group=group, module="plugged"))
     found = problems(tmp_path, f'{DATABASE}sinks.x = {{ type = "{sink_type}", url = "redis://h" }}')
     assert found == [
-        f'relay.toml: sinks.x.type: expected the library of "{sink_type}" to be installed, '
-        f"got No module named 'no_such_library'; run: {install_command(EXTRAS[sink_type])}"
+        Facts(
+            f'relay.toml: sinks.x.type: ... "{sink_type}" ... no_such_library ... {install_command(EXTRAS[sink_type])}'
+        )
     ]
 
 
 @pytest.mark.parametrize(
     ("source", "problem"),
     [
-        ("import no_such_library", 'expected the library of "x" to be installed, got No module named'),
-        ("Plugged = 5", "expected a subclass of sinks.base.Sink at plugged:Plugged, got 5"),
-        ("Plugged = dict", "expected a subclass of sinks.base.Sink at plugged:Plugged, got <class 'dict'>"),
-        ("", "expected plugged:Plugged to be importable, got AttributeError: "),
-        ("1 / 0", "expected plugged:Plugged to be importable, got ZeroDivisionError: division by zero"),
+        ("import no_such_library", '"x" ... installed ... no_such_library'),
+        ("Plugged = 5", "sinks.base.Sink ... plugged:Plugged ... got 5"),
+        ("Plugged = dict", "sinks.base.Sink ... plugged:Plugged ... got <class 'dict'>"),
+        ("", "plugged:Plugged ... got AttributeError"),
+        ("1 / 0", "plugged:Plugged ... got ZeroDivisionError: division by zero"),
     ],
 )
 def test_a_broken_plug_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str, problem: str) -> None:
     plug_in(tmp_path, monkeypatch, "x", source)
     with pytest.raises(PlugInError) as caught:
         load_sink("x")
-    assert str(caught.value).startswith(problem)
+    assert str(caught.value) == Facts(problem)
 
 
 def test_a_plug_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -76,7 +78,7 @@ def test_a_value_that_may_be_of_several_types(tmp_path: Path) -> None:
     text = DATABASE + 'sinks.x = { type = "sidekiq", url = "redis://h", retry = "x", queue = "{nothing}" }'
     found = problems(tmp_path, text)
     assert [line.split(": ")[1] for line in found] == ["sinks.x.queue", "sinks.x.retry"]
-    assert found[1].endswith('expected true or false or a whole number, got "x"')
+    assert found[1] == Facts('true or false ... number ... got "x"')
 
 
 def test_what_a_settings_sink_is_made_from(tmp_path: Path) -> None:

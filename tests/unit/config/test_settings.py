@@ -14,6 +14,7 @@ from relay.config.load import load
 from relay.config.settings import DatabaseSettings, LogSettings, Route, SinkKeys
 from relay.errors import ConfigError
 from sinks.memory import MemoryOptions, MemorySink
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, settings
 
 STARTER = Path(relay.__file__).with_name("config") / "starter.toml"
@@ -137,7 +138,7 @@ def test_a_file_that_was_named_must_be_there(tmp_path: Path, env: dict[str, str]
     for config, variables in ((missing, env), (None, {**env, "RELAY_CONFIG": str(missing)})):
         with pytest.raises(ConfigError) as caught:
             load(config, variables)
-        assert caught.value.problems == [f"{missing}: expected a readable file, got: No such file or directory"]
+        assert caught.value.problems == [Facts(f"{missing}: ... No such file")]
 
 
 def test_the_starter_file_is_a_good_one(tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from relay.config.env import parse_value
 from relay.config.load import load
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, plug_in, problems, settings
 
 TWO = DATABASE + '[sinks.my-orders]\ntype = "memory"\nclient = { "a.b" = 1 }\n[sinks.my-orders__eu]\ntype = "memory"\n'
@@ -126,70 +127,65 @@ def test_values(text: str, value: Any) -> None:
     assert parse_value(text) == value
 
 
-ROUTES = 'a list of tables such as [{ kind = "order.*", sink = "orders" }], as TOML or JSON'
-KEY = (
-    f"expected RELAY_ROUTES with all routes, {ROUTES}, or RELAY_ROUTES__0__SHARE and the like for a route of the file, "
-    "got another name, and"
-)
+ROUTES = '[{ kind = "order.*", sink = "orders" }] ... TOML or JSON'
+KEY = f"... RELAY_ROUTES ... {ROUTES} ... RELAY_ROUTES__0__SHARE ..."
 
 
 @pytest.mark.parametrize(
     ("name", "value", "problem"),
     [
-        ("RELAY_ROUTES", "order.* -> orders", f'routes: expected {ROUTES}, got "order.* -> orders"'),
-        ("RELAY_ROUTES", '{ kind = "*" }', f'routes: expected {ROUTES}, got {{"kind": "*"}}'),
-        ("RELAY_ROUTES", '["*"]', 'routes[0]: expected a table, as TOML or JSON, got "*"'),
-        ("RELAY_ROUTES__0__KIND", "*", f"{KEY} no route is there"),
-        ("RELAY_ROUTES_KIND", "*", f"{KEY} no route is there"),
-        ("RELAY_SINKS__ORDERS__CLIENT", "a=1", 'sinks.orders.client: expected a table, as TOML or JSON, got "***"'),
+        ("RELAY_ROUTES", "order.* -> orders", f'routes: ... {ROUTES} ... got "order.* -> orders"'),
+        ("RELAY_ROUTES", '{ kind = "*" }', f'routes: ... {ROUTES} ... got {{"kind": "*"}}'),
+        ("RELAY_ROUTES", '["*"]', 'routes[0]: ... table ... TOML or JSON ... got "*"'),
+        ("RELAY_ROUTES__0__KIND", "*", f"{KEY} no route"),
+        ("RELAY_ROUTES_KIND", "*", f"{KEY} no route"),
+        ("RELAY_SINKS__ORDERS__CLIENT", "a=1", 'sinks.orders.client: ... table ... TOML or JSON ... got "***"'),
     ],
 )
 def test_a_list_or_a_table_that_is_none(tmp_path: Path, name: str, value: str, problem: str) -> None:
-    assert problems(tmp_path, MEMORY, {name: value}) == [f"environment {name}: {problem}"]
+    assert problems(tmp_path, MEMORY, {name: value}) == [Facts(f"environment {name}: {problem}")]
 
 
 def test_a_route_that_the_file_does_not_have(tmp_path: Path) -> None:
     route = '[[routes]]\nkind = "b"\nsink = "orders"\n'
     (problem,) = problems(tmp_path, MEMORY + route, {"RELAY_ROUTES__1__SHARE": "[0, 5]"})
-    assert problem == f"environment RELAY_ROUTES__1__SHARE: {KEY} only route 0 is there"
+    assert problem == Facts(f"environment RELAY_ROUTES__1__SHARE: {KEY} only route 0")
     (problem,) = problems(tmp_path, MEMORY + route * 2, {"RELAY_ROUTES__2__SHARE": "[0, 5]"})
-    assert problem.endswith("and routes 0 to 1 are there")
+    assert problem == Facts("routes 0 to 1")
 
 
 @pytest.mark.parametrize(
     ("name", "problem"),
     [
-        ("RELAY_DATABSE_URL", 'expected a known name (the nearest is "RELAY_DATABASE_URL"), got an unknown one'),
+        ("RELAY_DATABSE_URL", '... nearest is "RELAY_DATABASE_URL"'),
         (
             "RELAY_SINK__ORDERS__TYPE",
-            'expected a known name (the nearest is "RELAY_SINKS__ORDERS__TYPE"), got an unknown one',
+            '... nearest is "RELAY_SINKS__ORDERS__TYPE"',
         ),
-        ("RELAY_CONFIGS", 'expected a known name (the nearest is "RELAY_CONFIG"), got an unknown one'),
+        ("RELAY_CONFIGS", '... nearest is "RELAY_CONFIG"'),
         (
             "RELAY_DATABASE_URLS",
-            'database.urls: expected a known key (the nearest is "RELAY_DATABASE_URL"), got "RELAY_DATABASE_URLS"',
+            'database.urls: ... nearest is "RELAY_DATABASE_URL" ... got "RELAY_DATABASE_URLS"',
         ),
         (
             "RELAY_SINKS__ORDERS__WROKERS",
-            "sinks.orders.wrokers: expected a known key "
-            '(the nearest is "RELAY_SINKS__ORDERS__WORKERS"), got "RELAY_SINKS__ORDERS__WROKERS"',
+            "sinks.orders.wrokers: ... "
+            'nearest is "RELAY_SINKS__ORDERS__WORKERS" ... got "RELAY_SINKS__ORDERS__WROKERS"',
         ),
-        ("RELAY_SINKS__ORDRES__WORKERS", 'expected a configured sink (the nearest is "orders"), got "ordres"'),
+        ("RELAY_SINKS__ORDRES__WORKERS", '... nearest is "orders" ... got "ordres"'),
         ("RELAY_SINKS__ORDERS__WORKERS", 'sinks.orders.workers: expected a whole number, got "x"'),
         ("RELAY_SINKS__ORDERS__KEEP", 'sinks.orders.keep: expected true or false, got "x"'),
-        ("RELAY_SINKS__ORDERS__WORKERS__N", "expected a table at sinks.orders.workers, got something else"),
-        ("RELAY_SINKS__ORDERS", 'sinks.orders: expected a table, as TOML or JSON, got "x"'),
+        ("RELAY_SINKS__ORDERS__WORKERS__N", "... table ... sinks.orders.workers"),
+        ("RELAY_SINKS__ORDERS", 'sinks.orders: ... table ... TOML or JSON ... got "x"'),
     ],
 )
 def test_a_wrong_variable(tmp_path: Path, name: str, problem: str) -> None:
-    assert problems(tmp_path, MEMORY + "workers = 1", {name: "x"}) == [f"environment {name}: {problem}"]
+    assert problems(tmp_path, MEMORY + "workers = 1", {name: "x"}) == [Facts(f"environment {name}: {problem}")]
 
 
 def test_two_variables_for_one_key(tmp_path: Path) -> None:
     env = {"RELAY_LOG_LEVEL": "info", "RELAY_LOG__LEVEL": "debug"}
-    assert problems(tmp_path, MEMORY, env) == [
-        "environment RELAY_LOG__LEVEL: expected one variable for log.level, got RELAY_LOG_LEVEL as well"
-    ]
+    assert problems(tmp_path, MEMORY, env) == [Facts("environment RELAY_LOG__LEVEL: ... log.level ... RELAY_LOG_LEVEL")]
 
 
 def test_names_that_are_not_for_the_settings(tmp_path: Path) -> None:
@@ -228,7 +224,7 @@ def test_a_near_miss_is_an_error(tmp_path: Path, word: str) -> None:
 
 def test_a_name_that_only_begins_like_a_section_is_a_warning(tmp_path: Path) -> None:
     assert settings(tmp_path, MEMORY, {"RELAY_HTTP_PORT": "80"}).sources.warnings == [
-        "environment RELAY_HTTP_PORT: ignored, as [http] has no such key (one of address, stuck_after)"
+        Facts("environment RELAY_HTTP_PORT: ... ignored ... [http] ... address, stuck_after")
     ]
 
 

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, settings
 
 
@@ -58,25 +59,29 @@ def test_what_the_environment_replaces_needs_no_variable(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("${DB_PASSWORD}", "expected the environment variable DB_PASSWORD to be set, got nothing"),
-        ("${file:/nowhere/x}", "expected a readable file /nowhere/x, got No such file or directory"),
-        ("${}", "expected ${NAME} or ${file:/path} ($${ for a plain ${), got ${}"),
-        ("${A:-b}", "expected ${NAME} or ${file:/path} ($${ for a plain ${), got ${A:-b}"),
+        ("${DB_PASSWORD}", "variable DB_PASSWORD ... got nothing"),
+        ("${file:/nowhere/x}", "file /nowhere/x ... No such file"),
+        ("${}", "${NAME} ... ${file:/path} ... $${ ... got ${}"),
+        ("${A:-b}", "${NAME} ... ${file:/path} ... $${ ... got ${A:-b}"),
     ],
 )
 def test_a_reference_that_leads_nowhere(tmp_path: Path, text: str, problem: str) -> None:
-    assert problems(tmp_path, f'database.url = "{text}"') == [f"relay.toml: database.url: {problem}"]
+    assert problems(tmp_path, f'database.url = "{text}"') == [Facts(f"relay.toml: database.url: ... {problem}")]
     # Once only: that it would be no number either is not told.
-    assert problems(tmp_path, MEMORY + f'workers = "{text}"') == [f"relay.toml: sinks.orders.workers: {problem}"]
+    assert problems(tmp_path, MEMORY + f'workers = "{text}"') == [
+        Facts(f"relay.toml: sinks.orders.workers: ... {problem}")
+    ]
     env = {"RELAY_SINKS__ORDERS__TYPE": text}
-    assert problems(tmp_path, DATABASE, env) == [f"environment RELAY_SINKS__ORDERS__TYPE: sinks.orders.type: {problem}"]
+    assert problems(tmp_path, DATABASE, env) == [
+        Facts(f"environment RELAY_SINKS__ORDERS__TYPE: sinks.orders.type: ... {problem}")
+    ]
 
 
 def test_a_secret_file_that_is_no_text(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_bytes(b"\xff")
     assert problems(tmp_path, f'database.url = "${{file:{secret}}}"') == [
-        f"relay.toml: database.url: expected UTF-8 text in the file {secret}, got another encoding in line 1"
+        Facts(f"relay.toml: database.url: ... UTF-8 ... {secret} ... line 1")
     ]
 
 

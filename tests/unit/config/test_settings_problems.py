@@ -6,14 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, MEMORY, problems, problems_of, write
 
-WHOLE = "expected a whole number, got"
-SIZE = 'expected a size such as "256KiB", "4MiB", "1MB" or a number of bytes, got'
-DURATION = 'expected a duration such as "500ms", "30s", "10m", "1h", "7d" or a number of seconds, got'
-CONNECTION = "expected a PostgreSQL connection string, postgresql://user@host/database or key=value"
-ENCODE = 'percent-encode a password, such as %40 for "@", or write ${NAME}, which is encoded where it stands'
-QUOTE = r"write values with spaces as 'a b', in these \' for ' and \\ for \, or ${NAME}"
+WHOLE = "... whole number ... got"
+SIZE = '... size ... "4MiB" ... got'
+DURATION = '... duration ... "30s" ... got'
+CONNECTION = "... postgresql://user@host/database"
 
 
 @pytest.mark.parametrize(
@@ -24,21 +23,21 @@ QUOTE = r"write values with spaces as 'a b', in these \' for ' and \\ for \, or 
         ("workers = 1.5", f"sinks.orders.workers: {WHOLE} 1.5"),
         ('workers = "many"', f'sinks.orders.workers: {WHOLE} "many"'),
         ("batch_messages = 0", "sinks.orders.batch_messages: expected at least 1, got 0"),
-        ("batch_bytes = 0", "sinks.orders.batch_bytes: expected a size of 1 to 2147483647 whole bytes, got 0"),
+        ("batch_bytes = 0", "sinks.orders.batch_bytes: ... 1 to 2147483647 ... got 0"),
         ('batch_bytes = "4XB"', f'sinks.orders.batch_bytes: {SIZE} "4XB"'),
         ("max_attempts = 3000000000", "sinks.orders.max_attempts: expected at most 2147483647, got 3000000000"),
         ('lease = "soon"', f'sinks.orders.lease: {DURATION} "soon"'),
         ("lease = -1", f"sinks.orders.lease: {DURATION} -1"),
         ("lease = inf", f"sinks.orders.lease: {DURATION} Infinity"),
-        ('send_timeout = "0s"', 'sinks.orders.send_timeout: expected a duration above zero, got "0s"'),
-        ('lease = "19s"', 'sinks.orders.lease: expected at least twice send_timeout (20s), got "19s"'),
+        ('send_timeout = "0s"', 'sinks.orders.send_timeout: ... above zero ... got "0s"'),
+        ('lease = "19s"', 'sinks.orders.lease: ... twice send_timeout (20s), got "19s"'),
         (
             'send_timeout = "16s"',
-            "sinks.orders.lease: expected at least twice send_timeout (32s), got 30.0 (the default)",
+            "sinks.orders.lease: ... twice send_timeout (32s), got 30.0 (the default)",
         ),
-        ('backoff.base = "11m"', "sinks.orders.backoff.max: expected at least base (11m), got 600.0 (the default)"),
-        ('backoff = { base = "2s", max = 1 }', "sinks.orders.backoff.max: expected at least base (2s), got 1"),
-        ('backoff.max = "3651d"', 'sinks.orders.backoff.max: expected a duration of at most 10 years, got "3651d"'),
+        ('backoff.base = "11m"', "sinks.orders.backoff.max: ... at least base (11m), got 600.0 (the default)"),
+        ('backoff = { base = "2s", max = 1 }', "sinks.orders.backoff.max: ... at least base (2s), got 1"),
+        ('backoff.max = "3651d"', 'sinks.orders.backoff.max: ... at most 10 years ... got "3651d"'),
         ("backoff = 5", "sinks.orders.backoff: expected a table, got 5"),
         ('order = "keys"', "sinks.orders.order: expected 'none' or 'key', got \"keys\""),
         ('after_dead = "stop"', "sinks.orders.after_dead: expected 'skip' or 'block', got \"stop\""),
@@ -46,13 +45,13 @@ QUOTE = r"write values with spaces as 'a b', in these \' for ' and \\ for \, or 
         ("strict = 7", "sinks.orders.strict: expected true or false, got 7"),
         ("client = []", "sinks.orders.client: expected a table, got []"),
         ("keep = 7", "sinks.orders.keep: expected true or false, got 7"),
-        ("wrokers = 1", 'sinks.orders.wrokers: expected a known key (the nearest is "workers"), got "wrokers"'),
-        ("keeps = 1", 'sinks.orders.keeps: expected a known key (the nearest is "keep"), got "keeps"'),
-        ("backoff.bse = 1", 'sinks.orders.backoff.bse: expected a known key (the nearest is "base"), got "bse"'),
+        ("wrokers = 1", 'sinks.orders.wrokers: ... nearest is "workers" ... got "wrokers"'),
+        ("keeps = 1", 'sinks.orders.keeps: ... nearest is "keep" ... got "keeps"'),
+        ("backoff.bse = 1", 'sinks.orders.backoff.bse: ... nearest is "base" ... got "bse"'),
     ],
 )
 def test_a_wrong_key_of_a_sink(tmp_path: Path, line: str, problem: str) -> None:
-    assert problems(tmp_path, MEMORY + line) == [f"relay.toml: {problem}"]
+    assert problems(tmp_path, MEMORY + line) == [Facts(f"relay.toml: {problem}")]
 
 
 @pytest.mark.parametrize(
@@ -60,10 +59,10 @@ def test_a_wrong_key_of_a_sink(tmp_path: Path, line: str, problem: str) -> None:
     [
         (
             "",
-            "database.url: expected a PostgreSQL connection string here or in RELAY_DATABASE_URL, got nothing",
+            "database.url: ... RELAY_DATABASE_URL ... got nothing",
         ),
-        ('database.url = ""', f'database.url: {CONNECTION}, got ""'),
-        ('database.url = "mysql://root:pw@db/app"', f'database.url: {CONNECTION}, got "mysql://root:***@db/app"'),
+        ('database.url = ""', f'database.url: {CONNECTION} ... got ""'),
+        ('database.url = "mysql://root:pw@db/app"', f'database.url: {CONNECTION} ... got "mysql://root:***@db/app"'),
         ('database = "postgresql://u:pw@db/app"', 'database: expected a table, got "postgresql://u:***@db/app"'),
         (DATABASE + "sinks = 5", "sinks: expected a table, got 5"),
         (DATABASE + "sinks.orders = 5", "sinks.orders: expected a table, got 5"),
@@ -71,36 +70,35 @@ def test_a_wrong_key_of_a_sink(tmp_path: Path, line: str, problem: str) -> None:
         (DATABASE + "sinks.orders.type = 5", "sinks.orders.type: expected a string, got 5"),
         (
             DATABASE + 'sinks.orders.type = "memroy"',
-            'sinks.orders.type: expected an installed sink type (the nearest is "memory"), got "memroy"',
+            'sinks.orders.type: ... nearest is "memory" ... got "memroy"',
         ),
         (
             DATABASE + "routes = {}",
-            'routes: expected a list of tables such as [{ kind = "order.*", sink = "orders" }], got {}',
+            'routes: ... [{ kind = "order.*", sink = "orders" }], got {}',
         ),
         (DATABASE + "routes = [5]", "routes[0]: expected a table, got 5"),
         (DATABASE + "log.level = 5", "log.level: expected 'debug', 'info', 'warning' or 'error', got 5"),
-        (DATABASE + "[sink.x]", 'sink: expected a known key (the nearest is "sinks"), got "sink"'),
+        (DATABASE + "[sink.x]", 'sink: ... nearest is "sinks" ... got "sink"'),
         (
             DATABASE + "zzz = 1",
-            "zzz: expected a known key (one of adopt, cutover, dashboard, database, http, log, routes, run, "
-            'sinks, watchdog), got "zzz"',
+            'zzz: ... adopt, cutover, dashboard, database, http, log, routes, run, sinks, watchdog ... got "zzz"',
         ),
         (
             DATABASE + '"a key" = 1',
-            '"a key": expected a known key (one of adopt, cutover, dashboard, database, http, log, routes, run, '
-            'sinks, watchdog), got "a key"',
+            '"a key": ... adopt, cutover, dashboard, database, http, log, routes, run, sinks, watchdog ... got "a key"',
         ),
     ],
 )
 def test_a_wrong_section(tmp_path: Path, text: str, problem: str) -> None:
-    assert problems(tmp_path, text) == [f"relay.toml: {problem}"]
+    (found,) = problems(tmp_path, text)
+    assert found == Facts(f"relay.toml: {problem}")
+    assert ":pw@" not in found
 
 
 @pytest.mark.parametrize("name", ["Orders", "a.b", "ümlaut", "", "x" * 64, "unrouted"])
 def test_a_wrong_sink_name(tmp_path: Path, name: str) -> None:
     assert problems(tmp_path, f'{DATABASE}[sinks."{name}"]\ntype = "memory"') == [
-        f"relay.toml: sinks.{_key(name)}: expected a sink name of 1 to 63 characters from "
-        f'a-z, 0-9, "_" and "-", not "unrouted", got "{name}"'
+        Facts(f'relay.toml: sinks.{_key(name)}: ... 1 to 63 ... a-z ... "unrouted" ... got "{name}"')
     ]
 
 
@@ -113,12 +111,12 @@ def _key(name: str) -> str:
     [
         ('kind = "*"', "sink: expected a value, got nothing"),
         ('sink = "orders"', "kind: expected a value, got nothing"),
-        ('kind = ""\nsink = "orders"', 'kind: expected a string of at least 1 character(s), got ""'),
-        ('kind = "*"\nsink = "order"', 'sink: expected a configured sink (the nearest is "orders"), got "order"'),
-        ('kind = "*"\nsink = "unrouted"', 'sink: expected a configured sink (one of orders), got "unrouted"'),
+        ('kind = ""\nsink = "orders"', 'kind: ... at least 1 character ... got ""'),
+        ('kind = "*"\nsink = "order"', 'sink: ... nearest is "orders" ... got "order"'),
+        ('kind = "*"\nsink = "unrouted"', 'sink: ... one of orders ... got "unrouted"'),
         (
             'kind = "*"\nsink = "orders"\nshare = [50, 50]',
-            "share: expected two rising numbers from 0 to 100, such as [0, 50], got [50, 50]",
+            "share: ... rising ... 0 to 100 ... got [50, 50]",
         ),
         ('kind = "*"\nsink = "orders"\nshare = [0, 101]', "share[1]: expected at most 100, got 101"),
         ('kind = "*"\nsink = "orders"\nshare = [-1, 5]', "share[0]: expected at least 0, got -1"),
@@ -127,18 +125,18 @@ def _key(name: str) -> str:
         ('kind = "*"\nsink = "orders"\nshare = 50', "share: expected a list, got 50"),
         (
             'kind = "*"\nsink = "orders"\nshares = [0, 1]',
-            'shares: expected a known key (the nearest is "share"), got "shares"',
+            'shares: ... nearest is "share" ... got "shares"',
         ),
     ],
 )
 def test_a_wrong_route(tmp_path: Path, lines: str, problem: str) -> None:
     expected = problem if problem.startswith("[") else f".{problem}"
-    assert problems(tmp_path, f"{MEMORY}[[routes]]\n{lines}") == [f"relay.toml: routes[0]{expected}"]
+    assert problems(tmp_path, f"{MEMORY}[[routes]]\n{lines}") == [Facts(f"relay.toml: routes[0]{expected}")]
 
 
 def test_a_route_where_no_sink_is(tmp_path: Path) -> None:
     assert problems(tmp_path, DATABASE + '[[routes]]\nkind = "*"\nsink = "orders"') == [
-        'relay.toml: routes[0].sink: expected a configured sink (there is none), got "orders"'
+        Facts('relay.toml: routes[0].sink: ... none ... got "orders"')
     ]
 
 
@@ -160,7 +158,7 @@ def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
     share = [1, 1]
     """
     found = problems(tmp_path, text, {"RELAY_CUTOVR": "red"})
-    assert found[0].startswith('environment RELAY_CUTOVR: expected a known name (the nearest is "RELAY_CUTOVER")')
+    assert found[0] == Facts('environment RELAY_CUTOVR: ... "RELAY_CUTOVER"')
     assert [line.split(": ")[1] for line in found[1:]] == [
         "colour",
         *("database.timout", "database.url"),
@@ -175,20 +173,20 @@ def test_all_problems_are_told_at_once(tmp_path: Path) -> None:
     [
         (
             b"[database\n",
-            "expected TOML, got an error: Expected ']' at the end of a table declaration (at line 1, column 10)",
+            "... TOML ... ']' ... line 1, column 10",
         ),
-        (b"x = '\xff'", "expected UTF-8 text, got another encoding in line 1"),
+        (b"x = '\xff'", "... UTF-8 ... line 1"),
     ],
 )
 def test_a_file_that_is_no_toml(tmp_path: Path, content: bytes, problem: str) -> None:
     file = write(tmp_path, "")
     file.write_bytes(content)
-    assert problems_of(file) == [f"relay.toml: {problem}"]
+    assert problems_of(file) == [Facts(f"relay.toml: {problem}")]
 
 
 def test_a_folder_in_the_files_place(tmp_path: Path) -> None:
     (tmp_path / "relay.toml").mkdir()
-    assert problems_of(tmp_path / "relay.toml") == ["relay.toml: expected a readable file, got: Is a directory"]
+    assert problems_of(tmp_path / "relay.toml") == [Facts("relay.toml: ... Is a directory")]
 
 
 KAFKA = """

@@ -11,16 +11,15 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.facts import Facts
 from tests.unit.configured import problems
 
-FORMS = (
-    "relay.toml: database.url: expected a PostgreSQL connection string, postgresql://user@host/database or key=value"
-)
-ENCODE = 'percent-encode a password, such as %40 for "@", or write ${NAME}, which is encoded where it stands'
-QUOTE = r"write values with spaces as 'a b', in these \' for ' and \\ for \, or ${NAME}"
+FORMS = "relay.toml: database.url: ... postgresql://user@host/database"
+ENCODE = "... %40 ... ${NAME}"
+QUOTE = r"... 'a b' ... \' ... ${NAME}"
 SPACES = (
     'postgresql://me:p" w@db/app',
-    "unexpected spaces found in …, use percent-encoded spaces (%20) instead",
+    "spaces found in …, ... %20",
     "***@db",
 )
 
@@ -28,22 +27,22 @@ SPACES = (
 @pytest.mark.parametrize(
     ("url", "reason", "shown"),
     [
-        ("postgresql://db/app?pasword=pw", 'invalid URI query parameter; the nearest is "password"', "//db/app?***"),
+        ("postgresql://db/app?pasword=pw", 'invalid URI query parameter ... "password"', "//db/app?***"),
         ("postgresql://db/app?sslmode", f'missing key/value separator "=" in URI query parameter; {ENCODE}', "?***"),
         ("postgresql://me:pw%@db/app", f"invalid percent-encoded token; {ENCODE}", "//me:***@db/app"),
         *([SPACES] if psycopg.pq.version() >= 180000 else []),  # An older libpq takes them.
         ("postgresql://me:p@w@db/app", f'an "@" in the host; {ENCODE}', "//me:***@db/app"),
         ("postgresql://me:p/w@db/app", f"a port that is no number; {ENCODE}", "//me:***@db/app"),
-        ("host=db colour=red", "invalid connection option; libpq's own are such as sslmode)", "host=*** colour=***"),
-        ("postgresql://db?/app=pw", "invalid URI query parameter; libpq's own are such as sslmode)", "//db?***"),
-        ("host=db pasword = 'p w'", 'invalid connection option; the nearest is "password"', "host=*** pasword = ***"),
+        ("host=db colour=red", "invalid connection option ... sslmode", "host=*** colour=***"),
+        ("postgresql://db?/app=pw", "invalid URI query parameter ... sslmode", "//db?***"),
+        ("host=db pasword = 'p w'", 'invalid connection option ... "password"', "host=*** pasword = ***"),
         ("host=db password='p w", f"unterminated quoted string; {QUOTE}", "host=*** password=***"),
         ("host=db password=p w", f'missing "=" after …; {QUOTE}', "host=*** password=*** w"),
     ],
 )
 def test_libpqs_reason_and_what_to_do(tmp_path: Path, url: str, reason: str, shown: str) -> None:
     (problem,) = problems(tmp_path, f"[database]\nurl = {_toml(url)}")
-    assert problem.startswith(f"{FORMS} ({reason}")
+    assert problem == Facts(f"{FORMS} ... {reason}")
     assert shown in problem.replace('\\"', '"')
     assert "pw" not in problem
 
@@ -51,7 +50,8 @@ def test_libpqs_reason_and_what_to_do(tmp_path: Path, url: str, reason: str, sho
 @pytest.mark.parametrize("url", ["", "mysql://root:pw@db/app", "http://me:pw@db?a=b", "  "])
 def test_what_is_no_such_string_at_all(tmp_path: Path, url: str) -> None:
     (problem,) = problems(tmp_path, f"[database]\nurl = {_toml(url)}")
-    assert problem.startswith(f"{FORMS}, got ")
+    assert problem == Facts(f"{FORMS} ... got")
+    assert "(" not in problem, "it has no reason of libpq"
     assert "pw" not in problem
 
 

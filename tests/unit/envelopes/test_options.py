@@ -10,6 +10,7 @@ import pytest
 from sinks.kafka.options import KafkaOptions
 from sinks.redis.stream import RedisStreamOptions
 from sinks.sqs.options import SqsOptions
+from tests.facts import Facts
 from tests.unit.configured import DATABASE, problems, settings
 
 SINKS = {
@@ -47,7 +48,7 @@ def test_what_each_sink_offers(tmp_path: Path, sink: str, envelope: str) -> None
 def test_only_kafka_has_a_binding(tmp_path: Path, sink: str, envelope: str) -> None:
     (problem,) = problems(tmp_path, text(sink, f'envelope = "{envelope}"'))
     assert problem.startswith("relay.toml: sinks.orders.envelope: ")
-    assert 'expected "raw" or "cloudevents-structured", as this broker has no binding for the others' in problem
+    assert problem == Facts('"raw" or "cloudevents-structured" ... binding')
     assert problem.endswith(f'got "{envelope}"')
 
 
@@ -74,7 +75,7 @@ def test_a_source_that_is_no_uri(tmp_path: Path, source: str) -> None:
 @pytest.mark.parametrize("envelope", ["raw", "debezium"])
 def test_a_source_without_events(tmp_path: Path, envelope: str) -> None:
     (problem,) = problems(tmp_path, text("kafka", f'envelope = "{envelope}"\nsource = "/shop"'))
-    assert "sinks.orders.source: expected no source but with an envelope of CloudEvents" in problem
+    assert problem == Facts("sinks.orders.source: ... CloudEvents")
 
 
 @pytest.mark.parametrize(

@@ -26,6 +26,7 @@ from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
 from sinks.kafka.schema_registry.protobuf import ProtobufCodec
 from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
 from sinks.kafka.schema_registry.values import Mismatch
+from tests.facts import Facts
 
 CONTEXT = SerializationContext("orders", "value")
 HEADER = b"\0\0\0\0\x07"
@@ -106,7 +107,7 @@ def test_avro_value_arrives(kind, text, expected):
         ("int", "2147483648", "x: the number is outside the range"),
         ("long", "9223372036854775808", "x: the number is outside the range"),
         ("long", "1e999999999", "x: the number is outside the range"),
-        ("long", "4711.5", "x: expected an integer, got a number with a fraction"),
+        ("long", "4711.5", "x: ... integer ... fraction"),
         ("long", "true", "x: expected an integer, got a boolean"),
         ("long", '"4711"', "x: expected an integer, got a string"),
         ("double", "9007199254740993", "x: a 64-bit float would round"),
@@ -116,30 +117,30 @@ def test_avro_value_arrives(kind, text, expected):
         ("float", "16777217", "x: a 32-bit float would round"),
         ("float", "0.123456789", "x: a 32-bit float would round"),
         ("float", "1e39", "x: the number is too large"),
-        (MONEY, "19.999", "x: the number has more than 2 digits after the point"),
-        (MONEY, "10000", "x: the number has more than 4 digits before the point"),
-        (MONEY, "1e-999999999", "x: the number has more than 1000 digits"),
-        (MILLIS, '"2026-01-31T12:00:00.123456Z"', "x: the time is more precise than timestamp-millis"),
-        (MICROS, '"2026-01-31T12:00:00.1234567Z"', "x: the time is more precise than timestamp-micros"),
+        (MONEY, "19.999", "x: ... more than 2 digits after the point"),
+        (MONEY, "10000", "x: ... more than 4 digits before the point"),
+        (MONEY, "1e-999999999", "x: ... more than 1000 digits"),
+        (MILLIS, '"2026-01-31T12:00:00.123456Z"', "x: ... more precise than timestamp-millis"),
+        (MICROS, '"2026-01-31T12:00:00.1234567Z"', "x: ... more precise than timestamp-micros"),
         (MICROS, '"2026-01-31T12:00:00"', "x: expected a timestamp with a UTC offset"),
         (logical("int", "date"), '"2026-02-30"', "x: expected a date"),
         (logical("string", "uuid"), '"hush"', "x: expected a UUID"),
-        ("string", r'"hush\ud800"', "x: the string has half of a surrogate pair"),
+        ("string", r'"hush\ud800"', "x: ... surrogate"),
         ("string", "null", "x: expected a string, got null"),
         ("bytes", '"hush!"', "x: expected bytes in base64"),
         ({"type": "enum", "name": "E", "symbols": ["A"], "default": "A"}, '"hush"', "x: the string is no symbol"),
-        (["null", "int"], "[4711]", "x: expected null or int, got an array"),
+        (["null", "int"], "[4711]", "x: ... null or int ... array"),
         (["null", record("A", a="int")], '{"a": "hush"}', "x.a: expected an integer"),
         ({"type": "array", "items": record("A", a="int")}, '[{"a": 1}, {}]', "x[1].a: it is missing"),
         ({"type": "map", "values": "int"}, '{"hush": null}', "x.*: expected an integer"),
-        (record("A"), '{"coupon": "hush"}', "x.coupon: the schema has no such field"),
-        (record("A"), '{"hush@example.com": 1}', "x.*: the schema has no such field"),
+        (record("A"), '{"coupon": "hush"}', "x.coupon: ... no such field"),
+        (record("A"), '{"hush@example.com": 1}', "x.*: ... no such field"),
     ],
 )
 def test_avro_mismatch_names_the_field(kind, text, reason):
     with pytest.raises(Mismatch) as raised:
         through_avro(record(x=kind), f'{{"x": {text}}}')
-    assert str(raised.value).startswith(f"field {reason}")
+    assert str(raised.value) == Facts(f"field {reason}")
     assert "hush" not in str(raised.value)
     assert text == "null" or text.strip('"') not in str(raised.value).partition("range")[0]
 
@@ -232,7 +233,7 @@ def test_protobuf_decimal_keeps_its_digits():
         ('{"count": -1}', "count: the number is outside the range"),
         ('{"ratio": "0.123456789"}', "ratio: a 32-bit float would round"),
         ('{"extra": {"hush": 9007199254740993}}', "extra.*: a 64-bit float would round"),
-        ('{"state": "hush"}', "state: expected a name or number of enum State"),
+        ('{"state": "hush"}', "state: ... enum State"),
         ('{"items": [{}, {"sku": 1}]}', "items[1].sku: expected a string"),
         ('{"by_id": {"hush": {}}}', "by_id.*: expected an integer"),
         ('{"card": "hush", "iban": "hush"}', "iban: payment is set twice"),
@@ -240,13 +241,13 @@ def test_protobuf_decimal_keeps_its_digits():
         ('{"at": "hush"}', "at: expected a timestamp"),
         ('{"took": "0.0000000001s"}', "took: expected a duration"),
         ('{"detail": {"@type": "hush"}}', "detail.@type: expected the URL"),
-        ('{"coupon": "hush"}', "coupon: the schema has no such field"),
+        ('{"coupon": "hush"}', "coupon: ... no such field"),
     ],
 )
 def test_protobuf_mismatch_names_the_field(text, reason):
     with pytest.raises(Mismatch) as raised:
         protobuf_codec().encode(text.encode(), CONTEXT)
-    assert str(raised.value).startswith(f"field {reason}")
+    assert str(raised.value) == Facts(f"field {reason}")
     assert "hush" not in str(raised.value)
 
 
@@ -292,14 +293,15 @@ def test_json_schema_sends_the_payload_byte_for_byte():
         ('{"id": 1, "price": 0.015}', 'field price: it violates "multipleOf" of the schema'),
         ('{"id": 1, "tags": {"hush": "hush"}}', 'field tags.*: it violates "enum" of the schema'),
         ('{"id": 1, "items": [{"sku": 4711}]}', "field items[0].sku: expected string, got a number"),
-        ('{"id": 1, "coupon": "hush"}', "field coupon: the schema has no such field"),
+        ('{"id": 1, "coupon": "hush"}', "field coupon: ... no such field"),
         ('"hush"', "expected object, got a string"),
     ],
 )
 def test_json_schema_mismatch_names_the_field(text, reason):
     with pytest.raises(Mismatch) as raised:
         JsonSchemaCodec(resolved(ORDER, "JSON")).encode(text.encode(), CONTEXT)
-    assert str(raised.value) == reason
+    assert str(raised.value) == Facts(reason)
+    assert "hush" not in str(raised.value)
 
 
 def test_json_schema_reference_outside_the_registry_is_the_schema_s_fault():

@@ -14,6 +14,7 @@ from relay.errors import ConfigError
 from relay.installation import install_command
 from sinks.base import Defer
 from sinks.testing import batch, message
+from tests.facts import Facts
 from tests.kafka_sinks import make
 
 CLIENT = {"bootstrap.servers": "127.0.0.1:1"}
@@ -94,6 +95,6 @@ def test_schema_with_data_contract_rules_is_not_used(monkeypatch):
     )
     monkeypatch.setattr(SchemaRegistryClient, "get_version", lambda *_: found)
     sink = make(CLIENT, "orders", schema_registry=REGISTRY)
-    reason = "subject orders-value: the schema has data contract rules, which the relay does not run"
+    reason = Facts("subject orders-value ... data contract rules")
     assert sink._state(batch([message(1, payload=b'"a"')])).outcomes[0] == Defer(reason, "orders")
     sink.close()

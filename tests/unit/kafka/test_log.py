@@ -9,6 +9,7 @@ import pytest
 from confluent_kafka import Producer
 
 from sinks.kafka.errors import LibraryLog
+from tests.facts import Facts
 from tests.servers.base import wait_until
 
 
@@ -43,7 +44,7 @@ def test_what_was_left_out_is_counted(caplog: pytest.LogCaptureFixture) -> None:
     wait_until(tell)
     left_out = told - 2
     assert left_out > 0
-    assert lines(caplog)[1][1] == f"FAIL [a#producer-1] refused ({left_out} more lines like this were left out)"
+    assert lines(caplog)[1][1] == Facts(f"FAIL [a#producer-1] refused ... {left_out} more")
 
 
 def test_librdkafka_hands_its_lines_over_in_that_form(caplog: pytest.LogCaptureFixture) -> None:

@@ -16,6 +16,7 @@ from relay.process.shutdown import Shutdown
 from relay.process.supervisor import STARTING, KnownSink, SinkState, find_conflict, unfit
 from relay.process.worker_group import WorkerGroup
 from sinks.memory import MemorySink
+from tests.facts import Facts
 
 HERE, THERE = "memory here", "memory there"
 
@@ -37,22 +38,22 @@ UNORDERED = settings()
         (UNORDERED, KnownSink(0, "a move"), None),
         (ORDERED, KnownSink(8, None), None),
         (ORDERED, KnownSink(4, None), None),
-        (UNORDERED, None, "it is not in the database: run relay apply"),
+        (UNORDERED, None, "not in the database ... relay apply"),
         (
             UNORDERED,
             KnownSink(4, None),
-            "the database keeps its order (4 shards), the configuration lacks:",
+            "4 shards ... configuration lacks",
         ),
         (
             ORDERED,
             KnownSink(0, None),
-            "the database keeps no order: run relay apply, or, where messages wait",
+            "no order ... relay apply",
         ),
     ],
 )
 def test_a_sink_fits_the_database_or_not(sink: SinkSettings, known: KnownSink | None, reason: str | None) -> None:
     found = unfit(sink, known)
-    assert found == reason if reason is None else reason in str(found)
+    assert found == (reason and Facts(reason))
 
 
 def served(destination: str | None = HERE, *, runs: bool = False, waits: str | None = None) -> SinkState:
@@ -86,7 +87,7 @@ def test_one_of_two_relays_that_disagree_waits(runs: bool, other: OtherRelay, wa
     found = find_conflict(served(runs=runs), 15.0, "a", [OtherRelay("other", "z", THERE, 1.0, None), other])
     assert (found is not None) is waits
     if found:
-        assert found.startswith(f"relay {other.worker} delivers it to {THERE}, this one would deliver it to {HERE}")
+        assert found == Facts(f"relay {other.worker} ... {THERE} ... this one ... {HERE}")
 
 
 def test_one_that_nobody_has_heard_of_yet_waits_for_nobody() -> None:

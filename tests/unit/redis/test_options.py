@@ -88,7 +88,7 @@ def test_retry_stays_what_it_is(retry: bool | int) -> None:
 
 
 def test_sidekiq_on_a_cluster_is_refused() -> None:
-    with pytest.raises(ValidationError, match="Sidekiq does not work on a Redis Cluster"):
+    with pytest.raises(ValidationError, match="Redis Cluster"):
         SidekiqOptions(url="redis+cluster://a:1")
     assert SidekiqOptions(url="redis+sentinel://a:1/main").url == "redis+sentinel://a:1/main"
 

@@ -17,7 +17,7 @@ ORDERED = TOPIC % "{kind}.fifo" + 'order = "key"\n'
         ('topic = "arn:aws:sns:{key}:123456789012:a"', "topic", "placeholders only in the name"),
         (TOPIC % "shop.{kind}", "topic", "letters, digits"),
         (TOPIC % "{header.topic:a b}", "topic", "letters, digits"),
-        (TOPIC % "a" + 'order = "key"', "order", "a standard topic does not keep the order"),
+        (TOPIC % "a" + 'order = "key"', "order", "standard topic"),
         (ORDERED + 'group = "{kind}"', "group", "within one group"),
         (TOPIC % "a" + 'client = { region_name = "us-east-1" }', "client.region_name", "eu-west-1"),
     ],

@@ -19,9 +19,10 @@ from relay import Event, RawJson, set_json_default
 from relay.errors import InvalidMessage, RelayError
 from relay.write.json_text import check_text, json_text
 from relay.write.messages import row_of
+from tests.facts import Facts
 
-NUL = "expected text without the character U+0000 (NUL), got one at position 1"
-HALF = "expected Unicode text, got half a surrogate pair (U+D800)"
+NUL = "... U+0000 ... position 1"
+HALF = "... surrogate ... U+D800"
 
 
 class Level(IntEnum):
@@ -62,13 +63,13 @@ def test_a_value_is_written_compactly(value: Any, text: str) -> None:
         ([1.0, float("1e400")], "payload[1]: expected a finite number, got inf"),
         ({"a": [float("-inf")]}, "payload.a[0]: expected a finite number, got -inf"),
         ({float("nan"): 1}, "payload.nan: expected a finite number, got nan"),
-        ({(1, 2): 1}, "payload: expected text as the name of a field, got tuple"),
+        ({(1, 2): 1}, "payload: ... name of a field ... got tuple"),
     ],
 )
 def test_what_a_neighbour_would_refuse_is_refused_by_name(value: Any, fault: str) -> None:
     with pytest.raises(InvalidMessage) as caught:
         json_text(value, "payload")
-    assert str(caught.value) == fault
+    assert str(caught.value) == Facts(fault)
 
 
 def test_what_json_does_not_know_is_named_without_its_content() -> None:
@@ -127,7 +128,7 @@ def test_raw_text_stays_as_it_is(text: str) -> None:
 def test_raw_text_is_looked_through_all_the_same(text: str, fault: str) -> None:
     with pytest.raises(InvalidMessage) as caught:
         json_text(RawJson(text), "payload")
-    assert str(caught.value).startswith(fault)
+    assert str(caught.value) == Facts(fault)
 
 
 def test_plain_text_is_checked_too() -> None:

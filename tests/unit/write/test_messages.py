@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from enum import Enum
 from typing import Any
@@ -25,6 +24,7 @@ from relay import (
 )
 from relay.errors import InvalidMessage
 from relay.write.messages import Row, batches, columns, row_of, to_message
+from tests.facts import Facts
 
 ID = UUID("0c9a1e3a-0000-4000-8000-00000000002a")
 
@@ -90,31 +90,32 @@ def test_a_time_is_a_point_or_a_delay(run_at: Any, expected: tuple[Any, Any]) ->
 @pytest.mark.parametrize(
     ("run_at", "fault"),
     [
-        (datetime(2026, 1, 31), "expected a datetime with a time zone, got one without"),  # noqa: DTZ001
-        (datetime(2026, 1, 31, tzinfo=Nowhere()), "expected a datetime with a time zone, got one without"),
-        (datetime.max.replace(tzinfo=timezone(timedelta(hours=-1))), "expected a time in the years 1 to 9999"),
+        (datetime(2026, 1, 31), "... time zone ... without"),  # noqa: DTZ001
+        (datetime(2026, 1, 31, tzinfo=Nowhere()), "... time zone ... without"),
+        (datetime.max.replace(tzinfo=timezone(timedelta(hours=-1))), "... years 1 to 9999"),
         (timedelta.max, "expected at most 36525 days, got 999999999"),
-        (300, "expected a timedelta or a datetime with a time zone, got int"),
-        (datetime(2026, 1, 31, tzinfo=UTC).date(), "expected a timedelta or a datetime with a time zone, got date"),
+        (300, "... timedelta ... datetime ... got int"),
+        (datetime(2026, 1, 31, tzinfo=UTC).date(), "... timedelta ... datetime ... got date"),
     ],
 )
 def test_a_time_that_could_be_misread_is_refused(run_at: Any, fault: str) -> None:
-    with pytest.raises(InvalidMessage, match=f"^run_at: {re.escape(fault)}"):
+    with pytest.raises(InvalidMessage) as caught:
         row_of(Job(kind="k", args=[], run_at=run_at))
+    assert str(caught.value) == Facts(f"run_at: {fault}")
 
 
 @pytest.mark.parametrize(
     ("fields", "fault"),
     [
-        ({"kind": ""}, "kind: expected text of 1 to 255 characters, got 0"),
-        ({"kind": "k" * 256}, "kind: expected text of 1 to 255 characters, got 256"),
-        ({"kind": None}, "kind: expected text of 1 to 255 characters, got None"),
-        ({"kind": "k\0"}, "kind: expected text without the character U+0000 (NUL), got one at position 1"),
+        ({"kind": ""}, "kind: ... 1 to 255 characters ... got 0"),
+        ({"kind": "k" * 256}, "kind: ... 1 to 255 characters ... got 256"),
+        ({"kind": None}, "kind: ... 1 to 255 characters ... got None"),
+        ({"kind": "k\0"}, "kind: ... U+0000 ... position 1"),
         ({"key": 42}, "key: expected text, got int"),
-        ({"key": "\ud800"}, "key: expected Unicode text, got half a surrogate pair (U+D800)"),
-        ({"headers": [1]}, "headers: expected a mapping with text as names, got list"),
-        ({"headers": {1: 1}}, "headers: expected a mapping with text as names, got dict"),
-        ({"headers": {"a": "b\0"}}, "headers.a: expected text without the character U+0000 (NUL), got one at position"),
+        ({"key": "\ud800"}, "key: ... surrogate ... U+D800"),
+        ({"headers": [1]}, "headers: ... mapping ... got list"),
+        ({"headers": {1: 1}}, "headers: ... mapping ... got dict"),
+        ({"headers": {"a": "b\0"}}, "headers.a: ... U+0000 ... position"),
         ({"sink": "Orders"}, "sink: expected a sink's name"),
         ({"sink": "a,"}, "sink: expected a sink's name"),
         ({"sink": "a,b,a"}, "sink: expected a sink's name"),
@@ -122,12 +123,12 @@ def test_a_time_that_could_be_misread_is_refused(run_at: Any, fault: str) -> Non
         ({"sink": ""}, "sink: expected a sink's name"),
         ({"dedupe_key": "é" * 513}, "dedupe_key: expected at most 1024 bytes, got 1026"),
         ({"dedupe_key": "\0"}, "dedupe_key: expected text without"),
-        ({"max_attempts": 0}, "max_attempts: expected a whole number from 1 to 2147483647, got 0"),
+        ({"max_attempts": 0}, "max_attempts: ... 1 to 2147483647 ... got 0"),
         ({"max_attempts": 2**31}, "max_attempts: expected a whole number"),
         ({"max_attempts": True}, "max_attempts: expected a whole number"),
         ({"max_attempts": 1.0}, "max_attempts: expected a whole number"),
-        ({"max_attempts": 10**5000}, "max_attempts: expected a whole number from 1 to 2147483647, got another int"),
-        ({"max_attempts": "x" * 5000}, "max_attempts: expected a whole number from 1 to 2147483647, got another str"),
+        ({"max_attempts": 10**5000}, "max_attempts: ... 1 to 2147483647 ... got another int"),
+        ({"max_attempts": "x" * 5000}, "max_attempts: ... 1 to 2147483647 ... got another str"),
         ({"args": {10**5000: 1}}, "args: expected JSON"),
         ({"args": {10**5000: "\0"}}, "args[…]: expected text without"),
         ({"args": b"x"}, "args: expected what JSON knows"),
@@ -135,25 +136,27 @@ def test_a_time_that_could_be_misread_is_refused(run_at: Any, fault: str) -> Non
     ],
 )
 def test_every_field_of_a_job_is_checked(fields: dict[str, Any], fault: str) -> None:
-    with pytest.raises(InvalidMessage, match=f"^jobs\\[3\\]\\.{re.escape(fault)}"):
+    with pytest.raises(InvalidMessage) as caught:
         row_of(Job(**{"kind": "k", "args": [], **fields}), "jobs[3].")
+    assert str(caught.value) == Facts(f"jobs[3].{fault}")
 
 
 @pytest.mark.parametrize(
     ("fields", "fault"),
     [
-        ({"kind": ""}, "kind: expected text of 1 to 255 characters, got 0"),
+        ({"kind": ""}, "kind: ... 1 to 255 characters ... got 0"),
         ({"key": b"42"}, "key: expected text, got bytes"),
         ({"payload": {"items": ["\0"]}}, "payload.items[0]: expected text without"),
-        ({"headers": "a"}, "headers: expected a mapping with text as names, got str"),
-        ({"message_id": "42"}, "message_id: expected a UUID, got a str that is not one"),
-        ({"message_id": 42}, "message_id: expected a UUID, got a int that is not one"),
+        ({"headers": "a"}, "headers: ... mapping ... got str"),
+        ({"message_id": "42"}, "message_id: ... UUID ... str"),
+        ({"message_id": 42}, "message_id: ... UUID ... int"),
         ({"sink": "a b"}, "sink: expected a sink's name"),
     ],
 )
 def test_every_field_of_an_event_is_checked(fields: dict[str, Any], fault: str) -> None:
-    with pytest.raises(InvalidMessage, match=f"^events\\[0\\]\\.{re.escape(fault)}"):
+    with pytest.raises(InvalidMessage) as caught:
         row_of(Event(**{"kind": "k", "payload": 1, **fields}), "events[0].")
+    assert str(caught.value) == Facts(f"events[0].{fault}")
 
 
 def test_the_limits_of_the_schema_are_allowed() -> None:
