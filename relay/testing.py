@@ -8,11 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
+from importlib.util import find_spec
 from inspect import iscoroutine
 from typing import Any
 from uuid import UUID
-
-import pytest
 
 from relay.statements import statement
 from relay.write.connections import Call, Rows, run_sync
@@ -98,7 +97,10 @@ def _matches(kind: str, pattern: str) -> bool:
     return fnmatchcase(kind, pattern.replace("[", "[[]"))
 
 
-@pytest.fixture
-def outbox(outbox_connection: Any) -> Outbox:
-    """Return the outbox as the connection of your fixture `outbox_connection` sees it."""
-    return Outbox(outbox_connection)
+if find_spec("pytest"):  # Tests with `unittest` use `Outbox` too.
+    import pytest
+
+    @pytest.fixture
+    def outbox(outbox_connection: Any) -> Outbox:
+        """Return the outbox as the connection of your fixture `outbox_connection` sees it."""
+        return Outbox(outbox_connection)
