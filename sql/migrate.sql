@@ -124,6 +124,19 @@ select pg_catalog.set_config('lock_timeout', '2s', true),
        pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1)),
        pg_catalog.set_config('lock_timeout', '200ms', true)
 
+-- name: end_autovacuum
+-- Autovacuum may work on a backlog for minutes, and yields only to a session that has waited for deadlock_timeout. That is too
+-- long to wait for a lock that blocks writers. This lock blocks none, and keeps autovacuum away until the commit.
+do $lock$
+begin
+  perform set_config('lock_timeout',
+                     least(500 + 1000 * extract(epoch from current_setting('deadlock_timeout')::interval), 10000)::integer::text,
+                     true);
+  lock table relay.outbox, relay.dead in share update exclusive mode;
+  perform set_config('lock_timeout', '200ms', true);
+end
+$lock$
+
 -- name: lock_tables
 -- The locks of a change to several tables, taken so that running relays let it through. A claim locks the outbox before
 -- relay.claims and a settle the other way round, so whoever waits for one of them soon blocks a relay that holds the other.
@@ -355,6 +368,73 @@ end loop;
 perform pg_catalog.set_config(s.name, s.before, true) from rows from (unnest(v_settings), unnest(v_before)) s (name, before);
 end
 $relay_migration$;
+
+-- name: indexes_and_constraints
+-- Each index and each check or foreign key of the schema, and whether it is valid. Names say pg_catalog, as in schema_state.
+select c.relname::pg_catalog.text, i.indisvalid
+  from pg_catalog.pg_namespace n
+  join pg_catalog.pg_class c on c.relnamespace operator(pg_catalog.=) n.oid
+  join pg_catalog.pg_index i on i.indexrelid operator(pg_catalog.=) c.oid
+ where n.nspname operator(pg_catalog.=) 'relay'
+ union all
+select c.conname::pg_catalog.text, pg_catalog.bool_and(c.convalidated)
+  from pg_catalog.pg_namespace n
+  join pg_catalog.pg_constraint c on c.connamespace operator(pg_catalog.=) n.oid
+ where n.nspname operator(pg_catalog.=) 'relay' and c.contype operator(pg_catalog.=) any('{c,f}')
+ group by c.conname
+
+-- name: create_index
+-- A concurrent index build, inside a transaction. It locks nothing if the index is there.
+do $index$
+begin
+  if not exists (select from pg_index where indexrelid = to_regclass('relay.{name}') and indisvalid) then
+    if to_regclass('relay.{name}') is not null then
+      drop index relay.{name};
+    end if;
+    {create}
+  end if;
+end
+$index$
+
+-- name: try_lock_builds
+-- Not the lock of begin_migration: a session that waits for that one holds a snapshot, which a build would wait for.
+select pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended('relay.migrations', 2))
+
+-- name: nobody_builds
+-- Stands in for try_lock_builds behind a pooler.
+select not exists (select from pg_catalog.pg_stat_progress_create_index p
+                     join pg_catalog.pg_class c on c.oid operator(pg_catalog.=) p.relid
+                     join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) c.relnamespace
+                    where p.datname operator(pg_catalog.=) pg_catalog.current_database()
+                      and n.nspname operator(pg_catalog.=) 'relay')
+
+-- name: begin_builds
+-- A build blocks no writer, so it may wait and work without a limit. Returns the former settings, as a literal for end_builds.
+with former as materialized (
+  select s.name, s.setting, wanted.value
+    from (values ('lock_timeout', '0'), ('statement_timeout', '0'), ('transaction_timeout', '0'),
+                 ('search_path', 'pg_catalog, pg_temp')) wanted (name, value)
+    join pg_catalog.pg_settings s on s.name operator(pg_catalog.=) wanted.name
+)
+select pg_catalog.quote_literal(pg_catalog.json_object_agg(name, setting)::pg_catalog.text)
+  from former
+ where pg_catalog.set_config(name, value, false) is not null
+
+-- name: end_builds
+select pg_catalog.pg_advisory_unlock(pg_catalog.hashtextextended('relay.migrations', 2)),
+       pg_catalog.count(pg_catalog.set_config(key, value, false))
+  from pg_catalog.json_each_text({before})
+
+-- name: long_transactions
+-- The oldest transactions that an index build would wait for, if they have been open for five seconds.
+select a.pid, a.application_name, extract(epoch from pg_catalog.now() operator(pg_catalog.-) a.xact_start)::pg_catalog.int4
+  from pg_catalog.pg_stat_activity a
+ where a.datname operator(pg_catalog.=) pg_catalog.current_database()
+   and a.backend_type operator(pg_catalog.=) 'client backend'
+   and (a.backend_xmin is not null or a.backend_xid is not null)
+   and a.xact_start operator(pg_catalog.<) (pg_catalog.now() operator(pg_catalog.-) interval '5 seconds')
+ order by a.xact_start
+ limit 5
 
 -- name: invalid_indexes
 -- Indexes that an interrupted "create index concurrently" or "reindex concurrently" left invalid. The half-built copy of a

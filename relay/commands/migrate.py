@@ -39,7 +39,10 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, as_json
     if after is not None and after > newest:
         raise UsageError(f"--after: expected a version up to {newest}, got {after}")
     if sql:
-        print_text("sql", migrations.script([file for file in files if file.version > (after or 0)]), as_json=as_json)
+        later = [file for file in files if file.version > (after or 0)]
+        if migrations.blocks_writers(later):
+            print_notice(f"Warning: {migrations.BLOCKING_WARNING}")
+        print_text("sql", migrations.script(later), as_json=as_json)
         return
     database = open_database(options.base(), name="relay migrate", timeout=MIGRATION_TIMEOUT_S, needs="owner")
     applied: list[str] = []
@@ -52,8 +55,9 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, as_json
                 if not as_json:
                     click.echo(f"applied {migration}")
         version = max(migrations.applied_versions(database.query))
-    document = {"version": version, "applied": applied}
-    print_result(f'schema "relay" is up to date: version {version}', document, as_json=as_json)
+    state = "up to date" if version == newest else f"newer than this release, which knows {newest} and works with it"
+    document = {"version": version, "applied": applied, "newer": version > newest}
+    print_result(f'schema "relay" is {state}: version {version}', document, as_json=as_json)
 
 
 def _check(database: Database) -> None:
@@ -63,6 +67,7 @@ def _check(database: Database) -> None:
         todo = [f"{migration} is to be applied" for migration in migrations.missing(database.query)]
     except SchemaMismatch as error:
         raise CheckFailed(str(error)) from error
+    todo += [f"{step} is not finished" for step in migrations.unfinished(database.query)]
     todo += [f"index {name} was left half-built" for name in schema.invalid_indexes(database)]
     if todo:
         raise CheckFailed(f"{'; '.join(todo)}; run: relay migrate")

@@ -1,10 +1,14 @@
 """The migration files, the versions that a database has, and the SQL that applies the missing ones.
 
+A file's statements run in one transaction with those of the other missing files. The exceptions are those that read a
+whole table (`ConcurrentStep`): `relay/database/concurrent.py` runs them afterwards.
+
 It imports no library: writers use it.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, LiteralString
@@ -26,12 +30,48 @@ AFTER: Final = {3: "migrate/after_0003", 8: "migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
 LAST_LOCKING: Final = 25
 """The last version that changes several tables which relays use. An upgrade that includes it locks them first."""
+LAST_SCANNING: Final = 24
+"""The last version that reads the whole outbox inside the migration's transaction, while writers wait."""
+BLOCKING_WARNING: Final = (
+    "This upgrade runs in one transaction, so writers wait while it reads the whole outbox. "
+    "With a large backlog, use `relay migrate`: see `relay docs upgrading`."
+)
 FIRST_UNMARKED: Final = 8
 """The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
 guards, so that old and new relays can run side by side.
 """
 
+CONCURRENT: Final = re.compile(
+    r"""^(?: create\s+(?:unique\s+)?index\s+concurrently\s+if\s+not\s+exists\s+(?P<create>\w+)\s[^;]+
+           | drop\s+index\s+concurrently\s+if\s+exists\s+relay\.(?P<drop>\w+)
+           | alter\s+table\s+relay\.\w+\s+validate\s+constraint\s+(?P<validate>\w+)
+         );""",
+    re.MULTILINE | re.VERBOSE,
+)
+"""The forms of a concurrent step in a migration file. Each group is an action, and holds an object's name."""
+
 Query = Callable[[LiteralString], list[tuple[Any, ...]]]
+
+
+@dataclass(frozen=True, slots=True)
+class ConcurrentStep:
+    """A statement of a migration that takes time in proportion to a table, and so must not block writers."""
+
+    action: str
+    """`create` or `drop` for an index, `validate` for a constraint."""
+    name: str
+    text: str
+
+    def __str__(self) -> str:
+        doing = {"create": "building index", "drop": "dropping index", "validate": "validating constraint"}
+        return f"{doing[self.action]} {self.name}"
+
+    def blocking(self) -> str:
+        """Return its form for a transaction. It blocks writers, and does nothing if the step is done."""
+        text = self.text.replace("concurrently", "", 1)
+        return (
+            statement("migrate/create_index").format(name=self.name, create=text) if self.action == "create" else text
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +85,11 @@ class Migration:
     def __str__(self) -> str:
         return f"{self.version:04}_{self.name}"
 
+    @property
+    def concurrent_steps(self) -> list[ConcurrentStep]:
+        found = [(str(match.lastgroup), match) for match in CONCURRENT.finditer(self.text)]
+        return [ConcurrentStep(action, match[action], match[0]) for action, match in found]
+
 
 def migrations() -> list[Migration]:
     """Return all migration files of this release, in order."""
@@ -52,6 +97,11 @@ def migrations() -> list[Migration]:
     # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
     parts = [(file.stem.partition("_"), file.read_text(encoding="utf-8").translate(TO_ASCII)) for file in files]
     return [Migration(int(number), name, text) for (number, _, name), text in parts]
+
+
+def newest_version() -> int:
+    """Return the version of the schema that this release was written for."""
+    return max(int(file.name.partition("_")[0]) for file in (folder() / "migrations").glob("[0-9]*_*.sql"))
 
 
 def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
@@ -68,7 +118,7 @@ def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
     if not refuse_foreign(query, only_reads=only_reads):
         return set()
     rows = query(statement("migrate/applied_migrations"))
-    known = migrations()[-1].version
+    known = newest_version()
     if unknown := [version for version, is_listed in rows if is_listed and version > known]:
         raise SchemaMismatch(
             f'schema "relay" is at version {max(unknown)}, newer than this release, which knows {known}; '
@@ -81,6 +131,25 @@ def missing(query: Query, *, only_reads: bool = False) -> list[Migration]:
     """Return the migrations that a database lacks. Arguments and errors are those of `applied_versions`."""
     there = applied_versions(query, only_reads=only_reads)
     return [migration for migration in migrations() if migration.version not in there]
+
+
+def concurrent_steps() -> list[ConcurrentStep]:
+    """Return the concurrent steps of this release. Of several for one object, only the last counts."""
+    return list({step.name: step for file in migrations() for step in file.concurrent_steps}.values())
+
+
+def unfinished(query: Query) -> list[ConcurrentStep]:
+    """Return the concurrent steps that a database lacks although it has every migration. A newer schema lacks none,
+    because a later release may have replaced their objects.
+    """
+    if max(applied_versions(query, only_reads=True), default=0) != newest_version():
+        return []
+    is_valid: dict[str, bool] = dict(query(statement("migrate/indexes_and_constraints")))
+    return [
+        step
+        for step in concurrent_steps()
+        if (step.name in is_valid if step.action == "drop" else not is_valid.get(step.name))
+    ]
 
 
 def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
@@ -119,15 +188,17 @@ def refuse_foreign(query: Query, *, only_reads: bool) -> bool:
 
 
 def steps(files: Sequence[Migration]) -> dict[str, str]:
-    """The SQL that applies these files and records them, in order, by a name for each part."""
+    """The SQL that applies these files and records them, in order, by a name for each part. It leaves out their
+    concurrent steps.
+    """
     is_upgrade = bool(files) and files[0].version > 1
-    parts: dict[str, str] = {}
+    parts = {"end_autovacuum": statement("migrate/end_autovacuum")} if is_upgrade else {}
     if is_upgrade and files[0].version <= LAST_LOCKING:
-        parts = {name: statement(f"migrate/{name}") for name in ("lock_tables", "lock_sinks")}
+        parts |= {name: statement(f"migrate/{name}") for name in ("lock_tables", "lock_sinks")}
     for file in files:
         if is_upgrade and file.version in BEFORE:
             parts[f"before_v{file.version}"] = statement(BEFORE[file.version])
-        parts[f"v{file.version}"] = f"-- {file}\n{file.text}"
+        parts[f"v{file.version}"] = f"-- {file}\n{CONCURRENT.sub('', file.text)}"
         if is_upgrade and file.version in AFTER:
             parts[f"after_v{file.version}"] = statement(AFTER[file.version])
         record = statement("migrate/record_migration" if file.version <= LAST_LISTED else "migrate/record_version")
@@ -135,6 +206,17 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     if is_upgrade and files[0].version <= FIRST_UNMARKED:
         parts["begin_rollout"] = statement("migrate/begin_rollout")
     return parts
+
+
+def blocking_steps() -> dict[str, str]:
+    """Return the SQL that runs the concurrent steps inside the transaction instead, by a name for each part."""
+    return {f"{step.action}_{step.name}": step.blocking() for step in concurrent_steps()}
+
+
+def blocks_writers(files: Sequence[Migration]) -> bool:
+    """Return whether applying these files in one transaction would block writers while it reads their backlog."""
+    is_upgrade = bool(files) and files[0].version > 1
+    return is_upgrade and any(file.concurrent_steps or file.version <= LAST_SCANNING for file in files)
 
 
 def renewals() -> dict[str, str]:
@@ -149,16 +231,20 @@ def renewals() -> dict[str, str]:
     }
 
 
-def script(files: Sequence[Migration]) -> str:
+def script(files: Sequence[Migration], *, concurrently: bool = False) -> str:
     """Return one statement that applies these migrations, for psql or another tool.
 
     It is atomic wherever it runs, and restores the settings of the transaction around it.
+
+    Args:
+        concurrently: leave out the concurrent steps. The caller commits, and then calls `concurrent.finish`.
     """
-    parts = steps(files) | renewals()
+    parts = steps(files) | ({} if concurrently else blocking_steps()) | renewals()
     executed = "\n".join(f"execute ${name}$\n{text}${name}$;\n" for name, text in parts.items())
     begin = statement("migrate/begin_migration").strip()
     state = statement("migrate/schema_state").strip()
-    return statement("migrate/migration_script").format(begin=begin, state=state, steps=executed)
+    warning = f"-- {BLOCKING_WARNING}\n" if blocks_writers(files) and not concurrently else ""
+    return warning + statement("migrate/migration_script").format(begin=begin, state=state, steps=executed)
 
 
 def grants() -> str:

@@ -4,7 +4,8 @@
 2. Otherwise one transaction applies every missing migration, records it, and renews the grants. So no application sees
 a new column or function without its privileges.
 3. Only one such transaction runs at a time. A caller that waited for it looks again, and finds nothing to do.
-4. For the schema's owner it always renews what others may have changed: grants, replica identities, invalid indexes.
+4. Indexes on tables that may be large are built after that transaction, and writers do not wait for them.
+5. For the schema's owner it always renews what others may have changed: grants, replica identities, invalid indexes.
 """
 
 from __future__ import annotations
@@ -14,21 +15,25 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, LiteralString
 
-from psycopg import Connection
+from psycopg import Connection, Error
 from psycopg.errors import Diagnostic
 from psycopg.sql import SQL, Identifier
 
+from relay.database import concurrent
 from relay.database.connection import Database
+from relay.database.failures import translated
 from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, holders, retry_for_locks
 from relay.database.migrations import (
     Migration,
     Query,
     applied_versions,
+    blocking_steps,
     migrations,
     missing,
     refuse_foreign,
     renewals,
     steps,
+    unfinished,
 )
 from relay.errors import ActionRequired, SchemaMismatch
 from relay.statements import statement
@@ -47,6 +52,8 @@ def check_version(database: Database) -> None:
     _refuse_hidden(database)
     todo = missing(database.query, only_reads=True)
     if not todo:
+        if left := unfinished(database.query):
+            raise SchemaMismatch(f'the migration of schema "relay" has not finished {left[0]}; run: relay migrate')
         return
     newest, at = migrations()[-1].version, todo[0].version - 1
     has = f'schema "relay" is at version {at}, this release needs {newest}' if at else 'there is no schema "relay"'
@@ -66,7 +73,7 @@ def migrate(
     Raises:
         SchemaMismatch: the database is newer than this release, and not compatible.
         ActionRequired: the schema could run another role's code.
-        RelayError: a migration failed, and nothing was changed.
+        RelayError: a migration failed. Nothing was changed, or the next call continues it.
     """
     there = applied_versions(database.query)
     ours = {migration.version for migration in migrations()}
@@ -76,6 +83,7 @@ def migrate(
     applied: list[Migration] = []
     if ours - there or _owns_schema(database.query):
         applied = retry_for_locks(lambda: _apply_pending(database, on_notice), database, on_notice, time_limit)
+    retry_for_locks(lambda: _finish(database, on_notice), database, on_notice, time_limit)
     if _owns_schema(database.query):
         if not set_identities(database, back=True):
             on_notice(
@@ -83,6 +91,13 @@ def migrate(
             )
         _repair_indexes(database, on_notice)
     return applied
+
+
+def _finish(database: Database, on_notice: NoticeCallback) -> None:
+    try:
+        concurrent.finish(database.connection(), on_notice)
+    except Error as error:
+        raise translated(error, "owner") from error
 
 
 def _owns_schema(query: Query) -> bool:
@@ -102,7 +117,9 @@ def _apply_pending(database: Database, on_notice: NoticeCallback) -> list[Migrat
 
         todo = missing(query)
         # As bytes and without parameters: a part holds many statements, and "%" means itself.
-        for text in steps(todo).values():
+        # A new schema has no rows, and so is made whole or not at all.
+        is_new = bool(todo) and todo[0].version == 1
+        for text in (steps(todo) | (blocking_steps() if is_new else {})).values():
             conn.execute(text.encode(), prepare=False)
         # Somebody may have made the schema since the first look.
         refuse_foreign(query, only_reads=False)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Any
 
-from relay.database.migrations import missing, script
+from relay.database.migrations import BLOCKING_WARNING, blocks_writers, missing, script, unfinished
 from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
@@ -14,6 +15,8 @@ def migrate(conn: Any) -> list[str]:
 
     If the schema is up to date, the role needs only to read `relay.migrations`. Otherwise it must own the database.
     Locks are held until the transaction ends, and the call fails if it cannot lock a table within 200 ms.
+    An upgrade that builds an index blocks writers for a time that grows with the backlog, and logs a warning.
+    `relay migrate` builds such an index without blocking them.
 
     Args:
         conn: a synchronous connection that `publish` takes. With async SQLAlchemy: `await conn.run_sync(migrate)`.
@@ -36,6 +39,8 @@ def migrate(conn: Any) -> list[str]:
         query(statement("migrate/lock_migrations"))
         # The session that held the lock may have applied them.
         todo = missing(query)
-    if todo:
+    if blocks_writers(todo):
+        logging.getLogger("relay").warning(BLOCKING_WARNING)
+    if todo or unfinished(query):
         run_sync(conn, [Call(script(todo), {}, returns_rows=False)])
     return [str(migration) for migration in todo]

@@ -1,5 +1,6 @@
 """Which version a schema has: after a dump or a truncation, and when it is newer than this release."""
 
+import json
 from contextlib import closing
 
 import psycopg
@@ -55,7 +56,15 @@ def test_a_later_compatible_schema_is_used_and_left_alone(relay_database_url, tm
         conn.execute(statement("migrate/record_version").format(version=NEWEST + 1).encode())
         with closing(Database(relay_database_url)) as database:
             schema.check_version(database)
-        assert Command(relay_database_url, tmp_path)("migrate").endswith(f"version {NEWEST + 1}\n")
+        relay = Command(relay_database_url, tmp_path)
+        for check in ([], ["--check"]):
+            said = relay("migrate", *check)
+            assert ("newer" in said, "up to date" in said, said.split()[-1]) == (True, False, str(NEWEST + 1))
+            assert json.loads(relay("migrate", "--json", *check)) == {
+                "version": NEWEST + 1,
+                "applied": [],
+                "newer": True,
+            }
         assert conn.execute("select has_function_privilege('public', 'relay.later()', 'execute')").fetchone() == (True,)
 
 

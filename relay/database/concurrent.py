@@ -1,0 +1,79 @@
+"""Runs the steps of migrations that read a whole table, after their transaction and without blocking writers.
+
+Nothing records how far a run got. The catalog shows which steps are done, so the next run continues an interrupted one.
+It imports no library: an application's own migrations use it too.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+from relay.database.migrations import ConcurrentStep, Query, unfinished
+from relay.errors import ActionRequired
+from relay.statements import statement
+
+POLL_S: Final = 0.2
+"""Seconds between two looks at whether another session still builds an index."""
+
+
+def finish(conn: Any, on_notice: Callable[[str], None] = lambda text: None) -> None:
+    """Run the concurrent steps that the database lacks. An index build waits for all transactions that began before it.
+
+    Args:
+        conn: a connection of psycopg or psycopg2 in autocommit, as the schema's owner. Its errors are not translated.
+        on_notice: receives progress messages.
+
+    Raises:
+        ActionRequired: another session interfered, and a step is still not done.
+    """
+
+    def query(sql: str) -> list[tuple[Any, ...]]:
+        with conn.cursor() as cursor:
+            cursor.execute(sql)
+            return [tuple(row) for row in cursor.fetchall()] if cursor.description else []
+
+    if not unfinished(query):
+        return
+    # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
+    is_own_session = query(statement("database/backend_pid"))[0][0] == conn.info.backend_pid
+    with _only_builder(query, on_notice, is_own_session=is_own_session):
+        for step in unfinished(query):
+            on_notice(_progress(query, step))
+            if step.action == "create":
+                # An interrupted build leaves an invalid index, which "if not exists" would accept.
+                query(statement("migrate/drop_index").format(index=step.name))
+            query(step.text)
+        if left := unfinished(query):
+            raise ActionRequired(f"{left[0]} was interrupted by another session; run: relay migrate")
+
+
+def _progress(query: Query, step: ConcurrentStep) -> str:
+    older = [] if step.action == "validate" else query(statement("migrate/long_transactions"))
+    waits = ", ".join(f"process {pid} ({name}, open for {seconds} s)" for pid, name, seconds in older)
+    return f"{step}; writers go on" + (f". It waits for the end of these transactions: {waits}" if waits else "")
+
+
+@contextmanager
+def _only_builder(query: Query, on_notice: Callable[[str], None], *, is_own_session: bool) -> Iterator[None]:
+    """Wait until no other session builds, and lift this session's time limits meanwhile.
+
+    It polls, because a session that waits for a lock holds a snapshot, and a build waits for every older snapshot.
+    """
+    is_free = statement("migrate/try_lock_builds" if is_own_session else "migrate/nobody_builds")
+    if not query(is_free)[0][0]:
+        on_notice("waiting for another session, which builds an index")
+        while not query(is_free)[0][0]:
+            time.sleep(POLL_S)
+    if not is_own_session:
+        yield
+        return
+    [(before,)] = query(statement("migrate/begin_builds"))
+    try:
+        yield
+    finally:
+        # If the connection is lost, so are its lock and its settings, and the first error is the one to report.
+        with suppress(Exception):
+            query(statement("migrate/end_builds").format(before=before))
