@@ -7,8 +7,8 @@ select name, shards, case when resharding then 'its messages are being moved: re
 -- name: register
 -- Returns, for each sink, since when this relay has registered its current destination.
 with said as (
-  insert into relay.relays as r (worker, host, version, backend_pid, idle_until, circuits, adoptions, sinks)
-  select %(worker)s, %(host)s, %(version)s, %(backend_pid)s,
+  insert into relay.relays as r (worker, host, version, schema_version, backend_pid, idle_until, circuits, adoptions, sinks)
+  select %(worker)s, %(host)s, %(version)s, %(schema_version)s, %(backend_pid)s,
          clock_timestamp() + make_interval(secs => %(idle_for)s), %(circuits)s, %(adoptions)s,
          (select coalesce(jsonb_object_agg(n.name, n.said || jsonb_build_object('since',
                    case when before.sinks -> n.name -> 'destination' = n.said -> 'destination'

@@ -1337,7 +1337,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 25$$;
+    AS $$select 26$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2100,7 +2100,8 @@ CREATE TABLE relay.relays (
     version text,
     backend_pid integer,
     sinks jsonb,
-    adoptions jsonb
+    adoptions jsonb,
+    schema_version integer
 )
 WITH (fillfactor='50', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
 
@@ -2126,6 +2127,8 @@ COMMENT ON COLUMN relay.relays.sinks IS 'Its sinks: name to {destination: finger
 
 COMMENT ON COLUMN relay.relays.adoptions IS 'Adoptions: name to {library, table, sink, moved: jobs since it began, staying: jobs that cannot be moved, by kind and reason, waits: why it moves nothing now, or null}.';
 
+COMMENT ON COLUMN relay.relays.schema_version IS 'The newest schema that its release knows; null = 25 or earlier.';
+
 CREATE VIEW relay.live_relays AS
  SELECT worker,
     started_at,
@@ -2136,7 +2139,8 @@ CREATE VIEW relay.live_relays AS
     version,
     backend_pid,
     sinks,
-    adoptions
+    adoptions,
+    schema_version
    FROM relay.relays r
   WHERE ((seen_at > (clock_timestamp() - '00:00:30'::interval)) AND ((backend_pid IS NULL) OR (EXISTS ( SELECT
            FROM pg_stat_activity a

@@ -82,9 +82,28 @@ select names.name,
 -- name: relays
 -- The running relays, with their reports on their sinks and adoptions.
 select worker, host, version, extract(epoch from clock_timestamp() - started_at)::float8,
-       extract(epoch from clock_timestamp() - seen_at)::float8, sinks::text, adoptions::text
+       extract(epoch from clock_timestamp() - seen_at)::float8, sinks::text, adoptions::text, schema_version
   from relay.live_relays
  order by started_at, worker
+
+-- name: relays_differ
+-- Signs of an unfinished upgrade, in the form of the doctor's checks: what was found, a command, and the finding's code.
+with versions as (
+  select coalesce(version, 'unknown') as version, schema_version, count(*) as relays, min(started_at) as since,
+         array_to_string((array_agg(distinct coalesce(host, worker)))[:3], ', ') as hosts
+    from relay.live_relays
+   group by 1, 2
+)
+select format('relays of different versions run: %s', string_agg(format('%s of %s', relays, version), ', ' order by since)),
+       'relay status', 'relays_differ'
+  from versions
+having count(*) > 1
+ union all
+select format('relays of version %s are older than the schema: they know %s, and it is at %s; among their hosts: %s',
+              version, coalesce(schema_version::text, '25 or earlier'), relay.schema_version(), hosts),
+       'relay status', 'relays_outdated'
+  from versions
+ where coalesce(schema_version, 25) < relay.schema_version()
 
 -- name: traffic
 -- Rows inserted and deleted since the statistics were reset, and the database's clock for computing rates.

@@ -85,6 +85,7 @@ class Status:
     """The number of unavailable destinations beyond those in `unavailable`."""
     unrouted_dead: int = 0
     """The number of messages that expired or died without a route. They are stored in `relay.dead`."""
+    version_warnings: list[VersionWarning] = field(default_factory=list)
 
     def remarks(self) -> list[str]:
         """Return a line for each group of messages or destinations that the lists of this snapshot leave out."""
@@ -164,6 +165,16 @@ class RelayStatus(NamedTuple):
     """The report of each adoption by name: `library`, `table`, `sink`; `moved` (jobs since the start); `staying`
     (skipped jobs, as `kind`, `reason` and `jobs`); and `waits` (the reason why it moves nothing now, or None).
     """
+    schema_version: int | None = None
+    """The newest schema that its release knows. None for a release before 1.0."""
+
+
+class VersionWarning(NamedTuple):
+    """A sign of an unfinished upgrade. It is no problem for `--check`, because every rollout has it for a while."""
+
+    code: str
+    """The doctor's code: `relays_differ` or `relays_outdated`."""
+    text: str
 
 
 class Traffic(NamedTuple):
@@ -198,7 +209,13 @@ def read_status(database: Database) -> Status:
         unlisted_sinks=found[0][-1],
         unlisted_destinations=max(sum(row[-2] for row in found) - len(unavailable), 0),
         unrouted_dead=unrouted.dead + unrouted.expired,
+        version_warnings=read_version_warnings(database),
     )
+
+
+def read_version_warnings(database: Database) -> list[VersionWarning]:
+    """Return a warning if the running relays differ in version, and one for each version older than the schema."""
+    return [VersionWarning(code, text) for text, _, code in database.query(statement("status/relays_differ"))]
 
 
 def read_relays(database: Database) -> list[RelayStatus]:
@@ -207,11 +224,11 @@ def read_relays(database: Database) -> list[RelayStatus]:
 
 
 def _relay(row: tuple[Any, ...]) -> RelayStatus:
-    worker, host, version, up, seen, sinks, adoptions = row
+    worker, host, version, up, seen, sinks, adoptions, schema_version = row
     reasons = {name: one["waits"] for name, one in sorted(json.loads(sinks or "{}").items())}
     waits = {name: reason for name, reason in reasons.items() if reason is not None}
     served = [name for name in reasons if name not in waits]
-    return RelayStatus(worker, host, version, up, seen, served, waits, json.loads(adoptions or "{}"))
+    return RelayStatus(worker, host, version, up, seen, served, waits, json.loads(adoptions or "{}"), schema_version)
 
 
 def read_traffic(database: Database) -> Traffic:

@@ -154,6 +154,7 @@ def _print(now: Status) -> None:
         )
         for name, adoption in relay.adoptions.items():
             _print_lines(f"  adoption {name}: {_adoption_line(adoption)}")
+    _print_lines(*(warning.text for warning in now.version_warnings))
     if not any(sink.known for sink in now.sinks):
         _print_lines("no sinks: relay apply writes those of the configuration into the database")
     click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
@@ -188,6 +189,7 @@ def _document(now: Status) -> dict[str, Any]:
             sinks[sink.name]["pace"] = {"waits": now.paced(sink), **now.paces[sink.name].facts()}
     relays = [_json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in now.inventory]
     more = {name: getattr(now, name) for name in ("unlisted_sinks", "unlisted_destinations", "unrouted_dead")}
+    more["version_warnings"] = [warning._asdict() for warning in now.version_warnings]
     return {"sinks": sinks, "unrouted": now.unrouted, "relays": relays} | {name: n for name, n in more.items() if n}
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlencode
@@ -31,6 +32,7 @@ def templates() -> Environment:
     environment.filters.update(text=text, number=number, span=span, since=since, timestamp=timestamp, moment=moment)
     environment.filters.update(shown=shown, about=about, about_span=about_span)
     environment.globals.update(amount=amount, zip=zip, htmx=HTMX, htmx_integrity=HTMX_INTEGRITY)
+    environment.globals.update(version=version("outbox-relay"))
     return environment
 
 

@@ -117,7 +117,7 @@ def examine_database(
     examination.run_statements([*_statements(*CATALOG_TOPICS), ROW_SECURITY])
     if examination.has_schema:
         shared = [name for name in statement_names("status_checks") if name != ROW_SECURITY]
-        examination.run_statements([*_statements(TABLE_TOPIC), *shared])
+        examination.run_statements([*_statements(TABLE_TOPIC), *shared, "status/relays_differ"])
     return examination
 
 

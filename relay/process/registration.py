@@ -12,6 +12,7 @@ from psycopg.types.json import Jsonb
 
 from relay.adopt.adoptions import Adoptions
 from relay.database.connection import Database
+from relay.database.migrations import newest_version
 from relay.errors import RelayError
 from relay.maintenance.job import Job, Result
 from relay.process.context import Context
@@ -70,6 +71,7 @@ def register(database: Database, registration: Registration) -> dict[str, float]
     conn = database.connection()
     row = {
         **registration._asdict(),
+        "schema_version": newest_version(),
         "circuits": Jsonb(dict(registration.circuits)),
         "sinks": Jsonb({name: sink._asdict() for name, sink in registration.sinks.items()}),
         "adoptions": Jsonb(dict(registration.adoptions)),

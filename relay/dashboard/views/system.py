@@ -6,7 +6,7 @@ from functools import partial
 
 from starlette.responses import Response
 
-from relay.admin.status import RelayStatus, read_relays
+from relay.admin.status import RelayStatus, read_relays, read_version_warnings
 from relay.config.settings import Route, share_gaps
 from relay.dashboard import lists
 from relay.dashboard.queries import Panel, PanelReader, Row
@@ -21,7 +21,9 @@ AUDIT_ROWS = 200
 
 
 def relays(visit: Visit) -> Response:
-    return visit.render("relays", relays=relays_panel(visit), claims=_rows(visit, "claims", primary=True), rows=ROWS)
+    versions = visit.panel(read_version_warnings, name="versions", primary=True)
+    claims = _rows(visit, "claims", primary=True)
+    return visit.render("relays", relays=relays_panel(visit), versions=versions, claims=claims, rows=ROWS)
 
 
 def relays_panel(visit: Visit) -> Panel[list[RelayStatus]]:
