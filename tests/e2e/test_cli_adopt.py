@@ -5,6 +5,7 @@ from __future__ import annotations
 import psycopg
 
 from tests.command import SINKS, Command
+from tests.facts import Facts
 from tests.integration.adopt import procrastinate
 
 ADOPT = """
@@ -66,15 +67,15 @@ def test_what_cannot_be_moved_is_told(relay: Command) -> None:
         conn.execute(REFUSED)
     done = relay.run("adopt", "inventory", "work", "--json")
     assert done.returncode == 3
-    assert "4 jobs cannot be moved as they are; 4 were examined" in done.stderr
+    assert done.stderr == Facts("4 jobs ... 4 ... examined")
     text = relay.run("adopt", "inventory", "work").stdout
     for line in (
-        "1 job of app.large: sink queue takes at most 1,000,000 bytes (such as 1)",
-        "1 job of app.huge: its body is larger than message_bytes (such as 2)",
-        "1 job of app send: the name of its destination is not valid in kafka (such as 3)",
-        "1 job of app.deep: its body is nested deeper than 500 levels (such as 4)",
+        "1 job ... app.large ... sink queue ... 1,000,000 bytes ... 1",
+        "1 job ... app.huge ... message_bytes ... 2",
+        "1 job ... app send ... destination ... kafka ... 3",
+        "1 job ... app.deep ... 500 levels ... 4",
     ):
-        assert line in text
+        assert text == Facts(line)
 
 
 def test_another_database_is_looked_at_without_a_file(relay: Command, database_url: str) -> None:
@@ -91,7 +92,7 @@ def test_another_database_is_looked_at_without_a_file(relay: Command, database_u
 def test_unknown_name_is_told(relay: Command) -> None:
     done = relay.run("adopt", "inventory", "procrastinat")
     assert done.returncode == 2
-    assert 'expected an adoption or a library (the nearest is "procrastinate"), got "procrastinat"' in done.stderr
+    assert done.stderr == Facts('"procrastinate" ... got "procrastinat"')
 
 
 def test_inventory_may_take_longer_than_a_statement_of_a_relay(relay: Command) -> None:

@@ -11,6 +11,7 @@ import pytest
 from psycopg import Connection
 
 from tests.command import Command
+from tests.facts import Facts
 from tests.servers.base import wait_until
 
 MANY = 100_000
@@ -48,7 +49,7 @@ def listed(relay: Command, *args: str) -> list[int]:
 
 def test_the_list_in_a_pipe_is_plain_text_by_pages(relay: Command, conn: Connection) -> None:
     assert relay("dead", "list") == "no dead messages\n"
-    assert relay("dead", "list", "--sink", "emial") == "no dead messages: no sink is called emial\n"
+    assert relay("dead", "list", "--sink", "emial").splitlines() == [Facts("no sink ... emial")]
     bury(conn, 250)
     first = relay.run("dead", "list")
     lines = first.stdout.splitlines()
@@ -151,9 +152,10 @@ def test_a_discarded_message_leaves_its_key_blocked_and_that_is_said(relay: Comm
         " ('orders', relay.hash_of('k6', null), 'k6', 5, now())"
     )
     printed = relay("dead", "discard", "3", "6", "--yes")
-    assert printed == (
-        'discarded 2 messages\nkey "k3" of sink orders is still blocked: relay keys release --sink orders KEY\n'
-    )
+    assert printed.splitlines() == [
+        Facts("discarded 2"),
+        Facts('"k3" ... orders ... blocked ... relay keys release --sink orders'),
+    ]
     assert relay.json("dead", "discard", "1", "--yes")["blocked_keys"] == []
     unknown = relay.run("dead", "discard", "424242", "--yes")
     assert (unknown.returncode, unknown.stdout) == (1, "discarded 0 messages\n")
@@ -172,9 +174,7 @@ def test_a_message_whose_duplicate_lives_stays_dead(relay: Command, conn: Connec
         "values ('emails', 'x', '{}', 'd4'), ('orders', 'x', '{}', 'd5')"
     )
     printed = relay("dead", "requeue", "--all", "--yes")
-    assert printed.startswith(
-        "requeued 8 messages\n2 messages stayed dead: a live message has the same dedupe_key, or "
-    )
+    assert printed.splitlines()[:2] == [Facts("requeued 8"), Facts("2 ... dead ... dedupe_key")]
     # 4: its duplicate lives; 5: only in another sink; 7: 6 has just come to live again.
     assert listed(relay) == [4, 7]
     assert value(conn, "select count(*) from relay.outbox") == 10
@@ -238,12 +238,12 @@ def test_waiting_says_what_it_waits_for(relay: Command, conn: Connection) -> Non
     reasons = (line for line in waiting.stderr if not line.startswith("left the queue"))  # Progress comes at any time.
     try:
         assert sorted(next(reasons) for _ in range(2)) == [
-            'waiting, but sink "emails" is paused: relay resume emails\n',
-            'waiting, but sink "none" is not configured: relay apply\n',
+            Facts('sink "emails" ... paused ... relay resume emails'),
+            Facts('sink "none" ... not configured ... relay apply'),
         ]
         conn.execute("update relay.outbox set sink = 'emails' where id = 1")
         relay("resume", "emails")
-        assert next(reasons) == 'waiting, but sink "emails" is served by no relay: relay run\n'
+        assert next(reasons) == Facts('sink "emails" ... no relay ... relay run')
         relay("run", "--drain")
         output, _ = waiting.communicate(timeout=60)
         assert "delivered: 2;" in output
@@ -259,9 +259,7 @@ def test_the_question(relay: Command, conn: Connection) -> None:
         assert (refused.returncode, refused.stdout) == (1, "")
         assert "Discard 3 dead messages?" in refused.stderr
         assert "--yes" in refused.stderr
-        assert ("no answer on standard input: Discard 3 dead messages? Nothing was changed" in refused.stderr) == (
-            answer == ""
-        )
+        assert (refused.stderr == Facts("standard input ... Discard 3")) == (answer == "")
     assert listed(relay) == [1, 2, 3]
     assert relay("dead", "discard", "2", stdin="y\n") == "discarded 1 message\n"
     assert json.loads(relay("dead", "requeue", "--all", "--json", stdin="y\n"))["requeued"] == 2

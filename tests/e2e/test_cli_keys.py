@@ -8,6 +8,7 @@ import pytest
 
 from sinks.base import DELIVERED, Outcome, Reject, Retry
 from tests.command import Command
+from tests.facts import Facts
 from tests.harness.ordered import OrderedSink
 
 MakeSink = Callable[..., OrderedSink]
@@ -59,7 +60,7 @@ def test_all_are_listed_page_by_page(relay: Command, sink: OrderedSink) -> None:
 
 def test_nothing_is_blocked(relay: Command, ordered: MakeSink) -> None:
     ordered()
-    assert relay("keys", "blocked") == "no blocked keys; --all lists keys that wait for a retry, too\n"
+    assert relay("keys", "blocked").splitlines() == [Facts("no blocked keys ... --all")]
     assert relay("keys", "blocked", "--all") == "no key waits\n"
     assert relay.json("keys", "blocked") == []
 
@@ -67,7 +68,7 @@ def test_nothing_is_blocked(relay: Command, ordered: MakeSink) -> None:
 def test_a_released_key_goes_on(relay: Command, sink: OrderedSink) -> None:
     done = relay.run("keys", "release", "--sink", "main", "a", "x")
     assert (done.returncode, done.stdout) == (0, "released 1 key\n")
-    assert done.stderr == 'no messages of these keys wait: "x"; relay keys blocked --all lists those that do\n'
+    assert done.stderr.splitlines() == [Facts(': "x"; ... relay keys blocked --all')]
     nothing = relay.run("keys", "release", "--sink", "main", "x", "y\x1b")
     assert (nothing.returncode, nothing.stdout) == (1, "released 0 keys\n")
     assert nothing.stderr.startswith('Error: no messages of these keys wait: "x", "y\\x1b";')

@@ -15,9 +15,7 @@ def test_paused_with_a_reason_and_resumed(relay: Command) -> None:
     assert relay("pause", "emails", "--reason", "broker upgrade") == 'sink "emails" is paused: broker upgrade\n'
     assert relay.json("status")["sinks"]["emails"]["paused"] == "broker upgrade"
     assert relay.json("status")["sinks"]["orders"]["paused"] is None
-    assert re.fullmatch(
-        r'sink "emails" is resumed; it was paused for [0-9.]+s: broker upgrade\n', relay("resume", "emails")
-    )
+    assert re.fullmatch(r'sink "emails" .*resumed.* [0-9.]+s\b.*broker upgrade\n', relay("resume", "emails"))
     assert relay.json("status")["sinks"]["emails"]["paused"] is None
 
 

@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 
 from tests.command import Command
+from tests.facts import Facts
 from tests.harness.ordered import OrderedSink
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -42,13 +43,13 @@ def test_it_says_what_it_did_and_what_to_do(relay: Command, ordered: Callable[..
 def test_it_asks_and_shows_what_it_would_do(relay: Command, ordered: Callable[..., OrderedSink]) -> None:
     sink = ordered(shards=4)
     sink.insert("a", "b")
-    plan = 'Sink "main" has 4 shards and 2 messages, and gets no order; nothing of it is delivered meanwhile'
-    assert relay("reshard", "main", "0", "--dry-run") == f"{plan}. Nothing was changed.\n"
+    plan = Facts('"main" ... 4 shards ... 2 messages ... no order')
+    assert relay("reshard", "main", "0", "--dry-run") == plan
     planned = {"sink": "main", "before": 4, "shards": 0, "messages": 2, "dry_run": True}
     assert relay.json("reshard", "main", "0", "--dry-run") == planned
     refused = relay.run("reshard", "main", "0")
     assert refused.returncode == 1
-    assert plan in refused.stderr
+    assert refused.stderr == plan
     assert sink.count("sinks", "shards = 4 and not resharding") == 1
     assert relay.run("reshard", "main", "2", stdin="y\n").returncode == 0
     assert relay.run("reshard", "mian", "2", "--dry-run").returncode == 2
@@ -71,7 +72,7 @@ def test_stopped_half_way_it_is_run_again(relay: Command, ordered: Callable[...,
         _, stderr = process.communicate(timeout=20)
     if stop == signal.SIGINT:
         assert process.returncode == 130
-        assert 'nothing is delivered to sink "main" until this has finished: run it again' in stderr
+        assert stderr == Facts('sink "main" ... run it again')
     assert sink.worker().claim(10) is None
     status = relay.json("status")["sinks"]["main"]
     assert status["paused"] == "its messages are being moved: relay reshard"

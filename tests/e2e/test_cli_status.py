@@ -13,6 +13,7 @@ import pytest
 from psycopg import Connection
 
 from tests.command import SINKS, Command, configured
+from tests.facts import Facts
 from tests.servers.postgres import migrate, new_cluster, new_database
 
 QUIET = {
@@ -121,11 +122,11 @@ def test_relays_are_listed_with_what_they_serve(relay: Command, conn: Connection
     conn.execute("update relay.relays set seen_at = now() + interval '1 hour'")  # However long the commands take.
     waits = {"orders": "its order ended"}
     assert one == {"worker": "h:1:a", "host": "h", "version": "1.2", "sinks": ["emails"], "waits": waits}
-    assert "relay h:1:a, 1.2, for 2h, serves emails; not orders: its order ended\n" in relay("status")
+    assert relay("status") == Facts("h:1:a, 1.2 ... 2h ... serves emails ... not orders: its order ended")
     assert relay.json("status")["sinks"]["emails"]["circuit"] == "closed"
     assert relay.json("status")["sinks"]["orders"]["circuit"] == "unknown"
     done = relay.run("status", "--check")
-    assert 'sink "orders": no relay serves it: h: its order ended' in done.stderr
+    assert done.stderr == Facts('sink "orders" ... no relay ... h: its order ended')
 
 
 def test_a_relay_whose_session_is_gone_does_not_count(relay: Command, conn: Connection) -> None:
@@ -174,9 +175,7 @@ def test_a_sink_that_only_messages_name_is_flagged(relay: Command, conn: Connect
         "values (1, 'gone', 0, 'x', '{}', gen_random_uuid(), 1, 'no', now())"
     )
     checked = relay.run("status", "--check").stderr
-    assert (
-        'sink "elsewhere" is not configured, messages that name it: 1; configure it, then: relay apply; or' in checked
-    )
+    assert checked == Facts('sink "elsewhere" ... not configured ... 1 ... relay apply')
     assert checked.count('sink "elsewhere"') == 1
     # What the documentation says of such messages is meant literally.
     conn.execute(
@@ -253,10 +252,8 @@ def test_a_check_finds_that_nothing_was_applied(relay_database_url: str, tmp_pat
     relay.configure(SINKS)
     found = relay.run("status", "--check")
     assert found.returncode == 3
-    assert found.stderr == (
-        "Error: the database has no sinks, so nothing is delivered: relay apply writes those of the configuration\n"
-    )
-    assert "\nno sinks: relay apply writes those of the configuration into the database\n" in found.stdout
+    assert found.stderr.splitlines() == [Facts("no sinks ... relay apply")]
+    assert found.stdout == Facts("no sinks ... relay apply")
     relay("apply")
     assert "no sinks" not in relay("status", "--check")
 

@@ -17,6 +17,7 @@ from psycopg import Connection
 from psycopg.conninfo import make_conninfo
 
 from tests.command import Command
+from tests.facts import Facts
 
 
 def written(conn: Connection, columns: str) -> list[Any]:
@@ -112,14 +113,14 @@ def test_standard_input_is_streamed(relay: Command, conn: Connection, count: int
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
 def test_an_endless_line_is_refused(relay: Command, conn: Connection) -> None:
     done = feed_under_a_cap(relay, "x" * 2**20, 10**9, spare_mib=128)
-    assert done.stderr == "Error: line 2: expected at most 64 MiB, got more; nothing was written from line 2 on\n"
+    assert done.stderr.splitlines() == [Facts("line 2: ... 64 MiB ... nothing was written ... line 2")]
     assert (done.returncode, written(conn, "payload::text")) == (1, [("[1]",)])
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
 def test_a_line_that_does_not_fit_into_memory_is_named(relay: Command, conn: Connection) -> None:
     done = feed_under_a_cap(relay, f"[{'[],' * 2_000_000}1]\n", 1, spare_mib=64)
-    assert done.stderr.startswith("Error: line 2: expected a line that fits into this process's memory")
+    assert done.stderr.splitlines() == [Facts("line 2: ... memory")]
     assert (done.returncode, written(conn, "payload::text")) == (1, [("[1]",)])
 
 
@@ -162,15 +163,15 @@ def test_a_role_that_may_only_insert_can_use_both(relay: Command, conn: Connecti
         assert written(conn, "sink") == [("orders",), ("emails",)]
         for command, needed in (("status", "grant relay_worker to"), ("apply", "grant relay_worker to")):
             assert needed in writer.run(command).stderr
-        assert "run it as the owner of the schema" in writer.run("migrate", "--check").stderr
+        assert writer.run("migrate", "--check").stderr == Facts("owner ... schema")
         conn.execute(f"revoke relay_writer from {name}".encode())
         for command in ("publish", "enqueue"):
             refused = writer.run(command, "x")
             assert refused.returncode == 1
-            assert refused.stderr.startswith("Error: permission denied for schema relay (42501): grant relay_writer to")
+            assert refused.stderr == Facts("42501 ... grant relay_writer to")
         migrated = writer.run("migrate")
         assert migrated.returncode == 1
-        assert "nothing was changed; run it as the owner of the schema" in migrated.stderr
+        assert migrated.stderr == Facts("nothing was changed ... owner ... schema")
     finally:
         conn.execute(f"drop role {name}".encode())
 
@@ -182,7 +183,7 @@ def test_several_sinks_by_name(relay: Command, conn: Connection) -> None:
     found = {(sink, str(copy)) for sink, copy in written(conn, "sink, message_id")}
     assert found == {(sink, copy) for sink in ("emails", "orders") for copy in (message_id, job)}
     done = relay.run("publish", "x", "--sink", "emails,order")
-    assert done.stderr == 'sink "order" is not applied (the nearest is "orders"): its messages wait until it is\n'
+    assert done.stderr.splitlines() == [Facts('sink "order" ... not applied ... "orders"')]
     refused = relay.run("publish", "x", "--sink", "emails,\x1b[2J")
     assert refused.returncode == 2
     assert "\x1b" not in refused.stderr

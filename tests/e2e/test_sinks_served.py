@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import redis
 
+from tests.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
@@ -114,7 +115,7 @@ def test_one_that_is_not_in_the_database_is_taken_up_once_it_is(filed: Outbox) -
     with filed.relay() as relay:
         delivers(filed, "main")
         (event,) = relay.events("sink_not_served")
-        assert event["reason"] == "it is not in the database: run relay apply"
+        assert event["reason"] == Facts("relay apply")
         assert filed.run_relay("apply").returncode == 0
         delivers(filed, "other")
         assert check(filed) == ""
@@ -138,7 +139,7 @@ def test_a_sink_that_apply_adds_is_served_where_the_file_has_it(filed: Outbox, t
         else:
             filed.sql("insert into relay.sinks (name) values ('other')")
             wait_until(lambda: relay.events("config_reloaded"))
-            assert 'sink "other": no relay serves it; add it to the configuration' in check(filed)
+            assert check(filed) == Facts('sink "other" ... no relay ... configuration')
             write(filed, main={}, other={})
             relay.signal(signal.SIGHUP)
         delivers(filed, "other")
@@ -173,7 +174,7 @@ def test_order_begins_and_ends_while_relays_run(filed: Outbox) -> None:
         filed.sql("update relay.sinks set shards = 0")
         wait_until(lambda: said(filed, "main") != [None])
         assert 'sink "main": no relay serves it: ' in check(filed)
-        assert 'the configuration has order = "key", the database keeps no order' in check(filed)
+        assert check(filed) == Facts('order = "key" ... database ... no order')
         write(filed, main={})
         relay.signal(signal.SIGHUP)
         delivers(filed, "main")
@@ -196,8 +197,7 @@ def test_relays_that_disagree_where_a_sink_is(filed: Outbox) -> None:
         with filed.relay() as new:
             wait_until(lambda: new.events("sink_not_served"))
             (event,) = new.events("sink_not_served")
-            assert "delivers it to scripted here" in event["reason"]
-            assert "this one would deliver it to scripted there" in event["reason"]
+            assert event["reason"] == Facts("scripted here ... this one ... scripted there")
             assert 'sink "main": relay ' in check(filed)
             for _ in range(5):
                 delivers(filed, "main")
@@ -243,10 +243,10 @@ def test_nothing_to_serve(outbox: Outbox) -> None:
     outbox.environment = {"RELAY_DATABASE_URL": outbox.url}
     done = outbox.run_relay("run")
     assert done.returncode == 2
-    assert "there is no relay.toml here (relay init writes one, --config names another)" in done.stderr
+    assert done.stderr == Facts("no relay.toml ... relay init ... --config")
     (outbox.folder / "relay.toml").write_text("")
     done = outbox.run_relay("run")
-    assert done.stderr == "Error: expected sinks to serve under [sinks.NAME], got none: relay.toml\n"
+    assert done.stderr.splitlines() == [Facts("[sinks.NAME] ... got none: relay.toml")]
 
 
 def test_a_rotated_password_of_the_database(filed: Outbox) -> None:

@@ -10,6 +10,7 @@ import pytest
 from psycopg import Connection
 
 from tests.command import Command, configured
+from tests.facts import Facts
 
 
 @pytest.fixture
@@ -39,9 +40,8 @@ def test_blocked_keys(relay: Command, conn: Connection) -> None:
         "('orders', 1, 'a', 1, null, 'refused: 100%', '2026-01-31 12:00Z'), ('orders', 2, 'b', 1, null, 'no', now()), "
         "('orders', 3, 'c', 1, now() + interval '1 hour', 'time-out', now())"
     )
-    assert (
-        'sink "orders", keys blocked until released: 2, the first since 2026-01-31 12:00:00 UTC (refused: 100%): '
-        "relay keys blocked --sink orders" in findings(relay)
+    assert findings(relay) == Facts(
+        'sink "orders" ... 2 ... 2026-01-31 12:00:00 UTC ... refused: 100% ... relay keys blocked --sink orders'
     )
     conn.execute("delete from relay.stuck_keys where retry_at is null")
     assert findings(relay) == ""

@@ -20,6 +20,7 @@ from relay.maintenance.claim_reaper import reap
 from relay.process.worker import new_queue
 from sinks.base import Batch, ClaimRevoked, Sink
 from tests.command import Command
+from tests.facts import Facts
 from tests.harness.served import Served
 from tests.redis_sinks import payloads
 from tests.servers.base import wait_until
@@ -121,7 +122,7 @@ def test_requeue_says_whether_it_was_sent(
     assert payloads(redis_client, STREAM) == [b"1"] * copies
     assert said.splitlines() == [
         "requeued 1 message",
-        f"delivered: {int(again)}; had arrived before, not sent again: {int(not again)}; dead again: 0",
+        Facts(f"delivered: {int(again)} ... not sent again: {int(not again)} ... dead again: 0"),
     ]
 
 

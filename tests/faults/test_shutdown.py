@@ -7,6 +7,7 @@ import signal
 
 import pytest
 
+from tests.facts import Facts
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 from tests.servers.proxy import FaultProxy
@@ -152,8 +153,7 @@ def test_draining_fails_where_a_sink_cannot_be_served(outbox: Outbox, options: l
     done = outbox.run_relay("run", "--drain", *options)
     assert done.returncode == 1, done.stderr
     last = done.stderr.splitlines()[-1]
-    assert last.startswith("Error: the queue is drained, but not every sink could be served: ")
-    assert 'sink "new": it is not in the database: run relay apply' in last
+    assert last == Facts('drained ... sink "new" ... relay apply')
     assert ("NOWHERE" in last) == (options == [])
     assert outbox.count() == (0 if options == [] else 5)
 

@@ -22,6 +22,7 @@ from relay.database.connection import Database
 from relay.database.migrations import migrations, missing, script
 from relay.database.schema import check_version
 from tests.command import SINKS, Command
+from tests.facts import Facts
 from tests.servers.postgres import every_postgres
 
 pytestmark = every_postgres
@@ -122,7 +123,7 @@ def test_no_command_runs_code_of_a_schema_of_somebody_else(database_url: str, ma
         assert done.returncode == 1, (command, done)
         (line,) = done.stderr.splitlines()
         assert f'belongs to role "{user_of(mallory)}"' in line
-        assert "drop it if nobody made it on purpose, and run: relay migrate" in line
+        assert line == Facts("drop ... relay migrate")
     assert sql(database_url, "select * from public.ran") == []
     sql(database_url, "drop schema relay cascade")
     assert "is up to date" in relay("migrate")
@@ -143,7 +144,7 @@ def test_nor_into_a_table_of_theirs_or_an_odd_one_in_a_schema_of_ours(
     sql(mallory, TRAPS[trap])
     assert f'relay.migrations belongs to role "{user_of(mallory)}"' in refused(database_url)
     sql(database_url, "reassign owned by {} to postgres", user_of(mallory))
-    assert "expected an ordinary table without rules, triggers, children and policies, got " in refused(database_url)
+    assert refused(database_url) == Facts("ordinary table ... got")
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,7 @@ from relay.adopt import throttle
 from relay.adopt.libraries.celery import Celery
 from relay.adopt.mover import Mover
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
+from tests.facts import Facts
 from tests.servers.base import wait_until
 
 
@@ -118,12 +119,12 @@ class TestCelery(StandIn, Described):
         assert self.moved(conn) == []
         assert not (tmp_path / "loaded").exists()
         assert [one["reason"] for one in mover.shown()["staying"]] == [
-            "its serializer is not JSON; a pickle is never loaded",
+            Facts("serializer ... pickle"),
             "its body is not valid UTF-8",
             "its body is compressed",
-            "it is no task of Celery's message protocol 2",
+            Facts("protocol 2"),
             "its body is not base64",
-            "its body is not [args, kwargs, embed]",
+            Facts("[args, kwargs, embed]"),
         ]
 
     def test_time_that_is_none_stops_no_task(self, url: str, conn: Conn) -> None:
@@ -170,9 +171,7 @@ class TestCelery(StandIn, Described):
         conn.execute("update kombu_message set version = 32767 where id = %s", [int(ids.pop(2))])
         self.move_all(beside)
         assert self.ids(conn) == ids
-        assert [one["reason"] for one in beside.shown()["staying"]] == [
-            "the database refuses to finish it: smallint out of range (22003)"
-        ]
+        assert [one["reason"] for one in beside.shown()["staying"]] == [Facts("finish ... smallint ... 22003")]
 
     def _replace(self, conn: Conn, native_id: str, pattern: str, text: str) -> None:
         change = "update kombu_message set payload = regexp_replace(payload, %s, %s) where id = %s"

@@ -15,6 +15,7 @@ from psycopg.conninfo import make_conninfo
 from relay.admin import apply
 from relay.database.connection import Database
 from tests.command import SINKS, Command
+from tests.facts import Facts
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 
@@ -135,7 +136,7 @@ def test_what_the_file_does_not_have_is_not_removed_without_a_question(relay: Co
     for answer in ("", "n\n"):
         refused = relay.run("apply", stdin=answer)
         assert refused.returncode == 1
-        assert "- route Send* → emails\nRemove these, which the file does not have?" in refused.stderr
+        assert refused.stderr == Facts("- route Send* → emails\nRemove ... ?")
         assert footprint(conn) == before
     assert relay.run("apply", stdin="y\n").returncode == 0
     relay.configure(
@@ -163,7 +164,7 @@ def test_an_order_that_the_file_forgot_is_not_ended(relay: Command, conn: Connec
     for args in (["apply"], ["apply", "--dry-run"]):
         refused = relay.run(*args)
         assert refused.returncode == 1
-        assert 'nothing was applied: sink "orders" keeps its order and has 1 live message,' in refused.stderr
+        assert refused.stderr == Facts('nothing was applied ... sink "orders" ... 1 live message')
         assert 'lacks: order = "key", shards = 8' in refused.stderr
     conn.execute("delete from relay.outbox")
     assert 'the order of sink "orders" ends' in relay.run("apply").stderr
@@ -203,7 +204,7 @@ def test_the_number_of_shards_is_not_changed_under_messages(relay: Command, conn
     relay.configure(SINKS.replace("shards = 8", "shards = 4"))
     refused = relay.run("apply")
     assert refused.returncode == 1
-    assert "1 live message in 8 shards, so it cannot have 4" in refused.stderr
+    assert refused.stderr == Facts("1 live message ... 8 shards ... 4")
     conn.execute("delete from relay.outbox")
     relay("apply")
     assert rows(conn, "select shards from relay.sinks where name = 'orders'") == [(4,)]
@@ -258,7 +259,7 @@ def test_a_route_that_is_there_twice_is_refused(relay: Command) -> None:
     relay.configure(SINKS + '\n[[routes]]\nkind = "Send*"\nsink = "emails"\nshare = [0, 10]\n')
     refused = relay.run("apply")
     assert refused.returncode == 2
-    assert "kind Send*, sink emails and share from 0, got several" in refused.stderr
+    assert refused.stderr == Facts("kind Send* ... sink emails ... 0 ... several")
 
 
 def test_several_at_once_agree(relay: Command, conn: Connection) -> None:

@@ -16,6 +16,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from tests.command import Command, configured
+from tests.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
@@ -57,13 +58,13 @@ def test_routes_that_were_restored_without_triggers(relay: Command, conn: psycop
     assert "compiled" not in check(relay)
     without_triggers(conn, "update relay.routes set sink = 'orders' where sink = 'emails'")
     assert sink_of_a_new_message(conn) == "emails"
-    assert "routes are in the database, but not compiled" in check(relay)
+    assert check(relay) == Facts("routes ... not compiled")
 
     without_triggers(conn, "update relay.routes set sink = 'emails' where kind = 'Send*'", "delete from relay.sinks")
     without_triggers(conn, "insert into relay.sinks (name, shards) values ('emails', 0), ('orders', 4)")
     relay.configure((relay.folder / "relay.toml").read_text().replace("shards = 8", "shards = 4"))
-    assert "to repair: routes are in the database, but not compiled" in relay("apply", "--dry-run")
-    assert "repaired: routes are in the database, but not compiled" in relay("apply")
+    assert relay("apply", "--dry-run") == Facts("to repair: ... routes ... not compiled")
+    assert relay("apply") == Facts("repaired: ... routes ... not compiled")
     assert relay("apply").startswith("no difference")
     conn.execute(
         "insert into relay.outbox (kind, key, payload) select 'order.x', n::text, '1' from generate_series(1, 99) n"
@@ -103,9 +104,9 @@ def test_apply_repairs_as_the_worker_role_too(relay: Command, conn: psycopg.Conn
 
 def test_messages_in_shards_that_do_not_exist(relay: Command, conn: psycopg.Connection) -> None:
     conn.execute("insert into relay.outbox (sink, shard, kind, payload) values ('orders', 8, 'order.x', '{}')")
-    assert 'sink "orders" has messages in shards that do not exist' in check(relay)
+    assert check(relay) == Facts('sink "orders" ... shards ... not exist')
     conn.execute("update relay.outbox set sink = 'emails', shard = 1")
-    assert 'sink "emails" has messages in shards that do not exist' in check(relay)
+    assert check(relay) == Facts('sink "emails" ... shards ... not exist')
 
 
 def test_row_security_is_said_at_the_start_and_by_the_check(relay: Command, conn: psycopg.Connection) -> None:

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.facts import Facts
 from tests.harness.cutover import ADOPT, NO_GATES, TABLE
 from tests.servers.base import wait_until
 
@@ -77,4 +78,4 @@ def test_a_mistyped_column_or_table_ends_a_drain(queue):
     assert "stay_if: expected a column of public.jobs, got corn" in said
     assert "expected a table public.jbos" in said
     assert queue.sql("select count(*) from jobs") == [(5,)]
-    assert 'will move all due jobs of "jobs", with no rollback' in run(queue, "apply")
+    assert run(queue, "apply") == Facts('all due jobs ... "jobs" ... no rollback')

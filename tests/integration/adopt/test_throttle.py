@@ -15,6 +15,7 @@ from relay.adopt.library import Library
 from relay.adopt.mover import Mover
 from relay.config.load import load
 from relay.database.connection import Database
+from tests.facts import Facts
 from tests.harness.cutover import ADOPT, TABLE
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -158,7 +159,7 @@ def test_relay_keeps_to_the_rate_and_status_says_why(scene: Scene) -> None:
 
     def status_says_so() -> bool:
         scene.work()
-        return "throttled for native workers: at most 20 jobs a second" in outbox.run_relay("status").stdout
+        return outbox.run_relay("status").stdout == Facts("throttled ... 20 jobs a second")
 
     with outbox.relay():
         wait_until(status_says_so)

@@ -11,6 +11,7 @@ import pytest
 
 from relay.admin import dead
 from relay.dashboard.actions import kinds
+from tests.facts import Facts
 from tests.harness.dashboard import Stage, links, words
 from tests.servers.base import wait_until
 
@@ -99,14 +100,12 @@ def test_a_requeue_says_what_became_of_the_messages(stage: Stage) -> None:
     with stage.serve() as served:
         olga = served.user()
         olga.confirm(path := olga.count("requeue"))
-        assert "What became of them 4 waiting to be sent" in olga.wait(path)
+        assert olga.wait(path) == Facts("4 waiting")
         stage.kill(f"id = {dies}")
         stage.deliver(f"id in ({delivered}, {arrived})")
         stage.sql("insert into relay.arrived values (%s, 'emails', gen_random_uuid())", arrived)
         said = words(page := served.user("vera").page(path))
-        assert re.search("1 stayed dead.* 1 waiting to be sent.* 1 delivered 1 not sent again.* 1 dead again", said), (
-            said
-        )
+        assert said == Facts("1 stayed dead ... 1 waiting ... 1 delivered ... 1 not sent again ... 1 dead again")
         assert "hx-get" in page
         olga.act("cancel", id=waits, sink="emails", state="due")
         for history in (None, "1 day"):

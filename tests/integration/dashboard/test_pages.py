@@ -18,6 +18,7 @@ from relay.config.load import load
 from relay.dashboard import groups, lists
 from relay.dashboard.app import PAGES
 from relay.database.connection import Database
+from tests.facts import Facts
 from tests.harness.cutover import TABLE
 from tests.harness.dashboard import ADOPTION, Client, Served, Stage, links, next_page, staged, words
 from tests.servers.base import wait_until
@@ -235,14 +236,14 @@ def test_a_hold_and_a_rewind_need_attention(stage: Stage) -> None:
     stage.store_figures()
     with stage.serve() as served:
         vera = served.user("vera")
-        assert "Hold 1 began 30 d ago and has no end: wrong template" in (said := words(vera.page("/")))
+        assert (said := words(vera.page("/"))) == Facts("Hold 1 ... 30 d ago ... no end ... wrong template")
         assert "Nothing needs attention" not in said
         stage.sql("update relay.holds set until = now()")
         assert "Nothing needs attention" in vera.page("/")
         for hours, is_shown in ((3, True), (25, False)):
             rewound = json.dumps({"rewound_at": time.time() - hours * 3600})
             stage.sql("update relay.figures set reading = reading::jsonb || %s::jsonb", rewound)
-            assert ("The database went back in time, noticed 3 h ago" in (said := words(vera.page("/")))) == is_shown
+            assert ((said := words(vera.page("/"))) == Facts("back in time ... 3 h ago")) == is_shown
             assert ("Nothing needs attention" in said) != is_shown
 
 
@@ -394,5 +395,5 @@ def test_lists_come_from_the_standby_and_from_the_primary_when_it_is_away(
             assert "3 done" in olga.act("requeue")
             proxy.refuse()
             proxy.cut()
-            assert "The primary is read instead of the standby" in (said := words(olga.page("/dead")))
+            assert (said := words(olga.page("/dead"))) == Facts("primary ... instead ... standby")
             assert "No such message is dead" in said

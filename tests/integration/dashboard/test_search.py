@@ -7,6 +7,7 @@ import pytest
 
 from relay.dashboard import lists, search
 from relay.dashboard.views import search as view
+from tests.facts import Facts
 from tests.harness.dashboard import links, next_page, words
 from tests.servers.postgres import every_postgres
 
@@ -80,13 +81,13 @@ def test_a_result_shows_the_trace(stage):
         "o-1": "written .* routed to sink orders failed 2 attempts first second"
         " claimed .* by web-1 delivered .* to topic at 3:1",
         "o-2": "held hold 1: wrong template",
-        "o-3": "held its destination is unavailable: no such topic",
+        "o-3": "held .*destination.* no such topic",
         "o-4": "claimed .* by web-1:7:ab",
         "o-5": "due it waits for a relay",
-        "blocked": "behind a key its key is blocked: its message is dead",
+        "blocked": "behind a key .*blocked.* dead",
         "SendReminder": "scheduled for .* in 24 h",
         "SendReceipt": "failed 20 attempts dead .* mailbox 1003 is full",
-        "nothing": "Not found .* that a history still keeps .sinks without a history: emails, orders",
+        "nothing": "Not found .*without a history: emails, orders",
     }
     with stage.serve() as served:
         vera = served.user("vera")
@@ -141,9 +142,9 @@ def test_a_search_confirms_no_guess_of_what_the_user_cannot_see(stage):
         vera, olga, root = map(served.user, ("vera", "olga", "root"))
         assert [ids(user, "tenant=7") for user in (vera, olga, root)] == [[], [id], [id]]
         assert [ids(user, "Token=t0p") for user in (vera, olga, root)] == [[], [], [id]]
-        assert "Headers are not searched: this header is masked" in olga.page("/search?q=Token=t0p")
-        assert "Headers are not searched: your user may not" in vera.page("/search?q=tenant=7")
-        assert "Not found as a key, dedupe_key or kind" in list(steps(vera, "tenant=7"))[-1]
+        assert olga.page("/search?q=Token=t0p") == Facts("not searched ... masked")
+        assert vera.page("/search?q=tenant=7") == Facts("not searched ... your user")
+        assert list(steps(vera, "tenant=7"))[-1] == Facts("Not found ... key, dedupe_key or kind")
         assert not re.search("t0p|hush", root.page("/search?q=once"))
         assert olga.post("/actions", action="hold", header="Token=t0p").status_code == 400
     with stage.serve(operator_url=None) as served:

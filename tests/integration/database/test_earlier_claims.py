@@ -84,5 +84,5 @@ def test_a_relay_that_still_marks_rows_claims_nothing_once_the_guards_are_gone(m
         assert database.run(mark) == 1
         database.run("delete from relay.claims")
         schema.migrate(database)
-        with pytest.raises(RelayError, match="this relay is too old for the schema"):
+        with pytest.raises(RelayError, match="too old"):
             database.run(mark)

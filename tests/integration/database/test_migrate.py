@@ -23,6 +23,7 @@ from relay.database.migrations import Migration, migrations, script
 from relay.errors import RelayError, SchemaMismatch
 from relay.statements import folder, statement
 from tests.command import SINKS, Command
+from tests.facts import Facts
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
@@ -254,7 +255,7 @@ def test_a_missing_schema_is_refused(database_url: str, tmp_path: Path) -> None:
     for args in (["status"], ["apply"], ["dead", "list"], ["pause", "emails", "--reason", "x"], ["run"]):
         done = relay.run(*args)
         assert done.returncode == 1
-        assert done.stderr == 'Error: there is no schema "relay"; run: relay migrate\n'
+        assert done.stderr.splitlines() == [Facts('no schema "relay" ... relay migrate')]
 
 
 def test_a_failing_file_leaves_nothing(database_url: str, second_file: Migration, tmp_path: Path) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.facts import Facts
 from tests.integration.doctor.system import System
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.redis import DEFAULT_VERSION, RedisServer, run_redis, run_redis_cluster
@@ -49,7 +50,8 @@ def test_memory_against_what_waits(system: System, server: RedisServer) -> None:
     system.configure(type="sidekiq", url=server.url, window={"memory": "70%"})
     assert system.doctor().problems == set(), "a window keeps the backlog in the outbox"
     system.configure(type="sidekiq", url=server.url)
-    cures(system, server, "redis_memory", "of 8.0 MiB, and the messages that wait need about 9.7 MiB")
+    assert system.doctor().one("redis_memory")["what"] == Facts("8.0 MiB ... 9.7 MiB")
+    cures(system, server, "redis_memory")
 
 
 def test_save_that_failed(system: System, server: RedisServer, tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.facts import Facts
 from tests.integration.doctor.system import HOSTILE, System, quoted
 
 
@@ -108,7 +109,7 @@ def test_group_role_that_is_missing(system: System) -> None:
 def test_debezium_table_with_other_columns(system: System) -> None:
     trigger = "create or replace trigger r after insert on t for each row execute function relay.accept_debezium({})"
     system.sql('create table t (id uuid, "Clé" text, event_type text, data json); ' + trigger.format("'key', 'id=id'"))
-    lacks = 'no column "aggregateid" and no column "payload" and no column "type" and the unknown argument \'key\''
-    assert system.doctor().one("debezium_columns", f"has {lacks}; the columns are id, Clé, event_type, data")
+    facts = Facts("""column "aggregateid" ... "payload" ... "type" ... argument 'key' ... id, Clé, event_type, data""")
+    assert system.doctor().one("debezium_columns")["what"] == facts
     system.sql(trigger.format("'table.field.event.key=Clé', 'type=event_type', 'payload = data'"))
     assert system.doctor().problems == set()

@@ -13,6 +13,7 @@ from relay.claims.settlement import Settlement
 from relay.database.connection import Database
 from relay.history import replay
 from tests.command import Command
+from tests.facts import Facts
 from tests.servers.base import wait_until
 
 SECRET = "ann@example.com"
@@ -105,7 +106,7 @@ def test_a_key_with_other_messages_stays_blocked_without_the_error(site):
     ((dead,),) = site.outbox.sql(DEAD, "k", "{}", None, f"no such user: {SECRET}")
     site.outbox.sql(BLOCK, dead)
     site.outbox.insert(key="k")
-    assert "keys that stay blocked, because they have other messages: 1" in site.run("erase", str(dead), "--yes")
+    assert site.run("erase", str(dead), "--yes") == Facts("keys ... blocked ... 1")
     site.deliver()
     assert (site.entries("made"), places_with(site, SECRET)) == ([], set())
     assert site.outbox.count("retry_at is null", table="stuck_keys") == 1

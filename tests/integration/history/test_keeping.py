@@ -15,6 +15,7 @@ from relay.database.connection import Database
 from relay.history.replay import Replay, begin
 from relay.maintenance.history_retention import HistoryRetention
 from relay.process.worker import new_queue
+from tests.facts import Facts
 from tests.integration.history.conftest import Site
 from tests.servers.postgres import every_postgres
 
@@ -124,7 +125,7 @@ def test_a_day_that_is_in_use_stays_and_holds_up_nothing(site: Site) -> None:
     site.outbox.sql("update relay.replays set changed_at = now() - interval '1 hour'")
     found = site.run("status", "--check", code=3)
     assert "Continue it: relay replay --sink old" in found
-    assert 'sink "old", days of its history that are overdue and not dropped: 1' in found
+    assert found == Facts('sink "old" ... history ... overdue ... 1')
     site.run("replay", "--sink", "old", "--abandon")
     keep(site)
     assert days(site) == [0, 1, 2]

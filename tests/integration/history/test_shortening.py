@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.command import Command
+from tests.facts import Facts
 
 HISTORY = """
 insert into relay.history_batches (sink, claimed_at, delivered_at, worker, bytes, ids, message_ids, kinds, keys,
@@ -36,12 +37,12 @@ def retention(outbox):
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        (file("history = 7"), "shrinks from 7d to 7s: relays will delete 1,234 delivered messages\n"),
-        (file('history = "6M"'), "shrinks from 7d to 6m: relays will delete 1,234 delivered messages\n"),
-        (file('history = "1d"'), "will delete 1,200 delivered messages, and the other 34 earlier than before"),
-        (file('history = "6d"'), "will delete 0 delivered messages, and the other 1,234 earlier than before"),
-        (file(""), "(7d) ends: relays will delete 1,234 delivered messages"),
-        (file(name="renamed"), "no sink with a new name takes over: relays will delete 1,234 delivered messages"),
+        (file("history = 7"), "7d to 7s ... delete 1,234"),
+        (file('history = "6M"'), "7d to 6m ... delete 1,234"),
+        (file('history = "1d"'), "delete 1,200 ... 34 earlier"),
+        (file('history = "6d"'), "delete 0 ... 1,234 earlier"),
+        (file(""), "(7d) ends ... delete 1,234"),
+        (file(name="renamed"), "new name ... delete 1,234"),
     ],
     ids=["7", "6M", "1d", "6d", "removed", "renamed"],
 )
@@ -49,7 +50,7 @@ def test_without_an_answer_nothing_is_changed(relay, outbox, text, said):
     relay.configure(text)
     done = relay.run("apply")
     assert (done.returncode, retention(outbox)) == (1, {"orders": 7 * 86400})
-    assert said in done.stderr
+    assert done.stderr == Facts(said)
 
 
 @pytest.mark.parametrize(

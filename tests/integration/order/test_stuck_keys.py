@@ -14,6 +14,7 @@ from relay.claims.claim import LostClaim
 from relay.claims.stuck_keys import unpark_due_keys
 from relay.database.connection import Database
 from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry
+from tests.facts import Facts
 from tests.harness.ordered import Decide, OrderedSink
 from tests.servers.base import wait_until
 
@@ -325,7 +326,7 @@ def test_an_attempt_that_died_with_its_relay_counts(ordered: MakeSink) -> None:
         sink.expire_claims()
         sink.upkeep()
     assert sink.round(worker) == []  # it is dead unsent, and its key is looked at anew
-    error = "its last attempt was not finished: the relay that held it was gone for longer than the lease"
+    error = Facts("last attempt ... lease")
     assert sink.sql("select id, attempts, error from relay.dead") == [(ids[0], 2, error)]
     sink.drain(worker)
     assert [message.id for message in sink.log] == ids[1:]

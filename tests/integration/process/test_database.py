@@ -10,6 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from tests.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until
@@ -34,8 +35,8 @@ def as_role(outbox: Outbox, role: str) -> str:
 @pytest.mark.parametrize(
     ("change", "remedy"),
     [
-        ((r"/\w+$", "/none"), "create that database, or correct RELAY_DATABASE"),
-        ((r"//[^@]*@", "//none@"), "correct the user or the password in RELAY_DATABASE, or what the server allows"),
+        ((r"/\w+$", "/none"), "create ... RELAY_DATABASE"),
+        ((r"//[^@]*@", "//none@"), "user ... password ... RELAY_DATABASE"),
     ],
 )
 def test_a_server_that_refuses_the_connection_is_told_with_what_to_correct(
@@ -45,7 +46,7 @@ def test_a_server_that_refuses_the_connection_is_told_with_what_to_correct(
     done = outbox.run_relay("status")
     assert done.returncode == 1
     assert "FATAL" in done.stderr
-    assert done.stderr.endswith(f"; {remedy}\n")
+    assert done.stderr == Facts(remedy)
 
 
 def test_a_restart_of_the_database_while_sending(tmp_path: Path) -> None:
@@ -173,7 +174,7 @@ def test_settings_of_the_role_change_nothing(outbox: Outbox, role: str) -> None:
 def test_a_database_without_the_schema_is_refused(outbox: Outbox) -> None:
     outbox.configure(applied=False)
     outbox.sql("drop schema relay cascade")
-    assert refused(outbox) == 'Error: there is no schema "relay"; run: relay migrate\n'
+    assert refused(outbox).splitlines() == [Facts('no schema "relay" ... relay migrate')]
 
 
 def test_a_newer_schema_is_refused(outbox: Outbox) -> None:

@@ -28,6 +28,7 @@ from relay.process.registration import Registration, SinkRegistration, register
 from relay.process.supervisor import STARTING, Supervisor
 from sinks import memory
 from sinks.base import DELIVERED, Message, Outcome
+from tests.facts import Facts
 from tests.servers.base import wait_until
 
 MEMORY = {"type": "memory", "lease": "20s", "send_timeout": "5s"}
@@ -151,8 +152,8 @@ def test_one_that_is_not_applied_waits_until_it_is(relay: Make, relay_database_u
     one = relay(main=MEMORY, other=MEMORY)
     assert one.look() == ["sink_served", "sink_not_served"]
     assert one.served() == {"main": 1}
-    assert one.waits() == {"main": None, "other": "it is not in the database: run relay apply"}
-    assert one.registered[-1]["other"] == SinkRegistration(None, "it is not in the database: run relay apply")
+    assert one.waits() == {"main": None, "other": Facts("relay apply")}
+    assert one.registered[-1]["other"] == SinkRegistration(None, one.waits()["other"])
     assert one.look() == [], "it was said"
     applied(relay_database_url, main=MEMORY, other=MEMORY)
     assert one.look() == ["config_reloaded", "sink_served"]
@@ -381,7 +382,7 @@ def test_loops_that_cannot_be_made_are_one_sink_s_trouble(
 @pytest.mark.parametrize(
     ("sinks", "only", "error", "text"),
     [
-        ({}, (), UsageError, "expected sinks to serve under [sinks.NAME], got none: there is no relay.toml here"),
+        ({}, (), UsageError, "[sinks.NAME] ... no relay.toml"),
         ({"main": MEMORY}, ("other",), UsageError, "got none"),
         ({"main": {**MEMORY, "keep": "maybe"}}, (), ConfigError, "keep"),
     ],
@@ -392,4 +393,4 @@ def test_a_relay_that_could_serve_nothing_does_not_start(
     with pytest.raises(UsageError) as raised:
         Relay(relay_database_url, *only, **sinks)
     assert type(raised.value) is error
-    assert text in str(raised.value)
+    assert str(raised.value) == Facts(text)

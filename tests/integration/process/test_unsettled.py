@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from tests.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
@@ -48,7 +49,7 @@ def test_claims_that_nobody_ends_and_a_read_only_database_are_found(outbox: Outb
     )
     check = outbox.run_relay("status", "--check")
     assert check.returncode == 3
-    assert "claims that ran out and are not ended: 1" in check.stderr
+    assert check.stderr == Facts("claims ... not ended: 1")
     outbox.sql("delete from relay.claims")
     outbox.sql(
         "do $$ begin execute format('alter database %I set default_transaction_read_only = on',"

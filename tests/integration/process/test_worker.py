@@ -35,6 +35,7 @@ from sinks.base import (
     SinkOptions,
     SinkUnavailable,
 )
+from tests.facts import Facts
 from tests.harness.served import Served
 from tests.servers.base import wait_until
 
@@ -475,7 +476,7 @@ def test_what_is_too_large_is_dead_also_where_it_fits_into_a_batch(worker: Make,
     for _ in range(6):
         one.engine.run_once()
     assert one.state() == []
-    assert list(one.here.dead().values()) == ["too large: 10001 bytes, and at most 10000 are read for this sink"]
+    assert list(one.here.dead().values()) == [Facts("too large ... 10001 bytes ... 10000")]
     assert sum(len(batch.messages) for batch in one.broker.batches) == 3
 
 

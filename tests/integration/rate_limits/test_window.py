@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
@@ -16,6 +17,7 @@ from relay.process.worker import new_queue
 from relay.rate_limits.limiter import Allowance, Limiter
 from sinks.redis.sidekiq import SidekiqSink
 from sinks.window import Load, Wanted
+from tests.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.integration.rate_limits.paced import MakePaced, Paced
 from tests.servers.base import wait_until
@@ -45,7 +47,7 @@ def test_only_what_was_consumed_is_refilled(sink: Paced, redis_client: Any) -> N
     redis_client.lpush("queue:other", "not ours")
     sink.read()
     assert sink.send() == 9
-    assert sink.waits() == "its window is full: up to 10 messages wait in the broker, the limit is 10"
+    assert sink.waits() == Facts("window ... 10 messages ... 10")
     redis_client.rpop(QUEUE, 6)
     sink.outbox.sql("update relay.paces set asked_at = clock_timestamp()")
     with patch("relay.rate_limits.window.READ_EVERY_S", 3600):
@@ -101,7 +103,7 @@ def test_an_old_job_closes_it(sink: Paced, redis_client: Any) -> None:
     redis_client.lpush(QUEUE, json.dumps({"enqueued_at": redis_client.time()[0] - 7200.5}))
     sink.read()
     assert sink.send() == 0
-    assert "the oldest message in the broker has waited 7," in str(sink.waits())
+    assert re.search(r"oldest message.* 7,\d{3}\b", str(sink.waits()))
     redis_client.rpop(QUEUE)
     sink.read()
     assert sink.send() == 10

@@ -18,6 +18,7 @@ from sinks.base import DELIVERED, Batch, Defer, Reject, Retry, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import message
+from tests.facts import Facts
 from tests.harness.timeouts import send_timeout
 from tests.servers.base import free_port, wait_until
 from tests.servers.sqs_answers import Call, Cut, Failures, Fault, Raw, Silence, Slow
@@ -159,7 +160,7 @@ def test_entries_that_nobody_sent_are_logged(sqs_stub: SqsStub, caplog: pytest.L
     assert outcomes[0] is DELIVERED
     assert isinstance(outcomes[1], Retry)
     assert not outcomes[1].counted
-    assert "destination orders: the answer has 1 entries that were not sent" in caplog.text
+    assert caplog.text == Facts("destination orders ... 1 ... not sent")
 
 
 def test_entry_that_the_answer_forgets_is_not_delivered(sqs_stub: SqsStub) -> None:

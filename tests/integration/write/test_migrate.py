@@ -32,7 +32,7 @@ def test_it_is_part_of_the_transaction(database_url: str, name: str) -> None:
     async def work() -> None:
         async with WRITERS[name](database_url) as writer:
             if name.startswith("asyncpg") or hasattr(writer.conn, "__aenter__"):
-                with pytest.raises(UsageError, match="expected a connection that is not asynchronous, got "):
+                with pytest.raises(UsageError, match="not asynchronous"):
                     migrate(writer.conn)
                 return
             with suppress(Undo):

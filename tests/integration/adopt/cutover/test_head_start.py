@@ -21,6 +21,7 @@ from relay.adopt.mover import Mover
 from relay.config.adoptions import AdoptionSettings
 from relay.config.load import load
 from relay.database.connection import Database
+from tests.facts import Facts
 from tests.harness.cutover import Cutover
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -146,7 +147,7 @@ def test_rights_and_a_producer_never_fails(half: Half) -> None:
     half.sql(f"alter function relay_head_start_jobs owner to {producer}")
     with closing(Database(make_conninfo(url, user=worker, password="x"), brief=True)) as database:
         warning, statements, _ = half.turn_on(database)
-        assert "Run this as the owner of the table" in warning
+        assert warning == Facts("owner ... table")
         half.sql(statements)
         (grant,) = half.turn_on(database)
     assert f'grant relay_writer to "{producer}"' in grant

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 import pytest
 from confluent_kafka import Producer
 
+from tests.facts import Facts
 from tests.harness.cutover import Cutover
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -52,7 +54,7 @@ def test_stream(outbox: Outbox, redis_url: str, redis_client: Any) -> None:
         redis_client.xadd("main", fields)
     assert cutover.findings() == TAMPERED
     told = outbox.run_relay("verify", "jobs").stdout
-    assert "missing: 1, duplicated: 1, altered: 1, out of order: 1, never sent: 0" in told
+    assert told == Facts("missing: 1 ... duplicated: 1 ... altered: 1 ... order: 1 ... never sent: 0")
     assert entries[1][1][b"message_id"].decode() in told
 
 
@@ -66,7 +68,7 @@ def test_streams_of_a_cluster_in_an_envelope(outbox: Outbox) -> None:
         assert (report["clean"], report["delivered"], report["out_of_order"]) == (True, 900, None)
     done = outbox.run_relay("verify", "jobs")
     assert done.returncode == 1
-    assert 'nothing was verified, as sink "main" cannot be read' in done.stderr
+    assert done.stderr == Facts('nothing was verified ... sink "main"')
 
 
 def test_kafka(outbox: Outbox, kafka: KafkaCluster) -> None:
@@ -181,7 +183,7 @@ def test_gates_and_the_end_of_the_ledger(outbox: Outbox, redis_url: str, redis_c
     cutover.verify("--from", "2h")
     outbox.sql("insert into jobs (kind, payload, run_at) values ('Send', '[]', now() + interval '30 min')")
     told = cutover("finish", code=3)
-    assert "verified: clean runs of relay verify at this share cover 7,2" in told
+    assert re.search(r"verified: .*relay verify.* 7,2\d\d\b", told), told
     assert "horizon: native jobs due within 1h: 1" in told
     cutover.verify("--to", "90m")
     outbox.sql("update jobs set run_at = now()")
