@@ -20,10 +20,13 @@ RUN python3 -m venv --without-pip /opt/relay
 WORKDIR /src
 COPY pyproject.toml VERSION README.md CHANGELOG.md LICENSE ./
 COPY release/version.py release/
+COPY constraints/image.txt constraints/
 COPY relay relay
 COPY sinks sinks
 COPY sql sql
 COPY docs docs
+# As a variable, the pins also apply to the packages that build ours.
+ENV PIP_CONSTRAINT=/src/constraints/image.txt
 RUN ${CA_CERTIFICATE:+env PIP_CERT=/etc/ssl/certs/ca-certificates.crt} \
     pip --python /opt/relay/bin/python install --quiet --no-cache-dir --disable-pip-version-check \
       '.[redis,kafka,rabbitmq,nats,sqs,sns,bullmq,http,delayed-job,dashboard,otel,schema-registry,aws-iam]'

@@ -15,6 +15,11 @@ COPIES: Final = (
 """For each copy, its file and the start of its line."""
 
 
+def semver(version: str) -> str:
+    """Return a version as Helm wants it: SemVer spells a development version with a hyphen."""
+    return version.replace(".dev", "-dev.")
+
+
 def write_version(root: Path, version: str) -> None:
     """Write a version into `VERSION` and into every copy.
 
@@ -23,8 +28,7 @@ def write_version(root: Path, version: str) -> None:
     """
     (root / "VERSION").write_text(f"{version}\n", encoding="utf-8")
     for name, start in COPIES:
-        # Helm wants SemVer, which spells a development version with a hyphen.
-        spelled = version.replace(".dev", "-dev.") if start == "version: " else version
+        spelled = semver(version) if start == "version: " else version
         text, found = re.subn(rf"(?m)^{re.escape(start)}[\w.-]+", start + spelled, (root / name).read_text("utf-8"))
         if found != 1:
             raise LookupError(f"{name}: expected one line that starts with {start!r}, got {found}")

@@ -8,8 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.installations import ROOT, Installation, build_wheel, copy_checkout, make_repository
+from release.version import next_patch, released
+from tests.compat.releases import COMMITS
+from tests.harness.installations import (
+    ROOT,
+    UV,
+    Installation,
+    build_wheel,
+    commit_all,
+    copy_checkout,
+    git_url,
+    make_repository,
+)
 from tests.redis_sinks import entries
+from tests.servers.packages import run_quietly
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -79,8 +91,13 @@ def test_a_wheel_delivers_once_its_errors_are_followed(installer, tmp_path, app,
 
 
 @every_installer
-def test_a_git_url_delivers_and_takes_a_further_extra(installer, tmp_path, app, deliver):
-    installation = installed(tmp_path, installer, FROM_GIT, cwd=app, REPO_URL=make_repository(tmp_path / "repository"))
+def test_a_git_url_replaces_an_earlier_release_delivers_and_takes_a_further_extra(installer, tmp_path, app, deliver):
+    installation = installed(tmp_path, installer, FROM_GIT, cwd=app, REPO_URL=f"{git_url(ROOT)}@{COMMITS[25]}")
+    assert installation.run("relay", ["--version"]).stdout == "relay 0.1.0\n"
+    again = FROM_GIT if installer == "pip" else f"uv {FROM_GIT}"
+    installation.shell(again, cwd=app, REPO_URL=make_repository(tmp_path / "repository"))
+    assert installation.run("relay", ["--version"]).stdout == f"relay {released()}\n"
+    installation.python("-c", "import relay.database.concurrent")
     deliver(installation)
     (app / "relay.toml").write_text('sinks.x.type = "memory"\nadopt.jobs = { library = "delayed_job", sink = "x" }\n')
     follow_advice(installation, ["config", "check"], "delayed-job", cwd=app, RELAY_DATABASE_URL="postgresql:///app")
@@ -93,3 +110,28 @@ def test_a_checkout_delivers_and_the_demo_names_its_extra(tmp_path, app, deliver
     deliver(installation)
     follow_advice(installation, ["demo"], "demo", cwd=app)
     installation.python("-c", "import relay.demo.scenario, moto.server")
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("source", ["checkout", "git", "wheel", "sdist"])
+@pytest.mark.parametrize("installer", ["uv", "pip"])
+def test_the_next_commit_replaces_the_installed_one(installer, source, tmp_path, app):
+    checkout = tmp_path / "checkout"
+    url = make_repository(checkout)
+    installation = Installation(tmp_path / "venv", pip=installer == "pip")
+
+    def install(folder):
+        wanted = {"checkout": checkout, "git": f"outbox-relay @ git+{url}"}.get(source)
+        if wanted is None:
+            run_quietly(UV, "build", f"--{source}", "--out-dir", folder, checkout)
+            [wanted] = folder.glob("outbox_relay-*")
+        command = f"pip install {shlex.quote(str(wanted))}"
+        installation.shell(command if installer == "pip" else f"uv {command}", cwd=app)
+        shown = "import importlib.metadata as m, relay; print(m.version('outbox-relay'), 'NEW' in dir(relay))"
+        return installation.python("-c", shown).stdout.split()
+
+    assert install(tmp_path / "first") == [released(), "False"]
+    with (checkout / "relay" / "__init__.py").open("a") as file:
+        file.write("NEW = True\n")
+    commit_all(checkout)
+    assert install(tmp_path / "second") == [f"{next_patch(released())}.dev1", "True"]

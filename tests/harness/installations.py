@@ -35,6 +35,7 @@ def copy_checkout(folder: Path) -> Path:
     for name in [
         "pyproject.toml",
         "Makefile",
+        "constraints",
         *PYPROJECT["tool"]["hatch"]["build"]["targets"]["sdist"]["only-include"],
     ]:
         (folder / name).parent.mkdir(exist_ok=True)
@@ -50,9 +51,18 @@ def make_repository(folder: Path) -> str:
     if not shutil.which("git"):
         apt_install("git")
     copy_checkout(folder)
+    commit_all(folder)
+    return git_url(folder)
+
+
+def commit_all(folder: Path) -> None:
+    """Commit all that a folder has. It becomes a repository if it is none."""
     author = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     for command in (["init"], ["add", "."], [*author, "commit", "-m", "The working tree"]):
         run_quietly("git", "-C", folder, *command, GIT_CONFIG_GLOBAL=os.devnull)
+
+
+def git_url(folder: Path) -> str:
     return folder.as_uri().replace("file://", "file://localhost", 1)
 
 

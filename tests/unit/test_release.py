@@ -1,0 +1,100 @@
+"""Versions: each commit has its own, the tip is a release, and every file that repeats one agrees. Also the pins."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+from release.bump import bump, heading
+from release.copies import COPIES, write_version
+from release.version import ROOT, current, released
+from tests.harness.installations import EXTRAS, PYPROJECT, commit_all, git_url
+from tests.servers.packages import run_quietly
+
+FILES = sorted({"VERSION", *(name for name, _ in COPIES)})
+
+
+def test_the_tip_is_a_release():
+    """An archive, a shallow clone, the gem, the chart and the image have no history from which to count."""
+    assert current() == released(), "shipped files have changed: describe that in CHANGELOG.md, and run `make release`"
+
+
+def test_the_changelog_begins_with_this_release_and_its_schema():
+    headings = re.findall(r"^## .*", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
+    assert headings[0] == heading(ROOT, released()), "run `make release`"
+
+
+@pytest.fixture
+def tree(tmp_path) -> Path:
+    """A folder with the files that a release changes."""
+    for name in [*FILES, "sql/migrations/0001_trunk.sql"]:
+        (tmp_path / "tree" / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / "tree" / name)
+    (tmp_path / "tree" / "CHANGELOG.md").write_text("# Changelog\n\n## Unreleased\n\n- A fix.\n")
+    return tmp_path / "tree"
+
+
+def test_the_gem_the_chart_and_the_image_have_the_version_of_the_package(tree):
+    write_version(tree, released())
+    assert [name for name in FILES if (tree / name).read_text() != (ROOT / name).read_text()] == []
+
+
+def test_a_release_writes_its_version_everywhere(tree):
+    write_version(tree, "1.9.3")
+    assert bump(tree, "1.10.0") == "1.10.0"
+    texts = "".join((tree / name).read_text() for name in FILES)
+    assert (texts.count("1.10.0"), texts.count("1.9.3")) == (len(COPIES) + 1, 0)
+    assert "\n## 1.10.0 (schema 1)\n" in (tree / "CHANGELOG.md").read_text()
+    with pytest.raises(ValueError, match="Unreleased"):
+        bump(tree)
+
+
+@pytest.mark.parametrize("version", ["1.9.3", "1.9.2", "0.99.0", "2.0", "v2.0.0", "2.0.0rc1", "2.01.0"])
+def test_a_version_must_be_three_numbers_and_higher(tree, version):
+    write_version(tree, "1.9.3")
+    with pytest.raises(ValueError, match=r"1\.9\.4"):
+        bump(tree, version)
+    assert released(tree) == "1.9.3"
+
+
+def test_commits_have_ordered_versions_without_tags(tree, tmp_path):
+    def commit(name):
+        (tree / name).parent.mkdir(exist_ok=True)
+        (tree / name).write_text("changed")
+        commit_all(tree)
+        return current(tree)
+
+    write_version(tree, "1.4.0")
+    assert current(tree) == "1.4.0"
+    versions = [commit(name) for name in ("relay/a.py", "tests/a.py", "sql/a.sql", "docs/a.md", "tests/b.py")]
+    assert versions == ["1.4.0", "1.4.0", "1.4.1.dev1", "1.4.1.dev2", "1.4.1.dev2"]
+    assert bump(tree) == current(tree) == commit("relay/b.py") == "1.4.1"
+    run_quietly("git", "clone", "--depth=1", git_url(tree), tmp_path / "shallow")
+    assert current(tmp_path / "shallow") == "1.4.1"
+    versions += ["1.4.1", commit("relay/c.py")]
+    assert sorted(versions, key=Version) == versions
+
+
+def test_a_copy_in_another_repository_does_not_count_its_commits(tree):
+    for name in ("one", "two"):
+        (tree / name).touch()
+        commit_all(tree.parent)
+    assert current(tree) == released()
+
+
+@pytest.mark.parametrize("name", ["dev", "image"])
+def test_the_constraints_pin_what_is_installed_and_name_no_index(name):
+    lines = [line for line in (ROOT / "constraints" / f"{name}.txt").read_text().splitlines() if line[0] != "#"]
+    assert all(re.fullmatch(r"[\w.-]+==[\w.]+( ; [^/]+)?", line) for line in lines)
+    pins = [(pin.name, next(iter(pin.specifier)).version) for pin in map(Requirement, lines)]
+    wanted = [line for extra, lines in EXTRAS.items() if name == "dev" or extra != "demo" for line in lines]
+    wanted += PYPROJECT["build-system"]["requires"] + (PYPROJECT["dependency-groups"]["dev"] if name == "dev" else [])
+    for one in map(Requirement, wanted):
+        pinned = [version for package, version in pins if package == canonicalize_name(one.name)]
+        assert one.name == "outbox-relay" or any(version in one.specifier for version in pinned), (
+            f"{one} has no pin: run `make constraints`"
+        )
