@@ -17,6 +17,7 @@ from uuid import uuid4
 
 import pytest
 
+from release.version import ROOT, released
 from tests.harness.outbox import Outbox
 from tests.servers.base import free_port, wait_until
 from tests.servers.docker import BUILD_S, Engine
@@ -69,6 +70,12 @@ def test_size_and_contents(docker: Engine, relay_image: str, relay_base: str) ->
     assert size - base < OURS_MB * 1e6
     config: dict[str, Any] = json.loads(docker("image", "inspect", "-f", "{{json .Config}}", relay_image))
     assert config["User"] == "10001:10001"
+    assert config["Labels"]["org.opencontainers.image.version"] == released()
+    assert docker("run", "--rm", "--network", "none", relay_image, "--version") == f"relay {released()}"
+    listed = "import importlib.metadata as m; print(*(f'{d.name}=={d.version}' for d in m.distributions()))"
+    installed = docker("run", "--rm", "--network", "none", relay_image, "python", "-c", listed).split()
+    pins = (ROOT / "constraints" / "image.txt").read_text().split()
+    assert {one.lower().replace("_", "-") for one in installed} - set(pins) == {f"outbox-relay=={released()}"}
     assert config["Healthcheck"]["Test"][0] == "CMD"
     tools = "for tool in gcc cc make pip pip3 git curl wget; do command -v $tool; done; true"
     assert docker("run", "--rm", "--network", "none", relay_image, "sh", "-c", tools) == ""
