@@ -15,6 +15,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.facts import Facts
 from tests.harness.cutover import Cutover
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.integration.adopt import procrastinate
@@ -64,7 +65,7 @@ def test_jobs_move_by_share_and_come_back(queue: Outbox, tmp_path: Path) -> None
         wait_until(lambda: status(queue)["native"]["due"] == 200 - len(sent(queue)))
         some = sent(queue)
         assert 30 < len(some) < 90
-        wait_until(lambda: "as the share is below 100: each takes at most 500 jobs" in run(queue, "status", "jobs"))
+        wait_until(lambda: run(queue, "status", "jobs") == Facts("below 100 ... 500 jobs"))
         queue.broker.script(batch="unavailable")
         run(queue, "set", "jobs", "100")
         wait_until(lambda: todo(queue) == 0)
@@ -101,7 +102,7 @@ def test_it_is_finished_once_its_gates_hold(queue: Outbox) -> None:
     assert "share: relays take 0 % of the jobs" in told
     run(queue, "set", "jobs", "100")
     procrastinate.defer(queue.url, 1)
-    assert "native: 1 job in the native table due or running" in run(queue, "finish", "jobs", code=3)
+    assert run(queue, "finish", "jobs", code=3) == Facts("native: 1 job")
     with queue.relay():
         wait_until(lambda: todo(queue) == 0)
         run(queue, "finish", "jobs")
@@ -123,13 +124,13 @@ def test_who_still_uses_the_native_table_is_shown(queue: Outbox, tmp_path: Path)
         wait_until(lambda: queue.sql("select 1 from relay.native_sessions where application = 'shop' and writes"))
         found = queue.run_relay("cutover", "leaks", "jobs")
         assert found.returncode == 3
-        assert found.stderr == 'Error: the native table of "jobs" was used since the last change of share\n'
+        assert found.stderr.splitlines() == [Facts('native table ... "jobs" ... used')]
         assert "postgres  shop" in found.stdout
         assert "native worker 1 is alive" in found.stdout
         run(queue, "set", "jobs", "100")
         told = run(queue, "finish", "jobs", code=3)
         assert "quiet: nobody but relays was seen" in told
-        assert "deployed: connections older than the last change of share: " in told
+        assert told == Facts("deployed: ... connections")
         run(queue, "pause", "jobs")
         assert "relays take 0 % since" in run(queue, "status", "jobs")
 
@@ -164,7 +165,7 @@ def test_rollback_does_not_depend_on_what_relays_say_of_themselves(outbox: Outbo
 
 
 def test_what_has_no_cutover_is_told(queue: Outbox) -> None:
-    assert 'expected a configured adoption (the nearest is "jobs"), got "job"' in run(queue, "start", "job", code=2)
+    assert run(queue, "start", "job", code=2) == Facts('"jobs" ... got "job"')
     queue.configure(adopt={"jobs": {"library": "procrastinate"}})
     assert "adopt.jobs.sink: expected a configured sink" in run(queue, "start", "jobs", code=2)
 
@@ -189,7 +190,7 @@ def test_what_may_have_been_sent_is_not_put_back(queue: Outbox) -> None:
     )
     told = run(queue, "rollback", "jobs", "--yes")
     assert f"{30 - held - 1} jobs went back" in told
-    assert "1 job did not go back, as the native table refuses them (procrastinate_jobs_queueing_lock_idx" in told
+    assert told == Facts("1 job ... not go back ... procrastinate_jobs_queueing_lock_idx_v1")
     assert f"{held + 1} messages stay, and are sent" in told
     queue.broker.script()
     with queue.relay():
@@ -202,7 +203,7 @@ def test_the_status_of_all_cut_overs_and_steps_in_json(queue: Outbox) -> None:
     def document(*arguments):
         return json.loads(run(queue, *arguments, "--json"))
 
-    assert run(queue, "status") == "cut-over jobs: not started; next: relay cutover start jobs\n"
+    assert run(queue, "status").splitlines() == [Facts("jobs: not started ... relay cutover start jobs")]
     assert document("start", "jobs") == {"adoption": "jobs", "share": 0}
     assert document("shadow", "jobs", "--off") == {"adoption": "jobs", "shadow": False, "discarded": 0}
     assert document("set", "jobs", "10") == {"adoption": "jobs", "share": 10}

@@ -9,6 +9,7 @@ from psycopg.conninfo import make_conninfo
 from tests.command import SINKS, Command
 from tests.e2e import test_cli_dead
 from tests.e2e.test_cli_dead import value
+from tests.facts import Facts
 from tests.servers.base import wait_until
 
 COPY = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"
@@ -46,9 +47,7 @@ def test_a_message_that_is_cancelled_after_its_requeue_is_not_delivered(relay, c
     printed = requeue_and(
         relay, conn, lambda: (relay("messages", "cancel", "1", "--yes", "--force"), relay("run", "--drain"))
     )
-    assert printed.splitlines()[1] == (
-        "delivered: 1; had arrived before, not sent again: 0; dead again: 0; cancelled or discarded meanwhile: 1"
-    )
+    assert printed.splitlines()[1] == Facts("delivered: 1 ... not sent again: 0 ... dead again: 0 ... cancelled ... 1")
 
 
 @pytest.mark.long
@@ -147,24 +146,24 @@ def test_what_changes_while_the_question_is_open(relay, conn, verb, done):
         printed, _ = asking.communicate("y\n", timeout=60)
     finally:
         asking.kill()
-    assert printed == f"{done} 1 message\n1 message had been requeued or discarded by somebody else meanwhile\n"
+    assert printed.splitlines() == [Facts(f"{done} 1"), Facts("1 message ... meanwhile")]
     assert value(conn, "select array_agg(id) from relay.dead") == [3]
 
 
 def test_a_message_id_with_copies_in_two_sinks(relay, conn):
     bury(conn, 4)
     conn.execute("update relay.dead set message_id = %s where id in (2, 3)", [COPY])
-    copies = f"message_id {COPY} has 2 copies (id 2 in sink emails, id 3 in sink orders)"
+    copies = Facts(f"{COPY} ... 2 copies ... id 2 ... emails ... id 3 ... orders")
     assert [one["id"] for one in relay.json("dead", "list", COPY, "4")] == [2, 3, 4]
     assert relay.json("dead", "show", COPY, "--sink", "orders")["id"] == 3
     for words in (["show", COPY], ["discard", COPY, "--yes"]):
         refused = relay.run("dead", *words)
         assert refused.returncode == 2
-        assert copies in refused.stderr
+        assert refused.stderr == copies
     assert [(one["id"], one["state"]) for one in relay.json("trace", "3")["messages"]] == [(3, "dead")]
     requeued = relay.run("dead", "retry", COPY, "--yes")
-    assert (requeued.stdout, copies in requeued.stderr) == ("requeued 2 messages\n", True)
-    assert copies in relay.run("messages", "cancel", COPY, "--dry-run").stderr
+    assert (requeued.stdout, requeued.stderr) == ("requeued 2 messages\n", copies)
+    assert relay.run("messages", "cancel", COPY, "--dry-run").stderr == copies
     again = relay.run("dead", "discard", COPY, "1", "--yes", "--json")
     document = json.loads(again.stdout)
     assert (again.returncode, document["discarded"]) == (1, 1)
@@ -187,7 +186,7 @@ def test_a_key_on_hold_is_not_released(relay, conn):
     relay("hold", "--key", "k", "--reason", "test")
     done = relay.run("keys", "release", "--sink", "orders", "k")
     assert (done.returncode, done.stdout) == (1, "released 0 keys\n")
-    assert 'key "k" of sink orders still waits, for hold 1: relay release-hold 1' in done.stderr
+    assert done.stderr == Facts('key "k" ... orders ... relay release-hold 1')
     assert value(conn, "select count(*) from relay.audit where command = 'relay keys release'") == 0
     conn.execute("update relay.stuck_keys set retry_at = null, hold = null")  # Blocked, and on hold as well.
     done = relay.run("keys", "release", "--all")

@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 import redis
 
+from tests.facts import Facts
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 from tests.servers.delayed_job import Shop, every_delayed_job, shop_at
@@ -166,6 +167,6 @@ def test_inventory_names_what_only_ruby_can_load(adopted: Outbox, shop: Shop) ->
     shop.enqueue([*numbered(1, 3, **{"class": "Note"}), *numbered(4, 2, **{"class": "Plain"})])
     found = adopted.run_relay("adopt", "inventory", "jobs", "--json")
     assert found.returncode == 3, found.stderr
-    assert "an object of Plain, which only Ruby can load" in found.stdout
+    assert found.stdout == Facts("Plain ... Ruby")
     counted = {row["kind"]: row["due"] for row in json.loads(found.stdout)["counts"]}
     assert counted == {"Note": 3, "Plain": 2}

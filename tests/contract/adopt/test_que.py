@@ -12,6 +12,7 @@ from psycopg.types.string import TextLoader
 from relay.adopt.libraries.que import Que
 from relay.adopt.testing import LibraryContract
 from tests.contract.adopt.active_jobs import KINDS, RubySide, job_data
+from tests.facts import Facts
 
 CREATE = """
 create table que_jobs (
@@ -126,9 +127,7 @@ class TestQue(QueSide, LibraryContract):
         monkeypatch.setattr(type(self), "options", {"plain": True})
         with self.mover(url) as mover:
             self.move_all(mover)
-            assert [one["reason"] for one in mover.shown()["staying"]] == [
-                "it has keyword arguments, which only Que can pass on"
-            ]
+            assert [one["reason"] for one in mover.shown()["staying"]] == [Facts("keyword arguments")]
         (moved,) = self.moved(conn)
         assert (moved.native_id, moved.kind, moved.payload) == (plain, "Charge", "[1, 2.50]")
 

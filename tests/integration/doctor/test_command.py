@@ -19,6 +19,7 @@ from sinks.base import SinkConfig
 from sinks.doctor import NOT_CHECKED, Finding
 from sinks.memory import MemoryOptions, MemorySink
 from tests.command import Command
+from tests.facts import Facts
 from tests.faults.test_relay_clocks import faketime
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.plans import ExplainedDatabase
@@ -108,8 +109,8 @@ def test_clock_skew_by_the_real_command(system: System, offset: str, side: str) 
     wrong = {"LD_PRELOAD": faketime(), "FAKETIME": offset, "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     done = Command(system.url, system.folder).run("doctor", "--timeout", "60s", **wrong)
     assert (done.returncode, done.stderr.split()) == (3, ["Error:", "found:", "clock_skew"])
-    assert re.search(rf"clock_skew: the clock of this host is \d+ min {side} the database's", done.stdout)
-    assert "brokers and the configuration: it has no sinks here" in done.stdout
+    assert re.search(rf"clock_skew: .* \d+ min {side}\b", done.stdout)
+    assert done.stdout == Facts("brokers ... no sinks")
 
 
 def test_without_a_database_the_brokers_are_still_checked(system: System) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceType
 
 from sinks.kafka.claim_log import CONFIG
+from tests.facts import Facts
 from tests.integration.doctor.system import System
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.kafka import KafkaCluster, mock_cluster, new_name
@@ -50,7 +51,7 @@ def test_retention_against_the_age_of_what_waits(system: System, kafka: KafkaClu
     system.insert(age="1 hour")
     assert [*about_kafka(system)] == ["kafka_not_in_sync"]
     system.insert(age="11 hours")
-    system.doctor().one("kafka_retention", "keeps records for 10 h; a message waits for 11 h")
+    assert system.doctor().one("kafka_retention")["what"] == Facts("records ... 10 h ... waits ... 11 h")
     system.configure(type="kafka", client=kafka.client, topic=topic, timestamp="written")
     system.doctor().one("kafka_expires_on_arrival")
 

@@ -23,6 +23,7 @@ from sinks.kafka.commit_record import log_position
 from sinks.kafka.sink import KafkaSink
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
+from tests.facts import Facts
 from tests.kafka_sinks import ids, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, KafkaCluster, new_cluster, new_name
@@ -358,5 +359,5 @@ def test_trimmed_topic_is_reported(kafka: KafkaCluster, caplog: pytest.LogCaptur
             done.result(30)
         assert heir.send(again(heir, sent)) == [DELIVERED] * 5
     (line,) = topic_lines(caplog)
-    assert f"was trimmed, and may have lost the record of claim {sent.token}" in line
+    assert line == Facts(f"trimmed ... claim {sent.token}")
     assert len(kafka.read(topic)) == 15

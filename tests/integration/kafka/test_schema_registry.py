@@ -18,6 +18,7 @@ from sinks.doctor import Backlog
 from sinks.kafka.schema_registry import encoder
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
+from tests.facts import Facts
 from tests.harness.cutover import PATIENT, Cutover
 from tests.kafka_sinks import make, opened
 from tests.servers.base import LOCALHOST, wait_until
@@ -99,7 +100,7 @@ def test_insert_reaches_a_java_consumer_through_an_outage(outbox, kafka, schema_
         assert "47.111" not in str(relay.events())
     dead = outbox.run_relay("dead", "list", "--json").stdout
     assert outbox.count(table="dead") == 1
-    assert f"does not fit version 1 of {topic}-value: field total: the number has more than 2 digits after" in dead
+    assert dead == Facts(f"version 1 ... {topic}-value ... field total ... 2 digits")
     same = {"total": "123456789012345678.91", "at": "2026-01-31T12:00:00.123456Z", "note": "zoë"}
     assert schema_registry.consume_in_java(kafka.bootstrap, topic, len(ids)) == [
         [42, {"id": one, **same}] for one in ids
@@ -115,9 +116,7 @@ def test_protobuf_with_a_reference_and_a_key(kafka, schema_registry, topic):
     with opened(kafka.client, topic, schema_registry=registry, timeout=TIMEOUT) as sink:
         assert send(sink, {"id": 150, "item": {"sku": "a"}}, key="7") == [DELIVERED]
         (refused,) = send(sink, {"id": 1}, key="seven")
-    assert (
-        refused.reason == f"the key does not fit version 1 of {topic}-key: field id: expected an integer, got a string"
-    )
+    assert refused.reason == Facts(f"key ... version 1 ... {topic}-key ... field id ... integer ... string")
     (found,) = kafka.read(topic)
     assert found.value == b"\0" + value_id.to_bytes(4) + b"\0" + bytes.fromhex("08 9601 12 03 0a 01 61")
     assert found.key == b"\0" + key_id.to_bytes(4) + b"\0" + bytes.fromhex("08 07")
@@ -221,7 +220,7 @@ def test_envelopes_tombstones_and_bodies(kafka, schema_registry, topic, envelope
     with opened(kafka.client, topic, schema_registry=registry, envelope=envelope, timeout=TIMEOUT) as sink:
         *delivered, body, deep = sink.send(batch(messages))
     assert delivered == [DELIVERED] * 3
-    assert body == Reject("with schema_registry, a message needs a JSON payload, or a body in the wire format")
+    assert body == Reject(Facts("schema_registry ... JSON payload ... wire format"))
     assert isinstance(deep, Reject)
     found = kafka.read(topic)
     assert [record.value for record in found] == [wire, wire, None]

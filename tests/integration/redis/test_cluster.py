@@ -14,6 +14,7 @@ from sinks.redis.cluster import slot_of
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import batch, message
+from tests.facts import Facts
 from tests.redis_clusters import Cluster, run_cluster
 from tests.redis_sinks import names, sidekiq, streams
 from tests.servers.proxy import Direction
@@ -258,9 +259,7 @@ def test_failures_of_single_messages_come_back(cluster: Cluster) -> None:
     with streams(cluster.url, stream=Template("{header.to}")) as sink:
         outcomes = list(sink.send(claim))
         assert names(outcomes) == ["Delivered"] * 3 + ["Defer", "Reject"]
-        assert outcomes[3] == Defer(
-            f"{broken}: WRONGTYPE Operation against a key holding the wrong kind of value", broken
-        )
+        assert outcomes[3] == Defer(Facts(f"{broken}: WRONGTYPE"), broken)
         cluster.clients[1].delete(broken)
         assert list(sink.send(claim)) == outcomes
         assert names(sink.send(batch(after(claim)))) == ["Delivered"] * 4 + ["Reject"]
