@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -17,6 +18,12 @@ _OPTIONS: Final[dict[str, Any]] = {"ensure_ascii": False, "allow_nan": False, "s
 
 _LONGEST_NAME: Final = 100
 """The most characters of a field's name that an error shows."""
+
+_LONGEST_PARSED_WHOLE: Final = 2**20
+"""The most characters of a `RawJson` that become Python objects at once. Those need up to 25 times the memory."""
+
+_SPACE: Final = re.compile(r"[ \t\n\r]*")
+_CLOSING: Final = {"[": "]", "{": "}"}
 
 _encode = json.JSONEncoder(**_OPTIONS).encode
 _has_default = False
@@ -72,6 +79,11 @@ class _Pairs(list[tuple[str, Any]]):
     """A JSON object as a list of pairs, which keeps repeated names."""
 
 
+# Integers may have more digits than Python converts, and their values do not matter here.
+_READING: Final[dict[str, Any]] = {"parse_int": lambda _: 0, "object_pairs_hook": _Pairs}
+_DECODER: Final = json.JSONDecoder(**_READING)
+
+
 def _encoded(value: Any, path: str) -> str:
     try:
         text = _encode(value)
@@ -87,19 +99,51 @@ def _encoded(value: Any, path: str) -> str:
 
 def _checked(text: RawJson, path: str) -> str:
     try:
-        # Integers may have more digits than Python converts, and their values do not matter here.
-        value = json.loads(text, parse_int=lambda _: 0, object_pairs_hook=_Pairs)
-    except ValueError as error:
+        if len(text) <= _LONGEST_PARSED_WHOLE:
+            _check(json.loads(text, **_READING), path)
+        else:
+            _check(text, path, _scan)
+    except json.JSONDecodeError as error:
         raise InvalidMessage(f"{path}: expected JSON: {error}") from error
-    _check(value, path)
     return str(text)
 
 
-def _check(value: Any, path: str) -> None:
+def _scan(text: str, keys: list[Any]) -> None:
+    """Do what `_check_below` does, but on JSON text, and with only one string or number in memory at a time."""
+
+    def skip(mark: str, at: int) -> int:
+        if not text.startswith(mark, at):
+            raise json.JSONDecodeError(f"Expecting {mark!r}", text, at)
+        return _SPACE.match(text, at + len(mark)).end()  # type: ignore[union-attr]
+
+    def scan_value(at: int) -> int:
+        closing = _CLOSING.get(text[at : at + 1])
+        if closing is None:
+            value, at = _DECODER.raw_decode(text, at)
+            _check_below(value, keys)
+            return skip("", at)
+        at, index = skip("", at + 1), 0
+        while not text.startswith(closing, at):
+            at = skip(",", at) if index else at
+            keys.append([index])
+            if closing == "}":
+                skip('"', at)
+                keys[-1], at = _DECODER.raw_decode(text, at)
+                check_text(keys[-1], "")
+                at = skip(":", skip("", at))
+            at, index = scan_value(at), index + 1
+            keys.pop()
+        return skip(closing, at)
+
+    if (end := scan_value(skip("", 0))) < len(text):
+        raise json.JSONDecodeError("Extra data", text, end)
+
+
+def _check(value: Any, path: str, walk: Callable[[Any, list[Any]], None] | None = None) -> None:
     """Raise `InvalidMessage` for the first NUL, half surrogate pair, non-finite number or non-JSON type in a value."""
     keys: list[Any] = []
     try:
-        _check_below(value, keys)
+        (walk or _check_below)(value, keys)
     except InvalidMessage as error:
         # The path is built only now: for every item, it would copy the names above that item.
         steps = (f"[{key[0]}]" if isinstance(key, list) else _path_step(key) for key in keys)

@@ -179,3 +179,23 @@ def test_an_application_may_say_how_its_values_are_written() -> None:
     set_json_default(json.JSONEncoder().default)
     with pytest.raises(InvalidMessage, match="payload: expected JSON: Object of type UUID"):
         json_text(value, "payload")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *('{"a" : [1, {"b":[ ]}, {}, "c", -1.5e3, null] }', "[[[1]]] ", "7", '"a"'),
+        *('{"a":[1,{"b":"\\u0000"}]}', '{"a":{"\\ud800":1}}', "[[],[1e400]]", "[NaN]", "[" * 5000),
+        *("[1,]", "[,1]", "[1 2]", "[1}", '{"a":1,}', '{"a"}', '{"a" 1}', "{1:2}", "[1", "{", "", "1 2", "[]]", "[\f]"),
+    ],
+    ids=lambda text: text[:50],
+)
+def test_long_raw_text_is_judged_as_short_text_is(text: str) -> None:
+    def verdict(text: str) -> str:
+        try:
+            assert json_text(RawJson(text), "payload") == text
+        except InvalidMessage as error:
+            return "no JSON" if isinstance(error.__cause__, ValueError) else str(error)
+        return "accepted"
+
+    assert verdict(" " * 2**20 + text) == verdict(text)
