@@ -4,7 +4,7 @@
 -- - Functions, operators and types name pg_catalog, because the search_path is the application's. (unnest of several arrays is
 --   always PostgreSQL's own.)
 -- - A line that ends in the comment "optional" is left out unless a message needs it: a role may lack INSERT on that column.
---   So is a line that ends in "priority". That column is newer, so a role may have all but it.
+--   So is a line that ends in "priority". That column is newer, so a role may have all but it. And so is one that ends in "dedupe".
 
 -- name: transaction_state
 -- For choosing among a session's connections: does this database have the schema, and has this transaction written?
@@ -12,8 +12,10 @@ select exists (select from pg_catalog.pg_namespace where nspname operator(pg_cat
        pg_catalog.pg_current_xact_id_if_assigned() is not null
 
 -- name: insert_message
--- Insert one message with a dedupe_key. Returns its id, or no row for a duplicate. RETURNING names no column, so it needs no SELECT.
-insert into relay.outbox (kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key, sink
+-- Insert one message that has a dedupe_key or a long payload.
+-- Returns its id, or no row for a duplicate. RETURNING names no column, so it needs no SELECT.
+insert into relay.outbox (kind, key, payload, body, headers, message_id, run_at, max_attempts, sink
+                          , dedupe_key  -- dedupe
                           , expires_at, on_duplicate, max_wait  -- optional
                           , priority  -- priority
                           )
@@ -23,7 +25,8 @@ values (%(kind)s::pg_catalog.text, %(key)s::pg_catalog.text, %(payload)s::pg_cat
         coalesce(%(run_at)s::pg_catalog.text::pg_catalog.timestamptz,
                  pg_catalog.clock_timestamp()
                    operator(pg_catalog.+) pg_catalog.make_interval(secs => %(delay)s::pg_catalog.float8)),
-        %(max_attempts)s::pg_catalog.int4, %(dedupe_key)s::pg_catalog.text, %(sink)s::pg_catalog.text
+        %(max_attempts)s::pg_catalog.int4, %(sink)s::pg_catalog.text
+        , %(dedupe_key)s::pg_catalog.text  -- dedupe
         , coalesce(%(expires_at)s::pg_catalog.text::pg_catalog.timestamptz,  -- optional
                    pg_catalog.clock_timestamp()  -- optional
                      operator(pg_catalog.+) pg_catalog.make_interval(secs => %(lifetime)s::pg_catalog.float8))  -- optional

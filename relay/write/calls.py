@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Sequence
 from functools import cache
+from itertools import groupby
 from typing import Any, Final
 from uuid import UUID
 
@@ -17,6 +18,9 @@ from relay.write.messages import Row, batches, columns
 
 BATCH_ROWS: Final = 1_000
 """The largest number of messages in one statement."""
+
+LONGEST_IN_ARRAY: Final = 2**18
+"""The most characters of a payload that is sent in an array. To quote one, psycopg needs up to 100 times its size."""
 
 Ids = list[UUID | None]
 
@@ -38,7 +42,8 @@ def write(
     Raises:
         NoTransaction, UsageError: see `run`.
     """
-    calls = [call for part in batches(rows, BATCH_ROWS) for call in _calls(part)]
+    parts = (part for _, alike in groupby(rows, _is_long) for part in batches(list(alike), BATCH_ROWS))
+    calls = [call for part in parts for call in _calls(part)]
 
     def to_result(results: list[Rows]) -> Any:
         texts = (text for call, found in zip(calls, results, strict=True) for text in _id_texts(call, found))
@@ -48,11 +53,16 @@ def write(
     return to_result(done) if isinstance(done, list) else MustAwait(conn, done, to_result)
 
 
+def _is_long(row: Row) -> bool:
+    return len(row.payload or row.body or "") > LONGEST_IN_ARRAY
+
+
 def _calls(rows: Sequence[Row]) -> Iterator[Call]:
+    in_arrays = not _is_long(rows[0])
     # Only the database knows which rows are duplicates. Without a dedupe_key all ids are known here.
-    if all(row.dedupe_key is None for row in rows):
+    if in_arrays and all(row.dedupe_key is None for row in rows):
         yield Call(_insert("write/insert_messages", rows), columns(rows), returns_rows=False)
-    elif all(row.body is None and not row.has_own_id and row.priority is None for row in rows):
+    elif in_arrays and all(row.body is None and not row.has_own_id and row.priority is None for row in rows):
         yield Call(statement("write/enqueue_messages"), columns(rows), returns_rows=True)
     else:
         # `relay.enqueue` takes no bytes, message_id or priority.
@@ -62,10 +72,12 @@ def _calls(rows: Sequence[Row]) -> Iterator[Call]:
 def _insert(name: str, rows: Sequence[Row]) -> str:
     """Return the SQL of the INSERT statement `name`.
 
-    It names the columns for expiry and `on_duplicate` only if a row has a value for one of them, and so for `priority`.
+    It names the columns for expiry and `on_duplicate` only if a row has a value for one of them, and so for `priority`
+    and `dedupe_key`.
     """
     optional = any(row.expires_at or row.lifetime is not None or row.on_duplicate for row in rows)
     used = {"-- optional": optional, "-- priority": any(row.priority for row in rows)}
+    used["-- dedupe"] = any(row.dedupe_key is not None for row in rows)
     return _without_lines(name, tuple(ending for ending, is_used in used.items() if not is_used))
 
 

@@ -6,7 +6,7 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from relay import enqueue, publish
+from relay import enqueue, publish, publish_many
 
 COLUMNS_OF_SCHEMA_2 = "sink, kind, key, payload, body, headers, message_id, run_at, max_attempts, dedupe_key"
 WRITES = {
@@ -42,3 +42,15 @@ def test_priority_is_named_only_if_it_is_not_normal(relay_database_url, name):
         with pytest.raises(psycopg.errors.InsufficientPrivilege), conn.transaction():
             write(conn, priority="high")
         assert write(conn, expires_at=timedelta(hours=1), priority="normal")
+
+
+def test_a_long_payload_needs_no_further_column_and_keeps_its_place(relay_database_url):
+    role, payloads = f"writer_{uuid4().hex[:12]}", ["a", "b" * 2**20, "c"]
+    columns = COLUMNS_OF_SCHEMA_2.replace(", dedupe_key", "")
+    with psycopg.connect(relay_database_url) as conn, conn.transaction(force_rollback=True):
+        conn.execute(f"create role {role}; grant usage on schema relay to {role}".encode())
+        conn.execute(f"grant insert ({columns}) on relay.outbox to {role}; set role {role}".encode())
+        ids = publish_many(conn, [{"kind": "k", "payload": payload} for payload in payloads])
+        conn.execute("reset role")
+        rows = conn.execute("select message_id, payload from relay.outbox order by id").fetchall()
+        assert rows == list(zip(ids, payloads, strict=True))
