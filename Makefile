@@ -18,6 +18,8 @@ KILLS ?= 200
 JOBS ?= 10000
 SEEDS ?= 20
 SECONDS ?= 60
+HOURS ?= 8
+INPUTS ?= 1000000
 # Most tests wait for servers most of the time. Each process has servers of its own. In the order of their names the long files come first.
 AT_ONCE ?= --numprocesses 4 --dist loadfile --no-loadscope-reorder
 # The slowest tests are printed, and the times of all are kept.
@@ -31,7 +33,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-fast test-long check format docs schema release dist constraints crash drill model bench clean
+.PHONY: help venv demo test test-fast test-long check format docs schema release dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -49,6 +51,8 @@ help:
 	@echo 'make crash KILLS=200   relays killed at random points: counts lost, duplicates, out of order'
 	@echo 'make drill JOBS=10000  a cut-over of every library, beside its workers, with faults and a rollback'
 	@echo 'make model SEEDS=20 SECONDS=60   random worlds, faults and commands: every promise is checked'
+	@echo 'make soak HOURS=8      every sink under random faults: nothing is lost, and nothing grows'
+	@echo 'make fuzz INPUTS=1000000 SECONDS=180   generated input for each parser, up to both limits'
 	@echo 'make bench             every benchmark; results in benchmarks/results'
 
 venv: $(VENV)/installed
@@ -71,6 +75,10 @@ $(VENV)/installed: pyproject.toml VERSION $(PINS) tests/sinks_plugin/pyproject.t
 	$(UV_INSTALL) --no-deps bullmq
 	@touch $@ $(VENV)/demo-installed
 
+$(VENV)/fuzz-installed: $(VENV)/installed
+	$(UV_INSTALL) --group fuzz
+	@touch $@
+
 $(VENV)/demo-installed: pyproject.toml VERSION $(PINS) | $(BIN)/python
 	$(INSTALL) --editable '.[demo]'
 	@touch $@
@@ -90,7 +98,7 @@ test: check
 test-fast: venv
 	$(BIN)/pytest $(AT_ONCE) -m fast
 
-test-long: check
+test-long: check $(VENV)/fuzz-installed
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest $(AT_ONCE) $(DURATIONS) --real-processes
 	$(BIN)/coverage combine --quiet
@@ -125,7 +133,7 @@ dist: | $(BIN)/python
 PIN := $(UV) pip compile pyproject.toml --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command 'make constraints'
 constraints: | $(BIN)/python
 	$(INSTALL) uv
-	echo 'croniter>=5' | $(PIN) --all-extras --group dev --overrides - $(if $(UPGRADE),--upgrade) --output-file $(PINS)
+	echo 'croniter>=5' | $(PIN) --all-extras --group dev --group fuzz --overrides - $(if $(UPGRADE),--upgrade) --output-file $(PINS)
 	cp $(PINS) constraints/image.txt
 	echo hatchling | $(PIN) - $(addprefix --extra=,$(IMAGES_EXTRAS)) --output-file constraints/image.txt
 
@@ -137,6 +145,13 @@ drill: venv
 
 model: venv
 	$(BIN)/python -m tests.model --seeds $(SEEDS) --seconds $(SECONDS)
+
+soak: venv
+	$(BIN)/python -m tests.soak --hours $(HOURS)
+
+fuzz: SECONDS = 180
+fuzz: $(VENV)/fuzz-installed
+	$(BIN)/python -m tests.fuzz --inputs $(INPUTS) --seconds $(SECONDS)
 
 bench: venv
 	$(BIN)/python -m benchmarks

@@ -81,6 +81,11 @@ class Relays:
         if kind is not None:
             sys.stderr.write(self.log()[-4000:])
 
+    @property
+    def pids(self) -> list[int]:
+        """The process of each launch, as it runs now."""
+        return [relay.pid for relay in self._running]
+
     def log(self) -> str:
         """What all of them said."""
         files = {launch.log: None for launch in self.launches}
