@@ -6,11 +6,16 @@ A busy machine makes the time between two tries longer, never shorter: so the te
 from __future__ import annotations
 
 import time
-from contextlib import ExitStack
 from itertools import pairwise
+
+import psycopg
 
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
+from tests.servers.postgres import with_database
+
+AT_START, IDLE_PER_S = 120, 20
+"""The most transactions of a relay's start, and of each idle second: about twice the usual numbers."""
 
 
 def transactions(outbox: Outbox) -> int:
@@ -19,13 +24,6 @@ def transactions(outbox: Outbox) -> int:
         "select xact_commit + xact_rollback from pg_stat_database where datname = current_database()"
     )[0][0]
     return number
-
-
-def transactions_in_a_second(outbox: Outbox) -> float:
-    """How often on average, over a few: statistics are written down once in a while only."""
-    before, began = transactions(outbox), time.monotonic()
-    time.sleep(4)  # how often in a time is the question
-    return (transactions(outbox) - before) / (time.monotonic() - began)
 
 
 def tried(outbox: Outbox, id: int) -> list[float]:
@@ -54,13 +52,23 @@ def test_a_full_batch_of_failures_follows_its_backoff(outbox: Outbox) -> None:
     assert sum(waited) > 15, waited
 
 
-def test_idle_relays_poll_about_once_a_second(outbox: Outbox) -> None:
+def test_an_idle_relay_does_not_spin(outbox: Outbox) -> None:
+    """Its transactions come from timers, so a number of them takes a time that no machine can shorten."""
     outbox.configure()
-    with ExitStack() as stack:
-        for _ in range(4):
-            stack.enter_context(outbox.relay())
-        # Each: a claim, two rounds of maintenance, a probe now and then. It takes seconds until they are that slow.
-        wait_until(lambda: 0.5 < transactions_in_a_second(outbox) / 4 < 10, timeout=60, what="their being so slow")
+    database = outbox.url.rpartition("/")[2]
+    # From another database, so that looking adds no transactions.
+    with psycopg.connect(with_database(outbox.url, "postgres"), autocommit=True) as conn:
+
+        def so_far() -> int:
+            counted = "select xact_commit + xact_rollback from pg_stat_database where datname = %s"
+            return conn.execute(counted, [database]).fetchall()[0][0]
+
+        before, began = so_far(), time.monotonic()
+        with outbox.relay():
+            wait_until(lambda: so_far() - before > AT_START + IDLE_PER_S, timeout=100, interval=0.1)
+            count, seconds = so_far() - before, time.monotonic() - began
+    print(count, seconds)
+    assert count < AT_START + IDLE_PER_S * seconds
 
 
 def test_a_broker_that_holds_everything_is_asked_more_and_more_rarely(outbox: Outbox) -> None:

@@ -6,7 +6,6 @@ and a limit that stays when the flood has ended or that slows down who is woken 
 
 from __future__ import annotations
 
-import statistics
 import threading
 import time
 from collections.abc import Iterator
@@ -24,8 +23,9 @@ from tests.servers.base import wait_until
 
 ONE = "select pg_notify('relay', 'x')"
 MANY = "select count(pg_notify('relay', n::text)) from generate_series(1, 2000) n"
-SECONDS = 4.0
 WORKERS = 4
+AT_START = 100
+"""The most looks of a relay's start, and of the first wake-ups, whose pauses are shorter."""
 
 
 @contextmanager
@@ -61,28 +61,21 @@ def looks(outbox: Outbox) -> int:
     )
 
 
-def looks_in_a_second(outbox: Outbox) -> float:
-    before, began = looks(outbox), time.monotonic()
-    time.sleep(SECONDS)  # how often in a time is the question
-    return (looks(outbox) - before) / (time.monotonic() - began)
-
-
 @pytest.mark.parametrize("text", [ONE, MANY], ids=["one by one", "many in a transaction"])
 @pytest.mark.one_case
-def test_a_flood_costs_a_bounded_number_of_transactions_and_delays_nobody_for_long(outbox: Outbox, text: str) -> None:
+def test_a_flood_costs_a_bounded_number_of_claims_and_hides_no_message(outbox: Outbox, text: str) -> None:
     outbox.configure(workers=WORKERS)
+    outbox.stop_polling()
+    began = time.monotonic()
     with outbox.relay() as relay:
         wait_until(lambda: relay.metric("relay_listener_up") == 1)
         with flood(outbox, text):
-            # Beside them there is what an idle relay does.
-            assert 2 * WORKERS < looks_in_a_second(outbox) < 10 + 1.25 * WORKERS / LONGEST_GAP_S
-            for number in range(9):
-                outbox.insert_timed()
-                wait_until(lambda: len(outbox.broker.deliveries()) > number)  # noqa: B023
-                time.sleep(0.2)  # so that nothing came of many notifications
-        late = [delivery.late for delivery in outbox.broker.deliveries()]
-        # Half of them: how long the others take on a busy machine nobody knows.
-        assert statistics.median(late) < 4 * LONGEST_GAP_S, late
+            wait_until(lambda: looks(outbox) > AT_START + 20 * WORKERS, timeout=90, interval=0.1)
+            # Pauses limit the wake-ups, so a slower machine has fewer of them, and a faster one no more.
+            assert looks(outbox) < AT_START + (10 + WORKERS / LONGEST_GAP_S) * (time.monotonic() - began)
+            for _ in range(5):
+                outbox.insert()
+                outbox.wait_until_empty()
         assert relay.events("notifications_unavailable") == []
 
 

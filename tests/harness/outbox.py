@@ -23,6 +23,12 @@ from tests.harness.scripted import ScriptedBroker
 from tests.servers import forked
 from tests.servers.base import LOCALHOST, Server, free_port, run_server, wait_until
 
+NO_POLLING = """
+from relay.process import worker
+worker.SHORTEST_S = worker.LONGEST_S = 3600.0
+from relay.process import listener, registration
+listener.PROBE_INTERVAL_S = registration.RENEW_INTERVAL_S = registration.NOTIFY_FOR_S = 3600.0
+"""
 QUICK: Mapping[str, Any] = {
     "lease": "2s",
     "send_timeout": "1s",
@@ -133,6 +139,12 @@ class Outbox:
         if applied:
             with closing(Database(self.url)) as connection:
                 apply(connection, load(None, self.environment))
+
+    def stop_polling(self) -> None:
+        """Let the relays that start from now on sleep for an hour, unless something wakes them for a reason."""
+        (self.folder / "sleepy").mkdir()
+        (self.folder / "sleepy" / "sitecustomize.py").write_text(NO_POLLING)
+        self.environment["PYTHONPATH"] = os.pathsep.join([str(self.folder / "sleepy"), os.getenv("PYTHONPATH", "")])
 
     def _sink(self, own: Mapping[str, Any]) -> dict[str, Any]:
         scripted = {"type": "scripted", "folder": str(self.broker.folder)} if "type" not in own else {}

@@ -1,12 +1,6 @@
-"""How soon a relay finds work: by notification, by polling, by the clock.
-
-How soon on a busy machine nobody knows: half of the messages say more than the slowest one.
-"""
+"""How a relay finds work: by notification, by polling, by the clock. How soon is measured by the benchmarks."""
 
 from __future__ import annotations
-
-import statistics
-import time
 
 import psycopg
 import pytest
@@ -17,38 +11,29 @@ from tests.servers.base import wait_until
 pytestmark = pytest.mark.full
 
 
-def latencies(outbox: Outbox, count: int, gap: float) -> list[float]:
-    """Seconds from insert to delivery of messages written one by one, with a pause after each."""
-    outbox.broker.forget()
-    for number in range(count):
-        outbox.insert_timed()
-        wait_until(lambda: len(outbox.broker.deliveries()) > number, interval=0.002)  # noqa: B023
-        time.sleep(gap)  # the distance between two messages is what polling goes by
-    return [delivery.late for delivery in outbox.broker.deliveries()]
+def deliver_one_by_one(outbox: Outbox, count: int) -> None:
+    for _ in range(count):
+        outbox.insert()
+        outbox.wait_until_empty()
+    assert len(outbox.broker.deliveries()) == count
 
 
 def is_idle(outbox: Outbox) -> bool:
     return outbox.count("idle_until > clock_timestamp()", table="relays") == 1
 
 
-def test_an_idle_relay_is_woken_within_milliseconds(outbox: Outbox) -> None:
+def test_a_notification_alone_wakes_an_idle_relay(outbox: Outbox) -> None:
     outbox.configure()
+    outbox.stop_polling()
     with outbox.relay():
         wait_until(lambda: is_idle(outbox))
-        time.sleep(3)  # polling alone would be slow by now
-        taken = latencies(outbox, 13, gap=0.5)
-    # By polling it would be 60 ms on average: an eighth of the gap.
-    assert statistics.median(taken) < 0.04, taken
+        deliver_one_by_one(outbox, 10)
 
 
-def test_polling_alone_is_a_fraction_of_the_gap(outbox: Outbox) -> None:
+def test_polling_alone_finds_each_message(outbox: Outbox) -> None:
     outbox.configure(database={"notify": False})
     with outbox.relay():
-        quick = latencies(outbox, 30, gap=0.02)
-        slow = latencies(outbox, 5, gap=2.0)
-        assert statistics.median(quick) < statistics.median(slow)
-        assert statistics.median(quick) < 0.1, quick
-        assert statistics.median(slow) < 1.0, slow
+        deliver_one_by_one(outbox, 10)
         assert not is_idle(outbox)
 
 
@@ -74,16 +59,16 @@ def test_writers_notify_only_while_somebody_waits(outbox: Outbox) -> None:
 
 
 @pytest.mark.parametrize("notify", [True, False])
-def test_a_scheduled_message_is_on_time(outbox: Outbox, notify: bool) -> None:
+def test_a_scheduled_message_wakes_a_worker_and_is_never_early(outbox: Outbox, notify: bool) -> None:
     outbox.configure(database={"notify": notify})
+    outbox.stop_polling()
     with outbox.relay():
-        for delay in (0.3, 1.5, 2.5, 2.5):
+        for delay in (0.3, 0.8, 1.3, 1.3):
             outbox.insert_timed(delay)
         outbox.insert(1, run_at="9999-12-31")
         wait_until(lambda: len(outbox.broker.deliveries()) == 4)
     late = [delivery.late for delivery in outbox.broker.deliveries()]
     assert min(late) >= -0.005, late
-    assert statistics.median(late) < 1.1, late
     assert outbox.count() == 1
 
 

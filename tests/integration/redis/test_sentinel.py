@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import statistics
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -158,17 +157,25 @@ def test_nothing_is_sent_while_the_primary_is_being_replaced(group: Sentinel, mo
         assert len(payloads(primary)) == 1
 
 
-def test_silent_sentinel_costs_little(group: Sentinel) -> None:
+def test_a_silent_sentinel_is_not_waited_for_each_time(group: Sentinel, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sentinels, "VIEW_TTL_S", 0.0)
+    monkeypatch.setattr(sentinels, "SILENT_SKIP_S", 3600.0)
+    ask, unanswered = sentinels.SentinelFence._ask_one, []
+
+    def counted(self: Any, connection: Any) -> Any:
+        try:
+            return ask(self, connection)
+        except SinkUnavailable:
+            unanswered.append(connection)
+            raise
+
+    monkeypatch.setattr(sentinels.SentinelFence, "_ask_one", counted)
     group.sentinels[0].server.freeze()
     with streams(group.url) as sink:
-        assert sends(sink, 1)
-        taken = []
         for _ in range(15):
-            began = time.monotonic()
-            assert sends(sink, 2)
-            taken.append(time.monotonic() - began)
+            wait_until(lambda: sends(sink, 2))
     group.sentinels[0].server.thaw()
-    assert statistics.median(taken) < 0.4, "it is not waited for each time"
+    assert unanswered.count(unanswered[0]) < 3
 
 
 @soon_down

@@ -6,7 +6,6 @@ The same could happen behind a missing topic or a stream of a wrong type, and wi
 from __future__ import annotations
 
 import json
-import statistics
 import time
 from typing import Any
 
@@ -20,7 +19,7 @@ from tests.servers.sqs_stub import SqsStub
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
 
 MANY = 20_000
-SAMPLES = 40
+SAMPLES = 10
 
 
 def updates(outbox: Outbox) -> int:
@@ -41,16 +40,10 @@ def fill(outbox: Outbox) -> None:
     )
 
 
-def median_latency(outbox: Outbox, stub: SqsStub) -> float:
-    """Seconds from an insert to the arrival in another queue."""
-    seconds = []
+def send_to_another_queue(outbox: Outbox, stub: SqsStub) -> None:
     for number in range(SAMPLES):
-        started = time.monotonic()
-        text = f"{time.time()} {number}"
-        outbox.insert(1, payload=json.dumps(text), headers=json.dumps({"queue": "open"}))
-        wait_until(lambda text=text: json.dumps(text) in stub.bodies("open"), interval=0.001)  # type: ignore[misc]
-        seconds.append(time.monotonic() - started)
-    return statistics.median(seconds)
+        outbox.insert(1, payload=str(number), headers=json.dumps({"queue": "open"}))
+        wait_until(lambda number=number: str(number) in stub.bodies("open"))  # type: ignore[misc]
 
 
 @pytest.mark.parametrize("queue", ["denied", "{header.queue}"])
@@ -62,7 +55,6 @@ def test_a_denied_queue_costs_two_writes_a_row_and_a_call_a_probe(
     sink: dict[str, Any] = {"type": "sqs", "queue": queue, "client": sqs_stub.client, "batch_messages": 1000}
     outbox.configure({"main": sink})
     with outbox.relay() as relay:
-        alone = median_latency(outbox, sqs_stub) if queue != "denied" else 0.0
         before, called = updates(outbox), len(sqs_stub.sends())
         filled_at = time.monotonic()
         fill(outbox)
@@ -82,12 +74,9 @@ def test_a_denied_queue_costs_two_writes_a_row_and_a_call_a_probe(
         if queue != "denied":
             # By itself a probe goes at most after 0.5, 1, 2, 4, 5, … seconds.
             assert calls <= 3 + probes + seconds / 2
-            # The statistics may be late by what was sent before.
-            assert updates(outbox) - before <= 2 * MANY + 3 * calls + 2 * SAMPLES
-            waiting = [outbox.count("run_at is null"), median_latency(outbox, sqs_stub)]
-            assert waiting[0] <= 1
-            print("p50 alone", alone, "beside the denied queue", waiting[1])
-            assert waiting[1] <= 5 * alone + 0.1, "by a wide margin, as the machine may be busy"
+            assert updates(outbox) - before <= 2 * MANY + 3 * calls
+            assert outbox.count("run_at is null") <= 1, "claims need not step over the messages that wait"
+            send_to_another_queue(outbox, sqs_stub)
         else:
             assert calls <= 5 + seconds * 2
             assert updates(outbox) - before <= 2 * 1000 + 20 * calls

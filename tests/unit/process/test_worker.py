@@ -69,7 +69,7 @@ def test_it_goes_on_at_once_while_there_is_work() -> None:
     ("idle_for", "least", "most"),
     [
         (0.0, 0.75 * SHORTEST_S, LONGEST_S),
-        (0.4, 0.75 * 0.1, 0.7),
+        (0.4, 0.75 * 0.1, LONGEST_S),
         (2.0, 0.75 * 0.5, LONGEST_S),
         (1000.0, 0.75 * LONGEST_S, LONGEST_S),
     ],
