@@ -15,6 +15,9 @@ from sinks.base import SinkUnavailable
 RENEW_S: Final = 240.0
 """Seconds for which credentials are cached, and the lifetime of a token as reported to librdkafka. A token is signed
 for 15 minutes, but stops working with its credentials, which botocore guarantees for only 10."""
+SESSION_NAME: Final = "outbox-relay"
+"""The name of a role's session, unless AWS's settings give one. It is part of the Kafka principal, which must not
+change when a connection authenticates again. botocore's default has the current time in it."""
 
 
 class MskTokens(CredentialProvider):  # type: ignore[misc]
@@ -39,8 +42,7 @@ class MskTokens(CredentialProvider):  # type: ignore[misc]
         with self._lock:
             if time.monotonic() >= self._reload_at:
                 try:
-                    # A new session, because a session reads the credentials file only once.
-                    found = Session().get_credentials()
+                    found = _new_session().get_credentials()
                     self._credentials = found and found.get_frozen_credentials()
                 except Exception as error:  # Each credential provider has its own errors.
                     raise SinkUnavailable(f"AWS credentials cannot be loaded: {error}", unknown=False) from error
@@ -49,3 +51,12 @@ class MskTokens(CredentialProvider):  # type: ignore[misc]
                     raise SinkUnavailable(reason, unknown=False)
                 self._reload_at = time.monotonic() + RENEW_S
             return self._credentials
+
+
+def _new_session() -> Any:
+    """Return a new botocore session, because a session reads the credentials file only once."""
+    session = Session()
+    session.get_scoped_config()  # It raises if the named profile is missing, which the next line would hide.
+    profile = session.full_config["profiles"].setdefault(session.profile or "default", {})
+    profile.setdefault("role_session_name", SESSION_NAME)
+    return session

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl
 
 import pytest
 
@@ -14,6 +16,7 @@ from tests.kafka_sinks import deliver_all, make, opened
 from tests.servers import aws_iam
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.kafka import new_name
+from tests.servers.serving import serving
 
 pytestmark = pytest.mark.full
 
@@ -85,6 +88,76 @@ def test_missing_credentials_are_named(use_key):
     use_key(None)
     with pytest.raises(SinkUnavailable, match="no AWS credentials for aws_iam_region"):
         make({"test.mock.num.brokers": 1}, aws_iam_region=aws_iam.REGION).open()
+
+
+@pytest.fixture
+def session_names(use_key, monkeypatch):
+    """Runs a stand-in for STS, and gives the session names with which roles were assumed there."""
+    names = []
+
+    class Sts(BaseHTTPRequestHandler):
+        def do_POST(self):
+            asked = dict(parse_qsl(self.rfile.read(int(self.headers["Content-Length"])).decode()))
+            names.append(asked["RoleSessionName"])
+            fields = {
+                "AccessKeyId": "a",
+                "SecretAccessKey": "b",
+                "SessionToken": "c",
+                "Expiration": "2100-01-01T00:00Z",
+            }
+            text = "".join(f"<{name}>{value}</{name}>" for name, value in fields.items())
+            for name in ("Credentials", f"{asked['Action']}Result", f"{asked['Action']}Response"):
+                text = f"<{name}>{text}</{name}>"
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+        def log_message(self, *_):
+            pass
+
+    use_key(None)
+    with serving(ThreadingHTTPServer((LOCALHOST, 0), Sts), "sts") as port:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{LOCALHOST}:{port}")
+        monkeypatch.setenv("AWS_DEFAULT_REGION", aws_iam.REGION)
+        yield names
+
+
+ROLE = "arn:aws:iam::123456789012:role/relay"
+WEB_IDENTITY = {"AWS_ROLE_ARN": ROLE, "AWS_WEB_IDENTITY_TOKEN_FILE": "token"}
+ASSUMED = (
+    f"[profile keys]\naws_access_key_id = a\naws_secret_access_key = b\n"
+    f"[profile relay]\nrole_arn = {ROLE}\nsource_profile = keys\n"
+)
+
+
+@pytest.mark.parametrize(
+    ("variables", "config", "name"),
+    [
+        (WEB_IDENTITY, "", "outbox-relay"),
+        (WEB_IDENTITY | {"AWS_ROLE_SESSION_NAME": "mine"}, "", "mine"),
+        ({}, f"[default]\nrole_arn = {ROLE}\nweb_identity_token_file = token\n", "outbox-relay"),
+        ({"AWS_PROFILE": "relay"}, ASSUMED, "outbox-relay"),
+        ({"AWS_PROFILE": "relay"}, ASSUMED + "role_session_name = mine\n", "mine"),
+    ],
+    ids=["web identity", "named web identity", "web identity in a profile", "assumed role", "named assumed role"],
+)
+def test_a_role_keeps_its_session_name(session_names, monkeypatch, tmp_path, variables, config, name):
+    """Kafka refuses a re-authentication under another principal, and MSK's principal ends with this name."""
+    monkeypatch.setattr(msk_iam, "RENEW_S", 0.0)
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "token").write_text("dummy-token")
+    (tmp_path / "aws-config").write_text(config)
+    for variable, value in variables.items():
+        monkeypatch.setenv(variable, value)
+    tokens = msk_iam.MskTokens(aws_iam.REGION)
+    assert all(tokens("")[0] for _ in range(2))
+    assert session_names == [name, name]
+
+
+def test_a_misspelt_profile_is_named(use_key, monkeypatch):
+    monkeypatch.setenv("AWS_PROFILE", "misspelt")
+    with pytest.raises(SinkUnavailable, match="misspelt"):
+        msk_iam.MskTokens(aws_iam.REGION)("")
 
 
 @pytest.mark.long
