@@ -10,6 +10,7 @@ import asyncio
 import json
 import logging
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -31,6 +32,8 @@ PING_INTERVAL_S: Final = 20
 SILENCE_S: Final = 0.5
 """The wait for acknowledgements after which the sink asks whether their subjects have a stream at all."""
 MOST_LOOK_UPS: Final = 100
+FORGETS_REFUSED_IDS: Final = (2, 12)
+"""The first version of NATS in which a full stream does not keep the id of a message that it refuses."""
 
 
 class Refused(Exception):
@@ -57,6 +60,15 @@ class NatsConnection(Connection[Publication]):
         self._awaited: dict[str, tuple[str, Callable[[Msg | None], None]]] = {}
         """By reply subject: the subject that was published to, and what takes the answer, or None for a denial."""
         self._last_error: Exception | None = None
+        self._in_process: dict[str, list[Publication]] = {}
+        """By stream: the messages of the current wave whose id it knows, although it has stored nothing under it."""
+        self._given_up: deque[str] = deque(maxlen=MOST_LOOK_UPS)
+        """The reply subjects of the latest messages that were deferred because a look-up found no stream."""
+        self._trusts_look_ups = True
+        """False once a stream has acknowledged one of those: it is in another domain or account, or mapped."""
+        self.domain = config.options.domain
+        self.api = f"$JS.{self.domain}.API" if self.domain else "$JS.API"
+        """The beginning of the subjects of the JetStream API."""
 
     @property
     def max_payload(self) -> int:
@@ -92,22 +104,15 @@ class NatsConnection(Connection[Publication]):
             # nats-py compares only the body, and the server would close the connection.
             if one.size > limit:
                 transfer.answered(one, Reject(f"{one.size:,} bytes with headers: max_payload allows {limit:,}"))
-        wave = [one for one in wave if one.size <= limit]
-        transfer.publishing(wave)
         try:
-            async for part in in_slices(wave):
-                for one in part:
-                    await self._send(one.destination, one.body, one.headers, partial(self._acknowledged, one, transfer))
-            await self._await_acknowledgements(transfer)
-        except SinkUnavailable as error:
-            unanswered = [one for one in wave if one.position in transfer.in_flight]
-            if errors.MAX_PAYLOAD in error.reason and unanswered:
-                # An account can have a lower limit than the greeting says. If any message is over it, the largest is.
-                largest = max(unanswered, key=lambda one: one.size)
-                transfer.answered(largest, Reject(f"{largest.size:,} bytes with headers: {errors.MAX_PAYLOAD}"))
-            raise
+            await self._publish_once([one for one in wave if one.size <= limit], transfer)
+            version = self._client.connected_server_version
+            if self._in_process and (version.major, version.minor) < FORGETS_REFUSED_IDS:
+                await self._get_past_refused_ids(transfer)
         finally:
-            self._awaited.clear()
+            for one in self._take_in_process():
+                transfer.doubt([one])
+                transfer.answered(one, errors.IN_PROCESS)
 
     async def ping(self) -> bool:
         pong = asyncio.ensure_future(self._client.flush(round(self._config.send_timeout) + 1))
@@ -128,21 +133,7 @@ class NatsConnection(Connection[Publication]):
         Raises:
             Refused: also if no answer has come when `time.monotonic()` is `end`.
         """
-        answers: list[Msg | None] = []
-
-        def answered(answer: Msg | None) -> None:
-            answers.append(answer)
-            self.wake()
-
-        reply = await self._send(subject, json.dumps(content).encode() if content else b"", None, answered)
-        try:
-            if not await self.until(lambda: answers, end):
-                raise Refused(f"no answer from {subject}")
-        finally:
-            self._awaited.pop(reply, None)
-        if answers[0] is None:
-            raise Refused(f"the user may not publish to {subject}", denied=True)
-        found = errors.read_json(answers[0])
+        found = errors.read_json(await self._ask(subject, json.dumps(content).encode() if content else b"", None, end))
         if not found:
             raise Refused(f"nothing responds on {subject}")
         if "error" in found:
@@ -151,6 +142,80 @@ class NatsConnection(Connection[Publication]):
 
     async def close(self) -> None:
         await self._client.close()
+
+    async def _publish_once(self, messages: Sequence[Publication], transfer: Transfer) -> None:
+        """Publish messages. Each gets an outcome, or is added to `_in_process`."""
+        transfer.publishing(messages)
+        try:
+            async for part in in_slices(messages):
+                for one in part:
+                    await self._send(one.destination, one.body, one.headers, partial(self._acknowledged, one, transfer))
+            await self._await_acknowledgements(transfer)
+        except SinkUnavailable as error:
+            unanswered = [one for one in messages if one.position in transfer.in_flight]
+            if errors.MAX_PAYLOAD in error.reason and unanswered:
+                # An account can have a lower limit than the greeting says. If any message is over it, the largest is.
+                largest = max(unanswered, key=lambda one: one.size)
+                transfer.answered(largest, Reject(f"{largest.size:,} bytes with headers: {errors.MAX_PAYLOAD}"))
+            raise
+        finally:
+            self._awaited.clear()
+
+    async def _get_past_refused_ids(self, transfer: Transfer) -> None:
+        """Deliver the messages whose id is in process only because their stream once refused them.
+
+        The leader of a replicated stream notes an id before it stores the message. Before NATS 2.12 it keeps the id
+        even if the stream is full, and answers "in process" until the duplicate window ends. If that is still the
+        answer after the stream has finished all earlier writes, nothing is stored under the id, and the message takes
+        its next spare id. Every relay tries the same ids in the same order, so it finds a copy that another has stored.
+        """
+        while self._in_process and transfer.may_publish() and await self._finish_earlier_writes(transfer):
+            await self._publish_once(self._take_in_process(), transfer)
+            spares = [one.with_next_id() for messages in self._in_process.values() for one in messages]
+            if not transfer.may_publish() or any(one.size > self.max_payload for one in spares):
+                return
+            self._in_process.clear()
+            await self._publish_once(spares, transfer)
+
+    async def _finish_earlier_writes(self, transfer: Transfer) -> bool:
+        """Wait until the streams of `_in_process` have stored or refused all that was sent to them. Return False if one
+        does not answer.
+        """
+        for stream, (first, *_) in list(self._in_process.items()):
+            try:
+                answer = await self._ask(first.destination, first.body, first.barrier_headers(), transfer.answers_end)
+            except Refused:
+                return False
+            if errors.code_of(answer) == errors.WRONG_LAST_ID:
+                continue
+            # A full work queue refuses the barrier at once, as it would the messages.
+            for one in self._in_process.pop(stream):
+                found = errors.read_acknowledgement(answer, one.destination)
+                transfer.doubt([one])
+                transfer.answered(one, found[0] if found and isinstance(found[0], Defer) else errors.IN_PROCESS)
+        return True
+
+    def _take_in_process(self) -> list[Publication]:
+        by_stream, self._in_process = self._in_process, {}
+        return [one for messages in by_stream.values() for one in messages]
+
+    async def _ask(self, subject: str, body: bytes, headers: dict[str, str] | None, end: float | None) -> Msg:
+        """Publish, and return the first answer. Raises `Refused` if that is denied, or none has come by `end`."""
+        answers: list[Msg | None] = []
+
+        def answered(answer: Msg | None) -> None:
+            answers.append(answer)
+            self.wake()
+
+        reply = await self._send(subject, body, headers, answered)
+        try:
+            if not await self.until(lambda: answers, end):
+                raise Refused(f"no answer from {subject}")
+        finally:
+            self._awaited.pop(reply, None)
+        if answers[0] is None:
+            raise Refused(f"the user may not publish to {subject}", denied=True)
+        return answers[0]
 
     async def _send(
         self, subject: str, body: bytes, headers: dict[str, str] | None, answered: Callable[[Msg | None], None]
@@ -172,8 +237,9 @@ class NatsConnection(Connection[Publication]):
         if await self.until(done, min(time.monotonic() + SILENCE_S, transfer.answers_end)):
             return
         # The server reports a missing stream only if nobody else subscribes to the subject, as a monitor may.
-        subjects = list({one.destination: None for one in transfer.in_flight.values()})[:MOST_LOOK_UPS]
-        await asyncio.gather(*(self._defer_if_missing(subject, transfer) for subject in subjects))
+        if self._trusts_look_ups:
+            subjects = list({one.destination: None for one in transfer.in_flight.values()})[:MOST_LOOK_UPS]
+            await asyncio.gather(*(self._defer_if_missing(subject, transfer) for subject in subjects))
         if not await self.until(done, transfer.answers_end):
             await self.ping()
             transfer.defer_unanswered(errors.UNACKNOWLEDGED)
@@ -181,7 +247,8 @@ class NatsConnection(Connection[Publication]):
     async def _defer_if_missing(self, subject: str, transfer: Transfer) -> None:
         end = min(time.monotonic() + SILENCE_S, transfer.answers_end)
         with suppress(Refused):
-            if not (await self.request("$JS.API.STREAM.NAMES", {"subject": subject}, end)).get("streams"):
+            if not (await self.request(f"{self.api}.STREAM.NAMES", {"subject": subject}, end)).get("streams"):
+                self._given_up.extend(reply for reply, (to, _) in self._awaited.items() if to == subject)
                 for one in [one for one in transfer.in_flight.values() if one.destination == subject]:
                     transfer.doubt([one])  # The subject may be mapped to a stream that this account cannot see.
                     transfer.answered(one, Defer(errors.NO_STREAM, subject))
@@ -192,11 +259,20 @@ class NatsConnection(Connection[Publication]):
         if answer is None:
             transfer.answered(one, Defer(errors.DENIED, one.destination))
         elif found := errors.read_acknowledgement(answer, one.destination):
-            transfer.answered(one, *found)
+            if found[0] is errors.IN_PROCESS:
+                del transfer.in_flight[one.position]
+                self._in_process.setdefault(str(errors.read_json(answer).get("stream")), []).append(one)
+            elif one.spare and isinstance(found[0], Reject):
+                # Only the longer id may have made it too large. Its own id is free again after the duplicate window.
+                transfer.answered(one, errors.IN_PROCESS)
+            else:
+                transfer.answered(one, *found)
         if not transfer.in_flight:
             self.wake()
 
     async def _on_answer(self, answer: Msg) -> None:
+        if answer.subject in self._given_up and "stream" in errors.read_json(answer):
+            self._trusts_look_ups = False
         if awaited := self._awaited.get(answer.subject):
             awaited[1](answer)
 

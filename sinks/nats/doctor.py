@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
@@ -25,7 +26,7 @@ MISSING: Final = _kind(
     "nats_stream_missing",
     "problem",
     "The messages for this subject wait in the outbox until a stream stores it.",
-    "Enable JetStream and create the stream, or correct the sink's subject or account.",
+    "Enable JetStream and create the stream, or correct the sink's subject, account or domain.",
 )
 DENIED: Final = _kind(
     "nats_denied",
@@ -79,7 +80,7 @@ async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) ->
             names = await streams_of(connection, subject)
             streams |= dict.fromkeys(names)
             if not names:
-                found.append(MISSING.found(f'no stream has the subject "{subject}"', "nats stream ls"))
+                found.append(await _not_found(connection, subject))
         for name in streams:
             # With several streams, the largest message may be for another one.
             largest_bytes = backlog.largest if len(streams) == 1 else 0
@@ -90,6 +91,15 @@ async def examine(connection: NatsConnection, pattern: str, backlog: Backlog) ->
         else:
             found.append(MISSING.found(f"JetStream is not available: {error}", "nats account info"))
     return found
+
+
+async def _not_found(connection: NatsConnection, subject: str) -> Finding:
+    """Return the finding for a subject that no listed stream has. Where there are domains, another one may have it."""
+    what = f'no stream has the subject "{subject}"'
+    with suppress(Refused):
+        if not connection.domain and (own := (await connection.request("$JS.API.INFO", {})).get("domain")):
+            return NOT_CHECKED.found(f'other JetStream domains: in "{own}" {what}; set the key domain to that of yours')
+    return MISSING.found(what, "nats stream ls")
 
 
 def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> Iterator[Finding]:

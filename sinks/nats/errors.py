@@ -4,6 +4,7 @@
 | --- | --- | --- |
 | a sequence number, also with `duplicate` | stored, now or before | `Delivered` |
 | `duplicate` without a sequence number, 10158 | a cluster is still storing an earlier copy | uncounted `Retry` |
+| the same, before 2.12 | also: a full stream refused an earlier copy | sent again under a spare id |
 | 10054, 10097, 10077 "message too large" | over `max_msg_size`; headers over 64 KiB | `Reject` |
 | any other error, such as 10077, 10002, 10109 | the stream or account is full; it is sealed | `Defer` of the subject |
 | status 503 | no stream has the subject, or it has no leader | `Defer` of the subject |
@@ -12,7 +13,7 @@
 | "Maximum Payload Violation" | over the account's `max_payload` | `Reject` |
 | any other `-ERR`, or the connection ends | a login, the inbox's permission, a shutdown | the sink is unavailable |
 
-Sources: `server/errors.json`, `server/stream.go`, `server/store.go` and `server/client.go` of nats-io/nats-server.
+Sources: `server/errors.json`, `stream.go`, `jetstream_cluster.go`, `store.go` and `client.go` of nats-io/nats-server.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry
 
 NO_RESPONDERS: Final = "503"
 TOO_LARGE: Final = frozenset({10054, 10097})
+WRONG_LAST_ID: Final = 10070
 STORE_FAILED: Final = 10077
 DUPLICATE_IN_PROCESS: Final = 10158
 
@@ -50,6 +52,12 @@ def read_json(answer: Msg) -> Mapping[str, Any]:
     except (ValueError, RecursionError):
         return {}
     return found if isinstance(found, dict) else {}
+
+
+def code_of(answer: Msg) -> object:
+    """Return the `err_code` of an answer; None if it is no error of JetStream."""
+    error = read_json(answer).get("error")
+    return error.get("err_code") if isinstance(error, dict) else None
 
 
 def read_acknowledgement(answer: Msg, subject: str) -> tuple[Outcome, str | None] | None:

@@ -33,6 +33,8 @@ class NatsOptions(BrokerOptions):
     source: Source = None
     credentials_file: str | None = None
     """A `.creds` file with a user's JWT and NKey seed, or a file with only the seed."""
+    domain: str | None = None
+    """The JetStream domain that has the streams, if it is not that of the servers in `url`, as behind a leaf node."""
     inbox_prefix: str = "_INBOX"
     """The beginning of the subjects on which acknowledgements arrive. The user must be allowed to subscribe there."""
     tls_first: bool = False
@@ -42,6 +44,13 @@ class NatsOptions(BrokerOptions):
     def check_location(cls, location: Location) -> None:
         if location.path:
             raise ValueError("a path")
+
+    @field_validator("domain")
+    @classmethod
+    def _check_domain(cls, domain: str | None) -> str | None:
+        if domain is not None and not re.fullmatch(r"[^\s.*>]+", domain):
+            raise ValueError('the name of a JetStream domain, such as "hub", without dots, spaces, * or >')
+        return domain
 
     @field_validator("inbox_prefix")
     @classmethod

@@ -19,6 +19,7 @@ _VALUE: Final = re.compile(r"[!-~](?:[ -~]*[!-~])?")
 """Matches the values that every client library reads back unchanged."""
 _SERVERS: Final = "Nats-"
 """Server 2.9 finds its headers by a text search, even inside another header's name or value."""
+_ID: Final = "Nats-Msg-Id"
 _TO_ENCODE: Final = re.compile(r"[^!#$&-~]")
 
 
@@ -32,6 +33,20 @@ class Publication(NamedTuple):
     headers: dict[str, str]
     size: int
     """The bytes of the body and the headers, as the server counts them for `max_payload`."""
+    spare: int = 0
+    """The number of the spare id in its `Nats-Msg-Id`; 0 if it has its own."""
+
+    def with_next_id(self) -> Publication:
+        """Return the publication under its next spare id: its own id with `#1`, then `#2`, and so on."""
+        now = self.headers[_ID]
+        following = f"{now.removesuffix(f'#{self.spare}') if self.spare else now}#{self.spare + 1}"
+        size = self.size + len(following) - len(now)
+        return self._replace(headers=self.headers | {_ID: following}, size=size, spare=self.spare + 1)
+
+    def barrier_headers(self) -> dict[str, str]:
+        """Return headers with which a stream refuses this message, but only after finishing all earlier writes."""
+        others = {name: text for name, text in self.headers.items() if name != _ID}
+        return others | {"Nats-Expected-Last-Msg-Id": "outbox-relay-barrier"}
 
 
 class PublicationMaker:
@@ -52,7 +67,7 @@ class PublicationMaker:
         # A stream drops a second message with this id whatever its subject, so the id must differ for the copy of
         # another sink, and for a replay.
         replay = replay_of(message)
-        headers = {"Nats-Msg-Id": f"{message_id}:{self._sink}:{replay}" if replay else f"{message_id}:{self._sink}"}
+        headers = {_ID: f"{message_id}:{self._sink}:{replay}" if replay else f"{message_id}:{self._sink}"}
         if self._envelope == "raw":
             headers["message_id"] = message_id
             attributes["kind"] = message.kind

@@ -73,6 +73,8 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
     async def _depth(self, wanted: Wanted, connection: NatsConnection) -> int:
         try:
             streams = {*wanted.queues} or await streams_of(connection, self._maker.subjects.pattern)
+            if not streams:  # They may be elsewhere, and full: a depth of 0 would open the window without a word.
+                raise Refused(f'no stream found for "{self._maker.subjects.pattern}": create it, or set the key domain')
             return sum([await depth_of(connection, stream) for stream in streams])
         except Refused as error:
             raise SinkUnavailable(str(error), unknown=False) from None

@@ -9,13 +9,16 @@ from sinks.nats.connection import NatsConnection
 
 
 async def streams_of(connection: NatsConnection, subject: str) -> list[str]:
-    """Return the names of the streams that store a subject, or any that a subject with wildcards matches."""
-    return await _all_pages(connection, "$JS.API.STREAM.NAMES", "streams", subject=subject)
+    """Return the names of the streams that store a subject, or any that a subject with wildcards matches.
+
+    The server lists only the streams of one account and domain, so a stream elsewhere may store the subject too.
+    """
+    return await _all_pages(connection, f"{connection.api}.STREAM.NAMES", "streams", subject=subject)
 
 
 async def stream_info(connection: NatsConnection, stream: str) -> Mapping[str, Any]:
     """Return a stream's `config` and `state`."""
-    return await connection.request(f"$JS.API.STREAM.INFO.{stream}", {})
+    return await connection.request(f"{connection.api}.STREAM.INFO.{stream}", {})
 
 
 async def depth_of(connection: NatsConnection, stream: str) -> int:
@@ -24,7 +27,7 @@ async def depth_of(connection: NatsConnection, stream: str) -> int:
     Consumers with the same filter get the same messages, so the slowest counts. Those with different filters add up.
     """
     slowest: dict[tuple[str, ...], int] = {}
-    for consumer in await _all_pages(connection, f"$JS.API.CONSUMER.LIST.{stream}", "consumers"):
+    for consumer in await _all_pages(connection, f"{connection.api}.CONSUMER.LIST.{stream}", "consumers"):
         config = consumer["config"]
         subjects = tuple(sorted(config.get("filter_subjects") or [config.get("filter_subject", "")]))
         slowest[subjects] = max(slowest.get(subjects, 0), consumer["num_pending"])

@@ -16,10 +16,10 @@ import pytest
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 
-from tests.servers.base import LOCALHOST, free_port, port_open, run_server
+from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
 from tests.servers.debian import debian_root, loaded
 
-DEBIAN_SUITES = {"2.10": "trixie", "2.9": "bookworm"}
+DEBIAN_SUITES = {"2.10": "trixie", "2.9": "bookworm", "newest": "sid"}
 DEFAULT_VERSION = "2.10"
 MAX_PAYLOAD = 200_000
 PASSWORD = "s3cret/p@ss"
@@ -50,9 +50,13 @@ class Nats:
     Args:
         settings: the part of its configuration that is about logins, TLS and clusters.
         login: the arguments of nats-py's `connect` with which the tests look at it.
+        domain: its JetStream domain.
     """
 
-    def __init__(self, folder: Path, stack: ExitStack, version: str, settings: str, login: dict[str, Any]) -> None:
+    def __init__(
+        self, folder: Path, stack: ExitStack, version: str, settings: str, login: dict[str, Any], domain: str = ""
+    ) -> None:
+        self._domain = f", domain: {domain}" if domain else ""
         self.port = free_port()
         self.version = version
         self.login = login
@@ -65,7 +69,7 @@ class Nats:
         file = self._folder / "nats.conf"
         if settings is not None:
             ours = f'listen: "{LOCALHOST}:{self.port}"\nmax_payload: {MAX_PAYLOAD}\n'
-            file.write_text(f'{ours}jetstream {{ store_dir: "{self._folder}" }}\n{settings}')
+            file.write_text(f'{ours}jetstream {{ store_dir: "{self._folder}"{self._domain} }}\n{settings}')
         argv = [*self._program, "--config", file]
         self.server = self._stack.enter_context(
             run_server(argv, ready=lambda: port_open(self.port), name="nats", stop_signal=signal.SIGKILL)
@@ -117,11 +121,28 @@ class Nats:
 
 
 @contextmanager
-def run_nats(version: str = DEFAULT_VERSION, settings: str = USERS, **login: Any) -> Iterator[Nats]:
+def run_nats(version: str = DEFAULT_VERSION, settings: str = USERS, domain: str = "", **login: Any) -> Iterator[Nats]:
     """Run a server for the length of a `with` block."""
     with ExitStack() as stack:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="relay-test-nats-"))
-        yield Nats(Path(folder), stack, version, settings, login or {"user": "relay", "password": PASSWORD})
+        yield Nats(Path(folder), stack, version, settings, login or {"user": "relay", "password": PASSWORD}, domain)
+
+
+@contextmanager
+def run_nats_cluster(version: str = DEFAULT_VERSION) -> Iterator[dict[str, Nats]]:
+    """Run three servers until their cluster can create replicated streams. Yields them by name."""
+    ports = [free_port() for _ in range(3)]
+    routes = json.dumps([f"nats://{LOCALHOST}:{port}" for port in ports])
+    cluster = 'server_name: "n{0}"\ncluster {{ name: c, listen: "{1}:{0}", routes: {2} }}\n'
+    with ExitStack() as stack:
+        nodes = {
+            f"n{port}": stack.enter_context(run_nats(version, cluster.format(port, LOCALHOST, routes) + USERS))
+            for port in ports
+        }
+        create = json.dumps({"name": "first", "num_replicas": 3}).encode()
+        creates = lambda client: client.request("$JS.API.STREAM.CREATE.first", create, timeout=2)  # noqa: E731
+        wait_until(lambda: b'"error"' not in nodes[f"n{ports[0]}"].run(creates).data, timeout=60, interval=0.3)
+        yield nodes
 
 
 @pytest.fixture(scope="session")

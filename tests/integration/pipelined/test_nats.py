@@ -6,7 +6,7 @@ import base64
 import json
 import os
 import socket
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from urllib.parse import unquote
 from uuid import uuid4
@@ -25,7 +25,7 @@ from sinks.testing.messages import batch, message
 from sinks.window import Wanted
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.certificates import new_certificates
-from tests.servers.nats import IN_URL, MAX_PAYLOAD, PASSWORD, USERS, every_nats, run_nats
+from tests.servers.nats import IN_URL, MAX_PAYLOAD, PASSWORD, USERS, every_nats, run_nats, run_nats_cluster
 from tests.servers.proxy import Direction, FaultProxy
 
 SECOND = 10**9
@@ -381,35 +381,127 @@ def test_a_relay_takes_a_new_password_without_a_restart(running, write, tmp_path
         assert len(server.read(stream)) == 2
 
 
-@pytest.mark.long
-def test_a_cluster_loses_nothing_when_a_stream_is_full_or_its_leader_is_killed(new_sink):
-    ports = [free_port() for _ in range(3)]
-    routes = json.dumps([f"nats://{LOCALHOST}:{port}" for port in ports])
-    cluster = 'server_name: "{0}"\ncluster {{ name: c, listen: "{1}:{0}", routes: {2} }}\n'
-    with ExitStack() as stack:
-        nodes = {
-            str(p): stack.enter_context(run_nats(settings=cluster.format(p, LOCALHOST, routes) + USERS)) for p in ports
-        }
-        some = nodes[str(ports[0])]
-        create = json.dumps({"name": "s", "subjects": ["s.>"], "num_replicas": 3, "max_msgs": 50, "discard": "new"})
-        creates = lambda client: client.request("$JS.API.STREAM.CREATE.s", create.encode(), timeout=2)  # noqa: E731
-        wait_until(lambda: b'"error"' not in some.run(creates).data, timeout=60, interval=0.3)
-        url = f"nats://relay:{IN_URL}@" + ",".join(f"{LOCALHOST}:{node.port}" for node in nodes.values())
-        one = new_sink(NatsSink, url=url, subject="s.x", send_timeout=3)
-        left = [message(number) for number in range(200)]
+@pytest.fixture(scope="module", params=["2.10", pytest.param("newest", marks=pytest.mark.long)])
+def cluster(request):
+    with run_nats_cluster(request.param) as nodes:
+        yield nodes
 
-        def sent_all_but(count):
-            outcomes = one.send(batch(left))
-            assert not any(isinstance(outcome, Reject) for outcome in outcomes)
-            left[:] = [each for each, outcome in zip(left, outcomes, strict=True) if outcome != DELIVERED]
-            return len(left) <= count
 
-        wait_until(lambda: sent_all_but(150), timeout=60)
-        assert not sent_all_but(149), "a refused message is no duplicate of itself"
-        some.change("s", max_msgs=-1)
-        nodes.pop(some.api("STREAM.INFO.s")["cluster"]["leader"]).server.kill()
-        wait_until(lambda: sent_all_but(0), timeout=90, interval=0.3)
-        survivor = next(iter(nodes.values()))
-        # A request can get lost while the cluster elects its leaders.
-        info = lambda client: client.jetstream(timeout=2).stream_info("s")  # noqa: E731
-        wait_until(lambda: survivor.run(info).state.messages == 200, interval=0.3)
+@pytest.fixture
+def node(cluster):
+    return next(iter(cluster.values()))
+
+
+@pytest.mark.full
+class TestReplicatedStreamThatWasFull:
+    """The duplicate window is an hour, so no test can pass by waiting for its end."""
+
+    def new_stream(self, node, **config):
+        return node.new_stream(num_replicas=3, discard="new", duplicate_window=3600 * SECOND, **config)
+
+    @pytest.mark.parametrize("ordered", [False, True])
+    @pytest.mark.parametrize(
+        "limit",
+        [
+            {"max_msgs": 5},
+            {"max_bytes": 1500},
+            {"max_msgs": 5, "retention": "workqueue"},
+            {"max_msgs_per_subject": 5, "discard_new_per_subject": True},
+        ],
+        ids="+".join,
+    )
+    def test_it_takes_each_refused_message_once(self, new_sink, node, limit, ordered):
+        stream = self.new_stream(node, **limit)
+        new = partial(new_sink, NatsSink, url=node.url(), subject=f"{stream}.x", ordered=ordered)
+        messages = [message(number, key=str(number % 4)) for number in range(20)]
+        for _ in range(3):
+            outcomes = new().send(batch(messages))
+            assert 0 < outcomes.count(DELIVERED) < 20
+            assert {type(one) for one in outcomes if one not in (DELIVERED, AFTER_FAILURE)} == {Defer}
+        node.change(stream, max_msgs=-1, max_bytes=-1, max_msgs_per_subject=1000)
+        # The second is another relay, after the first has crashed before its settle.
+        for _ in range(2):
+            assert new().send(batch(messages)) == [DELIVERED] * 20
+        assert node.api(f"STREAM.INFO.{stream}")["state"]["messages"] == 20
+        stored = [node.api(f"STREAM.MSG.GET.{stream}", seq=seq)["message"] for seq in range(1, 21)]
+        found = [json.loads(base64.b64decode(one["data"]))[0] for one in stored]
+        assert sorted(found, key=lambda number: number % 4) == sorted(range(20), key=lambda number: number % 4)
+
+    def test_a_copy_that_is_still_being_stored_gets_no_spare_id(self, new_sink, cluster, node):
+        stream = self.new_stream(node)
+        leader = cluster[node.api(f"STREAM.INFO.{stream}")["cluster"]["leader"]]
+        followers = [one.server for one in cluster.values() if one is not leader]
+        new = partial(new_sink, NatsSink, url=leader.url(), subject=f"{stream}.x")
+        messages = [message(1)]
+        with ExitStack() as stack:
+            for server in followers:
+                server.freeze()
+                stack.callback(server.thaw)
+            for _ in range(2):
+                with suppress(SinkUnavailable):
+                    assert new(send_timeout=1).send(batch(messages)) != [DELIVERED]
+        one = new()
+        wait_until(lambda: one.send(batch(messages * 2)) == [DELIVERED] * 2, timeout=60, interval=0.3)
+        assert numbers(leader.read(stream)) == [1]
+
+    def test_a_spare_id_makes_no_message_too_large(self, new_sink, node):
+        stream = self.new_stream(node, max_msgs=1)
+        one = new_sink(NatsSink, url=node.url(), subject=f"{stream}.x")
+        messages = [message(1), message(2)]
+        node.change(stream, max_msg_size=one.encode(messages[1], 0).size)
+        assert [type(outcome) for outcome in one.send(batch(messages))] == [type(DELIVERED), Defer]
+        node.change(stream, max_msgs=-1)
+        assert one.send(batch(messages))[1] in (DELIVERED, errors.IN_PROCESS)
+
+    @pytest.mark.long
+    def test_a_relay_resumes_when_it_is_emptied(self, node, running, write):
+        stream = self.new_stream(node, max_msgs=50)
+        with running(type="nats", url=node.url(), subject=f"{stream}.x") as relays:
+            write(*["k"] * 100)
+            wait_until(lambda: "sink_unavailable" in relays.log() and relays.backlog() == 50, timeout=90)
+            first = numbers(node.read(stream))
+            node.api(f"STREAM.PURGE.{stream}")
+            wait_until(relays.drained, timeout=60)
+        assert sorted(first + numbers(node.read(stream))) == list(range(1, 101))
+
+
+@pytest.mark.full
+class TestStreamInAnotherDomain:
+    """The sink talks to a leaf node with a JetStream of its own. The stream is on the hub, 0.6 s away and back."""
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def servers():
+        port = free_port()
+        with (
+            run_nats(settings=f'leafnodes {{ listen: "{LOCALHOST}:{port}" }}', domain="hub") as hub,
+            FaultProxy(LOCALHOST, port) as link,
+        ):
+            hub.new_stream("far")
+            remote = f'leafnodes {{ remotes = [{{ url: "nats://{LOCALHOST}:{link.port}" }}] }}'
+            with run_nats(settings=remote, domain="leaf") as leaf:
+                wait_until(lambda: leaf.run(lambda client: client.request("far.first", b"[0]", timeout=2)))
+                link.slow(delay=0.3)
+                yield hub, leaf
+
+    @pytest.fixture
+    def sink(self, new_sink, servers):
+        servers[0].api("STREAM.PURGE.far")
+        return partial(new_sink, NatsSink, url=servers[1].url(), subject="far.x")
+
+    def test_it_is_delivered_to_without_the_key_domain(self, servers, sink):
+        one, messages = sink(), [message(number) for number in range(100)]
+        wait_until(lambda: one.send(batch(messages)) == [DELIVERED] * 100)
+        assert one.send(batch([message(100)])) == [DELIVERED]
+        assert numbers(servers[0].read("far")) == list(range(101))
+
+    def test_it_is_not_called_missing_or_empty_without_the_key_domain(self, sink):
+        assert codes(sink()) == ["not_checked"]
+        with pytest.raises(SinkUnavailable, match="domain"):
+            sink().load(Wanted(5))
+
+    def test_the_key_domain_leads_every_look_up_there(self, sink):
+        one = sink(domain="hub")
+        assert one.send(batch([message(1)])) == [DELIVERED]
+        assert (one.load(Wanted(5)).depth, codes(one)) == (1, [])
+        assert codes(sink(domain="leaf")) == codes(sink(domain="misspelt")) == ["nats_stream_missing"]
