@@ -1,0 +1,27 @@
+"""The app's configuration, which connects its checks and signal receivers."""
+
+from __future__ import annotations
+
+import sys
+
+from django.apps import AppConfig
+from django.core.checks import Tags, register
+from django.db.backends.signals import connection_created
+from django.db.models.signals import post_migrate
+
+from relay.django import checks, databases_in_tests
+
+
+class RelayConfig(AppConfig):
+    name = "relay.django"
+    label = "relay"
+    verbose_name = "Outbox relay"
+
+    def ready(self) -> None:
+        register(checks.check_settings, "relay")
+        register(checks.check_databases, "relay", Tags.database)
+        register(checks.check_at_runserver, "relay")
+        post_migrate.connect(databases_in_tests.prepare, sender=self)
+        connection_created.connect(databases_in_tests.extend_flush)
+        if "celery" in sys.modules:  # A worker has imported Celery before it sets Django up.
+            from relay.django import celery_worker  # noqa: F401

@@ -1,0 +1,49 @@
+"""Prepares Django's test databases: they get the schema, the sinks and the routes, and a flush empties their outbox."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from typing import Any
+
+from django.db import connections
+
+from relay.django import project, schema
+from relay.statements import statement
+
+
+def prepare(using: str, plan: Any = None, **_: Any) -> None:
+    """Receive `post_migrate`. Give a test database an empty outbox, with the configured sinks and routes.
+
+    Django copies that database for parallel tests. A flush sends the signal too, without a `plan`.
+
+    Raises:
+        ConfigError: the relay's configuration is invalid.
+    """
+    connection = connections[using]
+    if plan is None or not project.is_test_database(connection) or not project.has_outbox(connection):
+        return
+    schema.upgrade(connection)  # Tests may run without migrations.
+    with connection.cursor() as cursor:
+        cursor.execute(statement("django/flush"))
+    if project.can_load_configuration():
+        from relay.admin.apply import apply
+        from relay.database.connection import Database
+
+        settings = project.load_configuration(connection)
+        if settings.sinks:
+            with closing(Database(settings.database_url, name="relay apply", brief=True)) as database:
+                apply(database, settings)
+
+
+def extend_flush(connection: Any, **_: Any) -> None:
+    """Receive `connection_created`. Make every flush of a test database empty the outbox too.
+
+    The signal after a flush would not do: tests with `serialized_rollback` or `available_apps` suppress it.
+    """
+    if project.is_test_database(connection) and project.has_outbox(connection):
+        connection.ops.execute_sql_flush = partial(_flush, connection.ops)
+
+
+def _flush(operations: Any, statements: list[str]) -> None:
+    type(operations).execute_sql_flush(operations, [*statements, statement("django/flush")])

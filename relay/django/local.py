@@ -1,0 +1,34 @@
+"""The handler by which a local sink runs Django's tasks: `"relay.django.local:run_task"`."""
+
+from __future__ import annotations
+
+import django
+from django.apps import apps
+from django.db import close_old_connections
+
+from relay.django import task_runner
+from sinks.local import Defer, Message, Reject
+
+if not apps.ready:  # Only `manage.py relay run` has set Django up, and not for child processes.
+    django.setup()
+
+
+def run_task(message: Message) -> None:
+    """Run the task that the message's kind names. An exception of the task counts as a failed attempt."""
+    match message.payload if message.body is None else None:
+        case {"args": list(), "kwargs": dict(), "task": dict()}:
+            pass
+        case _:
+            raise Reject("expected the payload of a Django task, with args, kwargs and task")
+    try:
+        task = task_runner.find_task(message.kind)
+    except ImportError as error:
+        # During a deployment, a relay with the new code takes it later.
+        raise Defer(f"the task cannot be imported: {error}") from error
+    except task_runner.NotATask as error:
+        raise Reject(str(error)) from error
+    close_old_connections()
+    try:
+        task_runner.run(task, message.payload, message.attempts - 1)
+    finally:
+        close_old_connections()

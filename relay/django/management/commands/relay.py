@@ -1,0 +1,85 @@
+"""`manage.py relay …`: any relay command, with the database of `settings.DATABASES`."""
+
+from __future__ import annotations
+
+import os
+import sys
+from argparse import REMAINDER, ArgumentParser
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, redirect_stderr, redirect_stdout
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from relay.__main__ import main
+from relay.django import project
+from relay.errors import UsageError
+from relay.installation import install_command
+
+
+class Command(BaseCommand):
+    help = 'Run a command of the outbox relay on the project\'s database. "manage.py relay --help" lists the commands.'
+    requires_system_checks = ()
+
+    def add_arguments(self, parser: ArgumentParser) -> None:
+        parser.add_argument(
+            "--database", choices=tuple(connections), help='The alias in DATABASES. Default: "default".'
+        )
+        parser.add_argument("args", nargs=REMAINDER, metavar="COMMAND", help="The command, with its arguments.")
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Run the command from a shell. Its arguments, output and exit code are those of `relay`, also for `--help`."""
+        parser = ArgumentParser(prog="manage.py relay", add_help=False, allow_abbrev=False)
+        parser.add_argument("--database", choices=tuple(connections))
+        for used_already in ("--settings", "--pythonpath"):
+            parser.add_argument(used_already)
+        options, words = parser.parse_known_args(argv[2:])
+        try:
+            env = _environment(options.database)
+        except CommandError as error:
+            parser.exit(error.returncode, f"Error: {error}\n")
+        connections.close_all()  # `relay run --processes` forks.
+        _set_environment(env)
+        sys.argv[1:] = words
+        main()
+
+    def handle(self, *words: str, **options: Any) -> None:
+        """Run the command for `call_command`. An exit code other than 0 raises `CommandError`."""
+        with (
+            _temporarily(_environment(options["database"])),
+            redirect_stdout(options.get("stdout") or sys.stdout),
+            redirect_stderr(options.get("stderr") or sys.stderr),
+        ):
+            from relay import cli
+
+            try:
+                cli.main(words)
+            except SystemExit as end:
+                if end.code:
+                    raise CommandError(f"relay ended with exit code {end.code}", returncode=end.code) from None
+
+
+def _environment(alias: str | None) -> dict[str, str]:
+    if not project.can_load_configuration():
+        raise CommandError(f"the relay's commands are not installed; run: {install_command('relay')}")
+    try:
+        return project.environment(connections[alias or DEFAULT_DB_ALIAS], override=alias is not None)
+    except UsageError as error:
+        raise CommandError(str(error), returncode=error.exit_code) from error
+
+
+def _set_environment(env: Mapping[str, str]) -> None:
+    for name in os.environ.keys() - env.keys():
+        del os.environ[name]
+    os.environ.update(env)
+
+
+@contextmanager
+def _temporarily(env: Mapping[str, str]) -> Iterator[None]:
+    before = dict(os.environ)
+    _set_environment(env)
+    try:
+        yield
+    finally:
+        _set_environment(before)

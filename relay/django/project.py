@@ -1,0 +1,107 @@
+"""What the relay takes from a project's settings: its databases, and the place of its configuration file."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import quote, urlencode
+
+from django.conf import settings
+from django.db import router
+from django.db.backends.base.creation import TEST_DATABASE_PREFIX
+
+from relay.__main__ import LIBRARIES
+from relay.errors import UsageError
+
+if TYPE_CHECKING:
+    from relay.config.settings import Settings
+
+URL_VARIABLES: Final = frozenset({"RELAY_DATABASE", "RELAY_DATABASE_URL", "RELAY_DATABASE__URL"})
+"""The variables that can name the relay's database."""
+
+
+def has_outbox(connection: Any) -> bool:
+    """Return whether the schema belongs into this database: it is PostgreSQL, and no router keeps the app out."""
+    return connection.vendor == "postgresql" and bool(router.allow_migrate(connection.alias, "relay"))
+
+
+def is_test_database(connection: Any) -> bool:
+    """Return whether Django's test runner or pytest-django has pointed this connection at a test database."""
+    # Both call `setup_test_environment`, which leaves no public sign. A name alone could be that of a real database.
+    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    prefix = connection.settings_dict["TEST"]["NAME"] or TEST_DATABASE_PREFIX
+    return hasattr(state, "saved_data") and str(connection.settings_dict["NAME"]).startswith(prefix)
+
+
+def config_file() -> Path | None:
+    """Return the relay's configuration file, or None if the project has none.
+
+    It is the variable or else the setting `RELAY_CONFIG`, or `relay.toml` in `BASE_DIR` or the current folder.
+    """
+    if named := os.environ.get("RELAY_CONFIG") or getattr(settings, "RELAY_CONFIG", None):
+        return Path(named)
+    usual = [Path(getattr(settings, "BASE_DIR", "."), "relay.toml"), Path("relay.toml")]
+    return next(filter(Path.exists, usual), None)
+
+
+def database_url(connection: Any) -> str:
+    """Return the libpq URL of one of Django's connections, with its password and its `OPTIONS`.
+
+    Raises:
+        UsageError: the database is not PostgreSQL.
+    """
+    from psycopg.pq import Conninfo
+
+    if connection.vendor != "postgresql":
+        raise UsageError(f'DATABASES["{connection.alias}"]: expected PostgreSQL, got {connection.vendor}')
+    # The other keys are for Django's driver, such as `cursor_factory`.
+    of_libpq = {option.keyword.decode() for option in Conninfo.get_defaults()} - {"client_encoding"}
+    given = connection.get_connection_params()
+    parameters = {key: str(value) for key, value in given.items() if key in of_libpq and value is not None}
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
+        escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")
+        parameters["options"] = f"{parameters.get('options', '')} -c role={escaped}".strip()
+    user, password, name = (quote(parameters.pop(key, ""), safe="") for key in ("user", "password", "dbname"))
+    login = f"{user}:{password}@" if password else f"{user}@" if user else ""
+    return f"postgresql://{login}/{name}?{urlencode(parameters, quote_via=quote)}".removesuffix("?")
+
+
+def environment(connection: Any, *, override: bool = False) -> dict[str, str]:
+    """Return this process's environment, with the variables that lead a relay command to the connection's database.
+
+    A variable that names a database already wins, unless `override` is true. In a test database, no key of `[database]`
+    and none of its variables applies: they describe a real database.
+
+    Raises:
+        UsageError: the database is not PostgreSQL.
+    """
+    env = dict(os.environ)
+    if file := config_file():
+        env["RELAY_CONFIG"] = str(file)
+    if is_test_database(connection):
+        others = {name: value for name, value in env.items() if not name.startswith("RELAY_DATABASE")}
+        return {**others, "RELAY_DATABASE": json.dumps({"url": database_url(connection)})}
+    if override or not any(map(env.get, URL_VARIABLES)):
+        others = {name: value for name, value in env.items() if name not in URL_VARIABLES}
+        return {**others, "RELAY_DATABASE_URL": database_url(connection)}
+    return env
+
+
+def load_configuration(connection: Any) -> Settings:
+    """Return the configuration as `relay apply` reads it, without the URLs and secrets of brokers.
+
+    Raises:
+        ConfigError: lists every problem.
+    """
+    from relay.config.load import load
+
+    return load(None, environment(connection, override=True), brokers=False)
+
+
+def can_load_configuration() -> bool:
+    """Return whether the extra `relay` is installed. An application that only writes does not need it."""
+    return all(map(find_spec, LIBRARIES))

@@ -1,0 +1,76 @@
+"""Creates and upgrades the schema on one of Django's connections. Like `relay migrate`, it does not stall writers."""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Any, Final
+
+from django.db import OperationalError, transaction
+
+from relay.database import concurrent
+from relay.database.migrations import missing, script
+from relay.errors import ActionRequired
+from relay.statements import statement
+from relay.write.migrate import migrate
+
+LOCK_ATTEMPTS: Final = 20
+PAUSE_S: Final = 3.0
+"""Seconds between two attempts to get the locks. Writers go on meanwhile."""
+LOCK_ERRORS: Final = ("55P03", "40P01")
+"""The SQLSTATEs of a lock timeout and of a deadlock."""
+
+
+def query(connection: Any, sql: str, parameters: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
+    """Run a statement on one of Django's connections, and return its rows."""
+    with connection.cursor() as cursor:
+        cursor.execute(sql, parameters)
+        return list(cursor.fetchall()) if cursor.description else []
+
+
+def upgrade(connection: Any) -> None:
+    """Apply the missing migrations in one short transaction, and then build their indexes concurrently.
+
+    Inside an open transaction, as in a `TestCase`, all of it is part of that transaction.
+
+    Raises:
+        ActionRequired: other transactions kept their locks for a minute, or another role owns the schema.
+        SchemaMismatch: the database is newer than this release, and not compatible.
+    """
+    if not connection.get_autocommit():
+        migrate(connection)
+        return
+    for attempts_left in reversed(range(LOCK_ATTEMPTS)):
+        try:
+            _apply_missing(connection)
+            break
+        except OperationalError as error:
+            # psycopg and psycopg2 both have `diag`.
+            if getattr(getattr(error.__cause__, "diag", None), "sqlstate", None) not in LOCK_ERRORS:
+                raise
+            if not attempts_left:
+                raise ActionRequired(
+                    'other transactions keep their locks on the schema "relay", so it was not changed; '
+                    "this command names them: python manage.py relay migrate"
+                ) from error
+            _notice('waiting for locks on the schema "relay"')
+            time.sleep(PAUSE_S)
+    with connection.wrap_database_errors:
+        concurrent.finish(connection.connection, _notice)
+
+
+def _notice(text: str) -> None:
+    sys.stderr.write(f"\n    {text}")  # Django has begun a line, which it ends with "OK".
+    sys.stderr.flush()
+
+
+def _apply_missing(connection: Any) -> None:
+    def run(sql: str) -> list[tuple[Any, ...]]:
+        return query(connection, sql)
+
+    if missing(run):
+        with transaction.atomic(using=connection.alias):
+            run(statement("migrate/lock_migrations"))
+            # The session that held the lock may have applied them. A new schema has no writers to wait.
+            if todo := missing(run):
+                run(script(todo, concurrently=todo[0].version > 1))

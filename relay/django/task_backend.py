@@ -1,0 +1,85 @@
+"""A backend for Django's tasks framework, which writes each task to the outbox in the current transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+from uuid import uuid4
+
+from django.apps import apps
+from django.core import checks
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.utils import timezone
+
+from relay.django.task_runner import BACKPORT, BUILT_IN, new_result, send_signal
+from relay.write.django_tasks import headers_of
+from relay.write.outbox import publish
+
+if TYPE_CHECKING or find_spec(BUILT_IN):
+    from django.tasks.backends.base import BaseTaskBackend
+elif find_spec(BACKPORT):
+    from django_tasks.backends.base import BaseTaskBackend
+else:
+    raise ImportError("expected Django 6 or the package django-tasks, got neither")
+
+
+class OutboxBackend(BaseTaskBackend):
+    """The backend. Its only key in `OPTIONS` is `DATABASE`: the alias whose transaction a task joins."""
+
+    supports_defer = True
+    supports_async_task = True
+    supports_priority = True
+    """A positive priority is "high" in the outbox, and a negative one "low"."""
+    supports_get_result = False
+    """A delivered message is deleted, so nothing records how a task ended."""
+
+    @property
+    def outbox_database(self) -> str:
+        return str(self.options.get("DATABASE", DEFAULT_DB_ALIAS))
+
+    def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+        """Write the task as a message whose `message_id` is the id of the returned `TaskResult`.
+
+        Outside a transaction the message is committed at once.
+
+        Raises:
+            InvalidMessage: an argument is not valid JSON, such as NaN.
+        """
+        self.validate_task(task)
+        result = new_result(task, str(uuid4()), args, kwargs, enqueued_at=timezone.now())
+        run_after = task.run_after
+        if run_after is not None and timezone.is_naive(run_after):  # Only with USE_TZ = False.
+            run_after = timezone.make_aware(run_after, timezone.get_default_timezone())
+        options = {
+            "id": result.id,
+            "backend": self.alias,
+            "queue_name": task.queue_name,
+            "priority": task.priority,
+            "run_after": task.run_after and task.run_after.isoformat(),
+            "enqueued_at": result.enqueued_at.isoformat(),
+        }
+        publish(
+            connections[self.outbox_database],
+            task.module_path,
+            {"args": result.args, "kwargs": result.kwargs, "task": options},
+            headers=headers_of(task.module_path, result.id, task.queue_name),
+            message_id=result.id,
+            run_at=run_after,
+            priority="high" if task.priority > 0 else "low" if task.priority < 0 else None,
+            require_transaction=False,
+        )
+        send_signal("task_enqueued", result)
+        return result
+
+    def check(self, **_: Any) -> list[checks.CheckMessage]:
+        where, errors = f'TASKS["{self.alias}"]', []
+        if not apps.is_installed("relay.django"):
+            errors.append(checks.Error(f'{where} needs "relay.django" in INSTALLED_APPS.', id="relay.E001"))
+        if unknown := self.options.keys() - {"DATABASE"}:
+            text = f'{where}: expected only "DATABASE" in OPTIONS, got "{min(unknown)}".'
+            errors.append(checks.Error(text, id="relay.E002"))
+        if self.outbox_database not in connections or connections[self.outbox_database].vendor != "postgresql":
+            text = f'{where}: expected the alias of a PostgreSQL database, got "{self.outbox_database}".'
+            errors.append(checks.Error(text, id="relay.E003"))
+        return errors

@@ -1,0 +1,39 @@
+"""Tasks that append a line of JSON to the file that the variable NOTES names."""
+
+import json
+import os
+
+try:
+    from django.tasks import signals, task
+except ImportError:
+    from django_tasks import signals, task
+
+
+def note(**facts):
+    with open(os.environ["NOTES"], "a") as notes:
+        print(json.dumps(facts), file=notes)
+
+
+@task(takes_context=True)
+def describe(context, /, *args, **kwargs):
+    result = context.task_result
+    options = [result.task.queue_name, result.task.priority, result.task.run_after and result.task.run_after.year]
+    note(id=result.id, args=args, kwargs=kwargs, options=options, attempt=context.attempt, status=result.status)
+
+
+@task
+async def wait(name):
+    note(awaited=name)
+
+
+@task
+def fail():
+    raise KeyError("on purpose")
+
+
+def note_failure(task_result, **_):
+    if task_result.errors:
+        note(failed=task_result.task.name, error=task_result.errors[0].exception_class_path)
+
+
+signals.task_finished.connect(note_failure)

@@ -1,0 +1,1 @@
+from tests.harness.django_site import python, site  # noqa: F401

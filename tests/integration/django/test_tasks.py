@@ -1,0 +1,55 @@
+"""The backend of Django's tasks framework: its tasks run in a real Celery worker and in a local sink."""
+
+import json
+
+import psycopg
+import pytest
+
+from tests.harness.django_site import PROJECT, every_django
+from tests.servers.base import wait_until
+
+ROUTE = '\n[[routes]]\nkind = "*"\nsink = "tasks"\n'
+ENQUEUE = "import django; django.setup(); import shop.enqueue"
+
+
+def expected_notes(task_id):
+    """What the tasks of `shop/enqueue.py` note."""
+    described = {"id": task_id, "args": [[1, 2.5], "ü"], "kwargs": {"task": {"a": None}}, "options": ["mail", 7, 2024]}
+    failed = {"failed": "fail", "error": "builtins.KeyError"}
+    return in_order([{**described, "attempt": 1, "status": "RUNNING"}, failed, {"queried": 42}, {"awaited": "me"}])
+
+
+def in_order(notes):
+    return sorted(notes, key=json.dumps)
+
+
+def rows(site, text):
+    with psycopg.connect(site.url) as conn:
+        return conn.execute(text).fetchall()
+
+
+@every_django
+@pytest.mark.parametrize("executor", ["thread", pytest.param("process", marks=pytest.mark.long)])
+def test_tasks_run_in_a_local_sink(site, executor):
+    handlers = 'handlers = { "shop.*" = "relay.django.local:run_task" }'
+    site.configure(f'[sinks.tasks]\ntype = "local"\n{handlers}\nmax_attempts = 1\nexecutor = "{executor}"{ROUTE}')
+    site.manage("relay", "apply")
+    task_id = site.run("-c", ENQUEUE).stdout.strip()
+    site.manage("relay", "run", "--drain")
+    assert in_order(site.notes()) == expected_notes(task_id)
+    assert rows(site, "select kind from relay.dead") == [("shop.tasks.fail",)]
+    assert rows(site, "select payload ->> 'args', run_at > now() from relay.outbox") == [('["later"]', True)]
+
+
+@every_django
+def test_tasks_run_in_a_celery_worker(site, redis_url):
+    site.configure(f'[sinks.tasks]\ntype = "celery"\nurl = "{redis_url}"{ROUTE}')
+    with site.celery_worker(redis_url, "--concurrency=1", "--queues=celery,mail", "--loglevel=info") as worker:
+        # Without the mark of a Django task, a name stays unknown to the worker.
+        rows(site, """select relay.enqueue('shop.tasks.wait', '{"args": ["unmarked"], "kwargs": {}}')""")
+        task_id = site.run("-c", ENQUEUE).stdout.strip()
+        site.manage("relay", "apply")
+        with site.start(PROJECT / "manage.py", "relay", "run"):
+            wait_until(lambda: len(site.notes()) == 4 and "unregistered task" in worker.tail(1000), timeout=90)
+            wait_until(lambda: f"Task shop.tasks.describe[{task_id}] succeeded" in worker.tail(1000))
+    assert in_order(site.notes()) == expected_notes(task_id)
