@@ -9,11 +9,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-import psycopg
-
 from tests.compat.releases import Release
 from tests.harness.outbox import Relay
-from tests.servers.base import LOCALHOST, free_port, port_open, run_server
+from tests.servers.base import LOCALHOST, autocommit, free_port, port_open, run_server
 
 PLUGINS = Path(__file__).parent / "plugins"
 QUICK = {"lease": "4s", "send_timeout": "2s", "backoff": {"base": "50ms", "max": "200ms"}}
@@ -98,7 +96,7 @@ class Deployment:
         self.sql("drop function public.refuse cascade")
 
     def sql(self, text, *parameters):
-        with psycopg.connect(self.url, autocommit=True) as conn:
+        with autocommit(self.url) as conn:
             cursor = conn.execute(text.encode(), parameters or None)
             return cursor.fetchall() if cursor.description is not None else []
 

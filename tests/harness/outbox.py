@@ -13,7 +13,6 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-import psycopg
 import pytest
 
 from relay.admin.apply import apply
@@ -21,7 +20,7 @@ from relay.config.load import load
 from relay.database.connection import Database
 from tests.harness.scripted import ScriptedBroker
 from tests.servers import forked
-from tests.servers.base import LOCALHOST, Server, free_port, run_server, wait_until
+from tests.servers.base import LOCALHOST, Server, autocommit, free_port, run_server, wait_until
 
 NO_POLLING = """
 from relay.process import worker
@@ -187,7 +186,7 @@ class Outbox:
 
     def sql(self, text: str, *parameters: Any) -> list[tuple[Any, ...]]:
         """Run one statement in its own transaction; the rows, if it gives any."""
-        with psycopg.connect(self.url, autocommit=True) as connection:
+        with autocommit(self.url) as connection:
             cursor = connection.execute(text.encode(), parameters or None)
             return cursor.fetchall() if cursor.description is not None else []
 

@@ -19,9 +19,12 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+import psycopg
 
 from tests.servers import forked
 
@@ -86,6 +89,35 @@ def port_open(port: int, host: str = LOCALHOST) -> bool:
     return False
 
 
+_kept: ContextVar[dict[str, psycopg.Connection] | None] = ContextVar("kept", default=None)
+
+
+@contextmanager
+def autocommit(url: str) -> Iterator[psycopg.Connection]:
+    """A new connection. The looks of one `wait_until` share it: a server process for each would keep a core busy."""
+    kept = _kept.get()
+    if kept is None:
+        with psycopg.connect(url, autocommit=True) as conn:
+            yield conn
+        return
+    if url not in kept or kept[url].closed:
+        kept[url] = psycopg.connect(url, autocommit=True, prepare_threshold=None)
+    yield kept[url]
+
+
+@contextmanager
+def _keeping_connections() -> Iterator[None]:
+    kept: dict[str, psycopg.Connection] = {}
+    token = _kept.set(kept)
+    try:
+        yield
+    finally:
+        _kept.reset(token)
+        for conn in kept.values():
+            conn.close()
+
+
+@_keeping_connections()
 def wait_until(
     true: Callable[[], object],
     *,
@@ -106,6 +138,7 @@ def wait_until(
     deadline = time.monotonic() + timeout
     last: Exception | None = None
     while True:
+        began = time.monotonic()
         try:
             if true():
                 return
@@ -114,7 +147,8 @@ def wait_until(
             last = error
         if time.monotonic() >= deadline:
             raise TimeoutError(f"{what} did not come true within {timeout:g} s") from last
-        time.sleep(interval)
+        # An expensive look, such as a command, must leave time to the process that is waited for.
+        time.sleep(max(interval, min(time.monotonic() - began, 0.5)))
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ import pytest
 
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server
 from tests.servers.containers import container
-from tests.servers.packages import apt_install, maven_jars
+from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars
 
 VERSION = "1.6.11"
 JARS = f"org.elasticmq:elasticmq-server_2.13:{VERSION}"
@@ -95,7 +95,7 @@ def run_elasticmq() -> Iterator[ElasticMq]:
         port = free_port()
         config = Path(folder) / "elasticmq.conf"
         config.write_text(_CONFIG.format(host=LOCALHOST, port=port))
-        options = ["-Xmx256m", "-XX:TieredStopAtLevel=1", f"-Dconfig.file={config}"]
+        options = ["-Xmx256m", *CHEAP_JAVA, f"-Dconfig.file={config}"]
         argv = ["java", *options, "-cp", f"{jars}/*", "org.elasticmq.server.Main"]
         with run_server(argv, ready=lambda: port_open(port), name="elasticmq", timeout=60):
             yield ElasticMq(port)

@@ -4,6 +4,8 @@ The result is an ordinary child of the test: it has its own id, signals, environ
 are done already, so `make test-long` starts every command anew (`--real-processes`). Linux only.
 """
 
+import atexit
+import contextlib
 import ctypes
 import gc
 import inspect
@@ -20,7 +22,7 @@ from pathlib import Path
 COMMANDS = ([sys.executable, "-m", "relay"], [str(Path(sys.executable).with_name("relay"))])
 READ_AT_START = ("PYTHON", "LD_", "LANG", "LC_", "TZ", "COVERAGE_")
 """Variables that the interpreter reads only once."""
-NOT_IMPORTED = ("redis.bullmq", "testing", "demo", "__main__", "spans", "child")
+NOT_IMPORTED = ("redis.bullmq", "testing", "demo", "__main__", "spans", "child", "relay.django", "relay.celery")
 PR_SET_CHILD_SUBREAPER = 36
 
 enabled = False
@@ -145,6 +147,20 @@ def _become(request, streams, read, write):
     return request["arguments"]
 
 
+def _run_and_exit(main):
+    """End as the interpreter would, but free no object: that would copy every page that the fork shares."""
+    try:
+        main()
+    except SystemExit as end:
+        if isinstance(end.code, int) and threading.active_count() == 1:
+            atexit._run_exitfuncs()
+            with contextlib.suppress(OSError, ValueError, AttributeError):  # The interpreter reports those.
+                sys.stdout.flush()
+                sys.stderr.flush()
+                os._exit(end.code)
+        raise
+
+
 if __name__ == "__main__":
     sys.argv = ["relay", *_serve(socket.socket(fileno=int(sys.argv[1])))]
-    import_module("relay.__main__").main()
+    _run_and_exit(import_module("relay.__main__").main)

@@ -30,7 +30,7 @@ from confluent_kafka.admin import (
 
 from tests.servers.base import LOCALHOST, Server, ServerUnavailable, free_port, run_server, wait_until
 from tests.servers.containers import container
-from tests.servers.packages import apt_install, maven_jars, run_quietly
+from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars, run_quietly
 from tests.servers.proxy import FaultProxy
 
 VERSION = "4.1.0"
@@ -82,7 +82,7 @@ class Broker:
     def start(self, *, wait: bool = True) -> None:
         """Run it; it answers when this returns, unless told not to wait."""
         ready = self.answers if wait else lambda: True
-        argv = [*java("-Xmx512m", "-XX:TieredStopAtLevel=1", plugins=self.plugins), "kafka.Kafka", str(self.properties)]
+        argv = [*java("-Xmx512m", *CHEAP_JAVA, plugins=self.plugins), "kafka.Kafka", str(self.properties)]
         self.server = self._running.enter_context(run_server(argv, ready=ready, name=f"kafka-{self.node}", timeout=120))
 
     def stop(self) -> None:
@@ -337,7 +337,7 @@ def new_cluster(brokers: int = 1, *, plugins: Path | None = None, **settings: st
         for broker in nodes:
             broker.folder.mkdir()
             broker.properties.write_text(_properties(broker, nodes, settings))
-            tool = [*java("-Xmx128m", "-XX:TieredStopAtLevel=1", plugins=plugins), "kafka.tools.StorageTool"]
+            tool = [*java("-Xmx128m", *CHEAP_JAVA, plugins=plugins), "kafka.tools.StorageTool"]
             run_quietly(*tool, "format", "-t", identity, "-c", broker.properties)
         for broker in nodes:
             stack.callback(broker.kill)  # nobody needs its data any more

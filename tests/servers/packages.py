@@ -13,6 +13,14 @@ from pathlib import Path
 from tests.servers.base import ServerUnavailable, as_user, cache_dir, locked
 
 DOWNLOAD_TIMEOUT = 900.0
+CHEAP_JAVA = (
+    "-XX:TieredStopAtLevel=1",
+    "-XX:+UseSerialGC",
+    "-XX:+UnlockDiagnosticVMOptions",
+    "-XX:-BytecodeVerificationRemote",
+    "-XX:-PrintWarnings",
+)
+"""Options for a Java program that lives for a short time: its start costs more than its work."""
 
 
 def run_quietly(*argv: str | os.PathLike[str], user: str | None = None, **env: str) -> None:

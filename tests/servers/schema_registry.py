@@ -16,12 +16,12 @@ from urllib.request import Request, urlopen
 import pytest
 
 from tests.servers.base import LOCALHOST, ServerUnavailable, cache_dir, free_port, locked, run_server
-from tests.servers.packages import apt_install, maven_jars, run_quietly
+from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars, run_quietly
 
 VERSION = "2.6.13.Final"
 SERVER = f"io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
 DESERIALIZER = f"io.apicurio:apicurio-registry-serdes-avro-serde:{VERSION}"
-JAVA = ("java", "-Xmx384m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+JAVA = ("java", "-Xmx384m", *CHEAP_JAVA)
 
 
 @dataclass(frozen=True)
