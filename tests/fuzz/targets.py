@@ -137,12 +137,19 @@ def template(data):
 
 
 def yaml(data):
-    """What is read must be JSON that PostgreSQL can receive."""
+    """What is read must be JSON that PostgreSQL can receive. A low limit of the depth lets short inputs reach it."""
     text = text_of(data)
     ruby_yaml.class_of(text)
-    with suppress(ruby_yaml.Unreadable):
+    with suppress(ruby_yaml.Unreadable), patch.object(ruby_yaml, "DEEPEST", 4):
         found = ruby_yaml.read_object(text if text.startswith("---") else f"--- !ruby/object:A\n{text}", "A")
         json.dumps(found.attributes, allow_nan=False, ensure_ascii=False).encode()
+        assert _depth(found.attributes) <= 4
+
+
+def _depth(value):
+    if not isinstance(value, (dict, list)):
+        return 0
+    return 1 + max(map(_depth, value.values() if isinstance(value, dict) else value), default=0)
 
 
 def _is_accepted(value):

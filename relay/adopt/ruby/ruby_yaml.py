@@ -8,7 +8,6 @@ class) is `Unreadable`: better a job that stays where it is than one with other 
 from __future__ import annotations
 
 import base64
-import binascii
 import calendar
 import re
 from collections.abc import Iterator
@@ -91,6 +90,8 @@ class _Value(NamedTuple):
     value: Any
     size: int
     """A lower bound of the value's length in JSON, in characters."""
+    levels: int = 0
+    """The nesting depth of the arrays and hashes in the value."""
 
 
 class _Reader:
@@ -121,6 +122,8 @@ class _Reader:
             known = self._anchors.get(event.anchor)
             if known is None:
                 raise Unreadable("an alias of a value that contains it, or of none")
+            if depth + known.levels > DEEPEST:
+                raise Unreadable(f"more than {DEEPEST} levels deep")
             return known
         if isinstance(event, yaml.ScalarEvent):
             return self._kept(event.anchor, _Value(_scalar(event), len(event.value) + 1))
@@ -136,31 +139,31 @@ class _Reader:
 
     def _mapping(self, anchor: str | None, depth: int) -> _Value:
         found: dict[str, Any] = {}
-        size = 1
+        size, levels = 1, 0
         self._begin(anchor)
         for event in self._events:
             if isinstance(event, yaml.MappingEndEvent):
                 break
-            key, length = self._next(event, depth)
+            key, length, _ = self._next(event, depth)
             if not isinstance(key, str):
                 raise Unreadable("a hash with a key that is no text")
             if key == "<<" and event.tag is None:
                 raise Unreadable("a merge of hashes")
-            found[key], more = self._next(next(self._events), depth)
-            size = _counted(size + length + more)
-        return self._kept(anchor, _Value(found, size))
+            found[key], more, inner = self._next(next(self._events), depth)
+            size, levels = _counted(size + length + more), max(levels, inner)
+        return self._kept(anchor, _Value(found, size, levels + 1))
 
     def _sequence(self, anchor: str | None, depth: int) -> _Value:
         found: list[Any] = []
-        size = 1
+        size, levels = 1, 0
         self._begin(anchor)
         for event in self._events:
             if isinstance(event, yaml.SequenceEndEvent):
                 break
-            value, more = self._next(event, depth)
+            value, more, inner = self._next(event, depth)
             found.append(value)
-            size = _counted(size + more)
-        return self._kept(anchor, _Value(found, size))
+            size, levels = _counted(size + more), max(levels, inner)
+        return self._kept(anchor, _Value(found, size, levels + 1))
 
     def _begin(self, anchor: str | None) -> None:
         if anchor is not None:
@@ -187,7 +190,7 @@ def _scalar(event: Any) -> Any:
     if event.tag in _BINARY:
         try:
             return base64.b64decode(text, validate=False).decode()
-        except (binascii.Error, UnicodeDecodeError):
+        except ValueError:
             raise Unreadable("a text of bytes that are no UTF-8") from None
     if event.tag is not None and event.tag not in _STRINGS:
         raise Unreadable(_tagged(event.tag))

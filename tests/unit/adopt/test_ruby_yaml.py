@@ -85,6 +85,12 @@ def test_plain_values(text: str, value: object) -> None:
         ("- *1\n", "an alias"),
         ("- !binary |-\n  //4=\n", "no UTF-8"),
         ("- !binary |-\n  x\n", "no UTF-8"),
+        ("- !binary é\n", "no UTF-8"),
+        pytest.param(
+            "- &a0 x\n" + "".join(f"- &a{n + 1} {'[' * 90}*a{n}{']' * 90}\n" for n in range(20)),
+            "100 levels",
+            id="deep by aliases",
+        ),
         ("- 1\n--- 2\n", "expected one document"),
         ("- '\n", "no YAML of Ruby"),
         ("- \0\n", "no YAML of Ruby"),
