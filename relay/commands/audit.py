@@ -10,7 +10,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.connection import database_of
-from relay.commands.options import moment
+from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
 from relay.terminal import cut, print_table, timestamp
 
@@ -23,7 +23,7 @@ LONGEST_CELL = 200
 
 
 @click.command()
-@click.option("--since", type=moment, metavar="TIME", help="Only changes since: 2h (ago), or 2026-01-31T12:00:00Z.")
+@single_option("--since", type=moment, metavar="TIME", help="Only changes since: 2h (ago), or 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(1, 10**9), default=100, show_default=True, help="Most rows.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
 @click.pass_obj

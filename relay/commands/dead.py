@@ -13,7 +13,7 @@ import click
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, describe_copies, split
-from relay.commands.options import DEFAULT_LIMIT, change_options, moment, paging_options, stacked
+from relay.commands.options import DEFAULT_LIMIT, change_options, moment, paging_options, single_option, stacked
 from relay.commands.output import (
     LONGEST_ERROR,
     LONGEST_TEXT,
@@ -48,11 +48,11 @@ GONE = "had been requeued or discarded by somebody else meanwhile"
 
 filter_options = stacked(
     click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID]..."),
-    click.option("--sink", metavar="NAME", help="Only messages of this sink."),
-    click.option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards."),
-    click.option("--error", metavar="TEXT", help="Only messages whose error contains this text."),
-    click.option("--since", type=moment, metavar="TIME", help="Died since: 2h (ago), or 2026-01-31T12:00:00Z."),
-    click.option("--until", type=moment, metavar="TIME", help="Died before; same formats as --since."),
+    single_option("--sink", metavar="NAME", help="Only messages of this sink."),
+    single_option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards."),
+    single_option("--error", metavar="TEXT", help="Only messages whose error contains this text."),
+    single_option("--since", type=moment, metavar="TIME", help="Died since: 2h (ago), or 2026-01-31T12:00:00Z."),
+    single_option("--until", type=moment, metavar="TIME", help="Died before; same formats as --since."),
     click.option("--expired/--not-expired", default=None, help="Only expired messages, or only the others."),
     click.option("--all", "everything", is_flag=True, help="All dead messages."),
 )
@@ -103,7 +103,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 
 @dead.command()
 @click.argument("id", type=any_id, metavar="ID|MESSAGE_ID")
-@click.option("--sink", metavar="NAME", help="The sink, if the message is dead in several.")
+@single_option("--sink", metavar="NAME", help="The sink, if the message is dead in several.")
 @click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON).")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj

@@ -9,7 +9,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.connection import check_sink, database_of
-from relay.commands.options import DEFAULT_LIMIT, reason
+from relay.commands.options import DEFAULT_LIMIT, reason, single_option
 from relay.commands.output import print_json, print_notice
 from relay.errors import RelayError, UsageError
 from relay.terminal import counted, one_line, print_table, shown_key, timestamp
@@ -26,7 +26,7 @@ def keys() -> None:
 
 
 @keys.command()
-@click.option("--sink", metavar="NAME", help="Only keys of this sink.")
+@single_option("--sink", metavar="NAME", help="Only keys of this sink.")
 @click.option("--all", "everything", is_flag=True, help="Also keys that wait for a retry, or for a destination.")
 @click.option("--limit", type=click.IntRange(1), help=f"Most rows. Default: {DEFAULT_LIMIT}; no limit with --json.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
@@ -59,7 +59,7 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
 
 @keys.command()
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
-@click.option("--sink", metavar="NAME", help="The sink of the keys. Required, except with --all.")
+@single_option("--sink", metavar="NAME", help="The sink of the keys. Required, except with --all.")
 @click.option("--all", "everything", is_flag=True, help="All keys that wait for an operator.")
 @reason()
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")

@@ -23,6 +23,7 @@ from relay.commands.options import (
     future_moment,
     moment,
     paging_options,
+    single_option,
     stacked,
 )
 from relay.commands.output import (
@@ -66,18 +67,18 @@ STATE_SYNONYMS = {
 filter_options = stacked(
     click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID]..."),
     content_options,
-    click.option("--dedupe-key", metavar="TEXT", help="Only messages with this dedupe_key."),
+    single_option("--dedupe-key", metavar="TEXT", help="Only messages with this dedupe_key."),
     click.option(
         "--state", "states", type=Word(STATES, STATE_SYNONYMS), multiple=True, help="Only this state. May be repeated."
     ),
-    click.option("--error", metavar="TEXT", help="Only messages whose last error contains this text."),
-    click.option(
+    single_option("--error", metavar="TEXT", help="Only messages whose last error contains this text."),
+    single_option(
         "--older-than",
         type=moment,
         metavar="TIME",
         help="Written before: 2h (ago), or 2026-01-31T12:00:00Z.",
     ),
-    click.option("--newer-than", type=moment, metavar="TIME", help="Written since; same formats as --older-than."),
+    single_option("--newer-than", type=moment, metavar="TIME", help="Written since; same formats as --older-than."),
     click.option("--all", "everything", is_flag=True, help="All pending messages."),
 )
 
@@ -128,8 +129,8 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 
 @messages.command()
 @click.argument("id", type=any_id, required=False, metavar="[ID|MESSAGE_ID]")
-@click.option("--dedupe-key", metavar="TEXT", help="The message with this dedupe_key.")
-@click.option("--sink", metavar="NAME", help="The sink, if the message goes to several.")
+@single_option("--dedupe-key", metavar="TEXT", help="The message with this dedupe_key.")
+@single_option("--sink", metavar="NAME", help="The sink, if the message goes to several.")
 @click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON).")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
@@ -167,7 +168,7 @@ def cancel(options: Globals, /, force: bool, **given: Any) -> None:
 
 @messages.command()
 @filter_options
-@click.option(
+@single_option(
     "--until", type=future_moment, required=True, metavar="TIME", help="2h (from now), or 2026-01-31T12:00:00Z."
 )
 @click.option("--force", is_flag=True, help="Also messages that the broker may have, or whose key's order would break.")

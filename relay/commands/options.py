@@ -203,22 +203,21 @@ change_options = stacked(
 )
 
 
-def _content_options(option: Callable[..., Decorator]) -> Decorator:
-    return stacked(
-        option("--sink", metavar="NAME", help="Only messages of this sink."),
-        option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards."),
-        option("--key", metavar="TEXT", help="Only messages with this ordering key."),
-        option("--header", type=header, metavar="NAME=TEXT", help="Only messages with this header; or NAME:=JSON."),
-    )
-
-
 def _only_value(_: click.Context, param: click.Parameter, values: tuple[T, ...]) -> T | None:
-    if len(values) > 1:
-        raise UsageError(f"expected {param.opts[0]} once, got it {len(values)} times")
+    if any(value != values[0] for value in values[1:]):
+        raise UsageError(f"expected {param.opts[0]} once, got it {len(values)} times with different values")
     return values[0] if values else None
 
 
-content_options = _content_options(click.option)
+def single_option(*names: str, **attributes: Any) -> Decorator:
+    """Return `click.option` for a filter or a target. It refuses two values, of which click would take the last."""
+    return click.option(*names, multiple=True, callback=_only_value, **attributes)
 
-strict_content_options = _content_options(partial(click.option, multiple=True, callback=_only_value))
-"""`content_options` that refuse a repeated option, of which click would silently take the last."""
+
+content_options = stacked(
+    single_option("--sink", metavar="NAME", help="Only messages of this sink."),
+    single_option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards."),
+    single_option("--key", metavar="TEXT", help="Only messages with this ordering key."),
+    single_option("--header", type=header, metavar="NAME=TEXT", help="Only messages with this header; or NAME:=JSON."),
+)
+strict_content_options = content_options

@@ -11,7 +11,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.connection import check_sink, database_of, warn_if_paused
-from relay.commands.options import moment, parsed, reason
+from relay.commands.options import moment, parsed, reason, single_option
 from relay.commands.output import confirm, print_json, print_notice
 from relay.errors import ActionRequired, UsageError
 from relay.statements import statement
@@ -30,14 +30,14 @@ def _rate(text: str) -> float:
 
 
 @click.command()
-@click.option("--sink", required=True, metavar="NAME", help="The sink whose history is replayed.")
-@click.option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards.")
-@click.option("--key", metavar="KEY", help="Only this key.")
-@click.option(
+@single_option("--sink", required=True, metavar="NAME", help="The sink whose history is replayed.")
+@single_option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards.")
+@single_option("--key", metavar="KEY", help="Only this key.")
+@single_option(
     "--from", "since", type=moment, metavar="TIME", help="Delivered since: 2h (ago), or 2026-01-31T12:00:00Z."
 )
-@click.option("--to", "until", type=moment, metavar="TIME", help="Delivered before; same formats as --from.")
-@click.option("--to-sink", metavar="NAME", help="Send them to this sink. Without --to and --key: seed it.")
+@single_option("--to", "until", type=moment, metavar="TIME", help="Delivered before; same formats as --from.")
+@single_option("--to-sink", metavar="NAME", help="Send them to this sink. Without --to and --key: seed it.")
 @click.option("--rate", type=_rate, metavar="N/s", help="Highest rate of messages, such as 500/s.")
 @click.option("--abandon", is_flag=True, help="End the unfinished replay instead; what it wrote is still delivered.")
 @reason()

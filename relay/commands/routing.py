@@ -8,6 +8,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.connection import check_sink, database_of
+from relay.commands.options import single_option
 from relay.commands.output import print_json, print_notice
 from relay.terminal import counted, one_line, print_table, shown
 
@@ -41,7 +42,7 @@ def sinks(options: Globals, as_json: bool) -> None:
 
 @click.command()
 @click.argument("kind", required=False)
-@click.option("--sink", metavar="NAME", help="Only routes to this sink.")
+@single_option("--sink", metavar="NAME", help="Only routes to this sink.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document: a list.")
 @click.pass_obj
 def routes(options: Globals, kind: str | None, sink: str | None, as_json: bool) -> None:

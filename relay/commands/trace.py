@@ -12,7 +12,7 @@ import click
 from relay.commands import Globals
 from relay.commands.connection import database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id
-from relay.commands.options import moment
+from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
 from relay.errors import UsageError
 from relay.terminal import counted, one_line, shown, shown_key
@@ -26,9 +26,9 @@ SCAN_TIMEOUT_S = 600.0
 
 @click.command()
 @click.argument("message", type=any_id, required=False, metavar="[ID|MESSAGE_ID]")
-@click.option("--key", metavar="KEY", help="The messages of this key, instead of one message.")
-@click.option("--sink", metavar="NAME", help="Only messages of this sink.")
-@click.option("--since", type=moment, metavar="TIME", help="Search the history from: 2h (ago), 2026-01-31T12:00:00Z.")
+@single_option("--key", metavar="KEY", help="The messages of this key, instead of one message.")
+@single_option("--sink", metavar="NAME", help="Only messages of this sink.")
+@single_option("--since", type=moment, metavar="TIME", help="Search the history from: 2h (ago), 2026-01-31T12:00:00Z.")
 @click.option("--limit", type=click.IntRange(1, 1000), default=20, metavar="N", help="Show the newest N. Default: 20.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj

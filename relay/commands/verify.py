@@ -9,7 +9,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.adoptions import adoption_of, utc
-from relay.commands.options import duration, moment
+from relay.commands.options import duration, moment, single_option
 from relay.commands.output import print_json
 from relay.errors import CheckFailed, ConfigError
 from relay.terminal import print_table
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.argument("name")
-@click.option(
+@single_option(
     "--from", "since", type=moment, metavar="TIME", help="2h (ago), or 2026-01-31T12:00:00Z. Default: the start."
 )
-@click.option("--to", "until", type=moment, metavar="TIME", help="The end, written like --from. Default: now.")
+@single_option("--to", "until", type=moment, metavar="TIME", help="The end, written like --from. Default: now.")
 @click.option(
     "--max-age",
     type=duration,

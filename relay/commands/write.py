@@ -15,16 +15,18 @@ from uuid import UUID
 
 import click
 
-from relay import Event, Job, RawJson, enqueue_many, publish_many
+from relay import Event, Job, RawJson
 from relay.commands import Globals
 from relay.commands.connection import applied_sinks, open_database
 from relay.commands.lines import BadLine, Line, batches
-from relay.commands.options import Word, duration, future_moment, header, stacked
+from relay.commands.options import Word, duration, future_moment, header, single_option, stacked
 from relay.commands.output import begin_json_list, print_json, print_notice
 from relay.config.key_paths import nearest
 from relay.database.migrations import refuse_foreign
 from relay.errors import ActionRequired, InvalidMessage, RelayError, UsageError
 from relay.terminal import shown, shown_key
+from relay.write.calls import Ids, write
+from relay.write.messages import Row, many_rows
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
@@ -33,9 +35,10 @@ if TYPE_CHECKING:
 STDIN = "-"
 
 POSITION = re.compile(r"(?:events|jobs)\[(\d+)\]\.")
-"""Matches the prefix, such as `events[3].`, by which an error of `publish_many` or `enqueue_many` names a message."""
+"""Matches the prefix, such as `events[3].`, by which an error of `many_rows` names a message."""
 
-Write = Callable[[Any, Sequence[Any]], Sequence[UUID | None]]
+RowsOf = Callable[[list[str]], list[Row]]
+"""A function that validates JSON texts, and returns the row of a message for each."""
 
 
 _message_options = stacked(
@@ -73,7 +76,7 @@ _message_options = stacked(
         metavar="NAME=TEXT",
         help="A header; NAME:=JSON for a value that is not text. May be repeated.",
     ),
-    click.option("--sink", metavar="NAME", help="Send to this sink and ignore the routes; several: NAME,NAME."),
+    single_option("--sink", metavar="NAME", help="Send to this sink and ignore the routes; several: NAME,NAME."),
     click.option("--json", "as_json", is_flag=True, help="One JSON document."),
 )
 
@@ -92,7 +95,11 @@ def publish(options: Globals, /, payload: str, message_id: UUID | None, as_json:
     if payload == STDIN and message_id is not None:
         raise UsageError("expected one message with --message-id, got standard input")
     event = partial(Event, message_id=message_id, **_fields(payload, fields))
-    _write(options, fields, payload, as_json, publish_many, lambda text: event(payload=RawJson(text)))
+
+    def rows_of(texts: list[str]) -> list[Row]:
+        return many_rows((event(payload=RawJson(text)) for text in texts), Event, "events")
+
+    _write(options, fields, payload, as_json, rows_of)
 
 
 @click.command()
@@ -106,7 +113,11 @@ def enqueue(options: Globals, /, args: str, as_json: bool, **fields: Any) -> Non
     ARGS is a JSON array. With -, each line of standard input holds the arguments of one job.
     """
     job = partial(Job, **_fields(args, fields))
-    _write(options, fields, args, as_json, enqueue_many, lambda text: job(args=RawJson(text)))
+
+    def rows_of(texts: list[str]) -> list[Row]:
+        return many_rows((job(args=RawJson(text)) for text in texts), Job, "jobs")
+
+    _write(options, fields, args, as_json, rows_of)
 
 
 def _fields(given: str, options: dict[str, Any]) -> dict[str, Any]:
@@ -147,9 +158,7 @@ def _unrouted_warning(database: Database, settings: BaseSettings, kind: str) -> 
     return f'Warning: no route that is {where} matches kind "{shown_key(kind)}": its messages wait until one does'
 
 
-def _write(
-    options: Globals, fields: dict[str, Any], given: str, as_json: bool, many: Write, make_message: Callable[[str], Any]
-) -> None:
+def _write(options: Globals, fields: dict[str, Any], given: str, as_json: bool, rows_of: RowsOf) -> None:
     settings = options.base()
     with closing(open_database(settings, name="relay write", needs="relay_writer")) as database:
         # The schema version is not checked: a role that may only insert cannot read it.
@@ -157,17 +166,23 @@ def _write(
         _warn_of_unknown(database, settings, fields["sink"])
         warning = None if fields["sink"] else _unrouted_warning(database, settings, fields["kind"])
         if given == STDIN:
-            _write_lines(database, as_json, many, make_message)
+            _write_lines(database, as_json, rows_of)
         else:
-            _write_one(database, as_json, many, make_message(given))
+            _write_one(database, as_json, rows_of, given)
     if warning:
         print_notice(warning)
 
 
-def _write_one(database: Database, as_json: bool, many: Write, message: Any) -> None:
+def _insert(database: Database, rows: list[Row]) -> Ids:
+    """Write rows in one transaction. They are validated before it, which for a long line could outlast its time-out."""
+    with database.transaction() as conn:
+        message_ids: Ids = write(conn, rows, list, require_transaction=True)
+    return message_ids
+
+
+def _write_one(database: Database, as_json: bool, rows_of: RowsOf, text: str) -> None:
     try:
-        with database.transaction() as conn:
-            [message_id] = many(conn, [message])
+        [message_id] = _insert(database, rows_of([text]))
     except InvalidMessage as error:
         raise UsageError(POSITION.sub("", str(error))) from error
     if as_json:
@@ -176,17 +191,16 @@ def _write_one(database: Database, as_json: bool, many: Write, message: Any) -> 
         click.echo(_shown(message_id))
 
 
-def _write_lines(database: Database, as_json: bool, many: Write, make_message: Callable[[str], Any]) -> None:
+def _write_lines(database: Database, as_json: bool, rows_of: RowsOf) -> None:
     """Write a message for each non-blank line of standard input, and print the message ids.
 
-    `make_message` turns a line into a message, and `many` inserts a batch of them. Each batch is one transaction, and
-    only committed ids are printed.
+    Each batch of lines is one transaction, and only committed ids are printed.
     """
     with _id_printer(as_json) as print_ids:
         try:
             for batch in batches(sys.stdin.fileno()):
-                with _errors_with_line_numbers(batch), database.transaction() as conn:
-                    message_ids = many(conn, [make_message(line.text) for line in batch])
+                with _errors_with_line_numbers(batch):
+                    message_ids = _insert(database, rows_of([line.text for line in batch]))
                 print_ids(message_ids)
         except BadLine as error:
             raise RelayError(f"{error}; nothing was written from line {error.unwritten} on") from error
@@ -223,9 +237,18 @@ def _errors_with_line_numbers(batch: list[Line]) -> Iterator[None]:
         raise RelayError(f"{lines}; nothing was written from line {batch[0].number} on") from None
     except RelayError as error:
         position = POSITION.match(str(error))
-        line = batch[int(position[1])].number if position else None
-        text = f"line {line}: {POSITION.sub('', str(error))}" if position else str(error)
+        text = _problem_of_line(batch[int(position[1])], error) if position else str(error)
         raise RelayError(f"{text}; nothing was written from line {batch[0].number} on") from error
+
+
+def _problem_of_line(line: Line, error: RelayError) -> str:
+    if not isinstance(syntax := error.__cause__, json.JSONDecodeError):
+        return f"line {line.number}: {POSITION.sub('', str(error))}"
+    problem = f"line {line.number}: expected JSON with one value per line, got an error at column {syntax.colno}"
+    remedy = {"[": "; jq -c '.[]' prints each item of an array as a line", "{": "; jq -c . prints an object as a line"}
+    # A value that goes on in the next line has its error at the end of this one.
+    goes_on = syntax.pos >= len(line.text) - 1
+    return f"{problem} ({syntax.msg}){remedy.get(line.text[0], '') if goes_on else ''}"
 
 
 def _shown(message_id: UUID | None) -> str:

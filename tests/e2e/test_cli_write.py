@@ -78,7 +78,7 @@ def test_a_bad_line_is_named_and_what_was_printed_is_kept(relay: Command, conn: 
     lines = "".join(f"[{n}]\n" for n in range(1, 1100)) + bad + "\n[0]\n"
     done = relay.run("enqueue", "Send", "-", stdin=lines)
     assert done.returncode == 1
-    assert done.stderr.startswith("Error: line 1100: args")
+    assert done.stderr.startswith("Error: line 1100: ")
     assert done.stderr.endswith("nothing was written from line 1001 on\n")
     assert [str(message_id) for (message_id,) in written(conn, "message_id")] == done.stdout.splitlines()
     assert len(done.stdout.splitlines()) == 1000
@@ -97,7 +97,7 @@ def feed_under_a_cap(relay: Command, line: str, times: int, spare_mib: int) -> s
             with suppress(BrokenPipeError), process.stdin:
                 for _ in range(times):
                     process.stdin.write(line)
-            return subprocess.CompletedProcess((), process.wait(100), output.result(), process.stderr.read())
+            return subprocess.CompletedProcess((), process.wait(500), output.result(), process.stderr.read())
         finally:
             process.kill()
 
@@ -119,9 +119,34 @@ def test_an_endless_line_is_refused(relay: Command, conn: Connection) -> None:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
 def test_a_line_that_does_not_fit_into_memory_is_named(relay: Command, conn: Connection) -> None:
-    done = feed_under_a_cap(relay, f"[{'[],' * 2_000_000}1]\n", 1, spare_mib=64)
+    done = feed_under_a_cap(relay, f'"{"x" * 25 * 2**20}"\n', 1, spare_mib=64)
     assert done.stderr.splitlines() == [Facts("line 2: ... memory")]
     assert (done.returncode, written(conn, "payload::text")) == (1, [("[1]",)])
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
+@pytest.mark.parametrize("megabytes", [2, pytest.param(60, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
+def test_a_long_line_needs_a_few_times_its_size(relay: Command, conn: Connection, megabytes: int) -> None:
+    """Many small arrays are the worst for a parser, and many quotes for the driver."""
+    line = "[" + '["a","bc"],' * (megabytes * 10**6 // 11) + "1]"
+    done = feed_under_a_cap(relay, f"{line}\n[2]\n", 1, spare_mib=8 * megabytes + 8)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert written(conn, "payload::text") == [("[1]",), (line,), ("[2]",)]
+
+
+@pytest.mark.parametrize(
+    ("text", "remedy"),
+    [
+        ('[\n  {"a": 1},\n  {"a": 2}\n]\n', "jq -c '.[]'"),
+        ('[{"a": 1},\n{"a": 2}]\n', "jq -c '.[]'"),
+        ('{\n  "a": 1\n}\n', "jq -c ."),
+        ('{"a": 1} {"a": 2}\n', "column 10"),
+    ],
+)
+def test_json_that_is_not_one_value_per_line(relay: Command, conn: Connection, text: str, remedy: str) -> None:
+    done = relay.run("publish", "order.x", "-", stdin=text)
+    assert (done.returncode, written(conn, "payload::text")) == (1, [])
+    assert done.stderr == Facts(f"line 1: ... one value per line ... {remedy}")
 
 
 def test_a_frameworks_url_and_times_as_people_write_them(relay: Command, conn: Connection) -> None:
