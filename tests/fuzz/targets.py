@@ -18,6 +18,7 @@ from urllib.parse import unquote, urlsplit
 from uuid import UUID
 
 import fastavro
+from google.protobuf import json_format
 
 from relay.adopt.ruby import ruby_yaml
 from relay.commands import lines
@@ -219,10 +220,11 @@ def avro(data):
 
 
 def protobuf(data):
-    """A consumer must be able to parse the message. The first byte is the index of its type."""
+    """A consumer must be able to parse the message, and to print it. The first byte is the index of its type."""
     codec = protobuf_codec()
-    if (encoded := _encoded(codec, data)) is not None:
-        codec._message_class.FromString(encoded[1:])
+    # How deep a message may be is a setting of the consumer: 100 levels by default, and three for each of a `Struct`.
+    if (encoded := _encoded(codec, data)) is not None and data.count(b"{") + data.count(b"[") < 30:
+        json_format.MessageToDict(codec._message_class.FromString(encoded[1:]), descriptor_pool=codec._pool)
 
 
 @cache

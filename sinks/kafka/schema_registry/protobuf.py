@@ -27,6 +27,9 @@ _ROOT_FILE: Final = "outbox-relay-subject.proto"
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/]+=*")
 _STANDARD_IMPORT: Final = re.compile(r"""["']((?:google|confluent)/[\w/]+\.proto)["']""")
 _DURATION: Final = re.compile(r"-?[0-9]{1,12}(\.[0-9]{1,9})?s")
+_TIMESTAMP_S: Final = range(-62_135_596_800, 253_402_300_800)
+"""The seconds that Protobuf allows in a `Timestamp`: the years 1 to 9999 in UTC."""
+_LONGEST_DURATION_S: Final = 315_576_000_000
 _RANGES: Final = {
     Field.CPPTYPE_INT32: INT32,
     Field.CPPTYPE_INT64: INT64,
@@ -134,13 +137,9 @@ class ProtobufCodec:
         descriptor = message.DESCRIPTOR
         match descriptor.full_name:
             case "google.protobuf.Timestamp":
-                message.seconds, message.nanos = divmod(values.epoch_nanos(value), values.NANOS_PER_SECOND)
+                message.seconds, message.nanos = _timestamp(value)
             case "google.protobuf.Duration":
-                if not _DURATION.fullmatch(values.string(value)):
-                    raise Mismatch("expected a duration in seconds with the suffix s, at most 9 digits after the point")
-                nanos = values.unscaled(values.decimal_number(value[:-1]), 9)
-                sign = -1 if nanos < 0 else 1
-                message.seconds, message.nanos = (sign * part for part in divmod(abs(nanos), values.NANOS_PER_SECOND))
+                message.seconds, message.nanos = _duration(value)
             case "google.protobuf.FieldMask":
                 try:
                     json_format.ParseDict(values.string(value), message)
@@ -190,6 +189,25 @@ class _Deterministic:
 
     def SerializeToString(self) -> bytes:
         return cast(bytes, self._message.SerializeToString(deterministic=True))
+
+
+def _timestamp(value: Any) -> tuple[int, int]:
+    """Return the seconds and nanoseconds of a `Timestamp`. Raises `Mismatch`."""
+    seconds, nanos = divmod(values.epoch_nanos(value), values.NANOS_PER_SECOND)
+    if seconds not in _TIMESTAMP_S:
+        raise Mismatch("expected a timestamp in the years 1 to 9999 in UTC")
+    return seconds, nanos
+
+
+def _duration(value: Any) -> tuple[int, int]:
+    """Return the seconds and nanoseconds of a `Duration`, which have the same sign. Raises `Mismatch`."""
+    if not _DURATION.fullmatch(values.string(value)):
+        raise Mismatch("expected a duration in seconds with the suffix s, at most 9 digits after the point")
+    total = values.unscaled(values.decimal_number(value[:-1]), 9)
+    seconds, nanos = divmod(abs(total), values.NANOS_PER_SECOND)
+    if seconds > _LONGEST_DURATION_S:
+        raise Mismatch("expected a duration of at most 10,000 years")
+    return (-seconds, -nanos) if total < 0 else (seconds, nanos)
 
 
 def _scalar(field: Any, value: Any) -> Any:
