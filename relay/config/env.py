@@ -76,6 +76,7 @@ def apply_environment(
             problem = f'a configured {NAMED[section]} ({nearest(table, _tables(tree, section))}), got "{table}"'
         else:
             try:
+                check_limits(name)
                 put(tree, path, parse_value(trimmed(env[name])))
                 origins[path] = name
                 continue
@@ -93,7 +94,7 @@ def parse_value(text: str) -> Any:
     Anything else, and a TOML date or time, is returned as the text itself.
 
     Raises:
-        BadText: the value is nested too deeply, or has too many references.
+        BadText: the value breaks a limit of `check_limits`.
     """
     value: Any = text
     try:
@@ -180,7 +181,7 @@ def _step(node: Any, rest: str) -> tuple[str | int, str]:
         if rest == folded or rest.startswith(f"{folded}__"):
             return key, rest[len(folded) + 2 :]
     head, _, tail = rest.partition("__")
-    return int(head) if isinstance(node, list) and head.isdecimal() else head, tail
+    return int(head) if isinstance(node, list) and head.isdecimal() and len(head) < 10 else head, tail
 
 
 def _unknown_table(tree: dict[str, Any], path: KeyPath) -> bool:

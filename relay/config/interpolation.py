@@ -6,6 +6,7 @@ contain any character.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
@@ -38,11 +39,17 @@ class BadReference(ValueError):
 
 
 def check_limits(value: Any) -> None:
-    """Raise `BadText` if a part of the configuration is nested too deeply, or a string has too many references."""
+    """Raise `BadText` if a part of the configuration is too deep, has too many references, or cannot be printed."""
     if too_deep(value):
         raise TooDeep
     if any(text.count("${") > MAX_REFERENCES for text in strings_of(value)):
         raise BadText(f"at most {MAX_REFERENCES} references ${{…}} in one string", "more")
+    try:
+        json.dumps(value, ensure_ascii=False, default=str).encode()
+    except UnicodeEncodeError:  # Python reads the invalid bytes of a variable as surrogates.
+        raise BadText("UTF-8 text", "another encoding") from None
+    except ValueError:
+        raise BadText("a shorter number", "one with thousands of digits") from None
 
 
 def strings_of(value: Any) -> Iterator[str]:
@@ -121,7 +128,7 @@ def look_up(reference: str, env: Mapping[str, str]) -> str:
     Line breaks at its end are removed.
 
     Raises:
-        BadReference: the variable is not set, the file cannot be read, or the reference is malformed.
+        BadReference: the variable is not set or is no text, the file cannot be read, or the reference is malformed.
     """
     if reference.startswith(_FILE):
         return _read(reference.removeprefix(_FILE))
@@ -129,6 +136,10 @@ def look_up(reference: str, env: Mapping[str, str]) -> str:
         raise BadReference("${NAME} or ${file:/path} ($${ for a plain ${)", f"${{{reference}}}")
     if reference not in env:
         raise BadReference(f"the environment variable {reference} to be set", "nothing")
+    try:
+        env[reference].encode()
+    except UnicodeEncodeError:
+        raise BadReference(f"UTF-8 text in the environment variable {reference}", "another encoding") from None
     return trimmed(env[reference])
 
 

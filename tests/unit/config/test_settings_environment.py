@@ -234,3 +234,17 @@ def test_a_variable_that_the_configuration_refers_to_may_have_any_name(tmp_path:
     result = settings(tmp_path, 'database.url = "${RELAY_DB_URL}"', env)
     assert (result.database.url, result.database.listen_url) == ("postgresql://db/app", "postgresql://direct/app")
     assert result.sources.warnings == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "fact"),
+    [
+        pytest.param("RELAY_SINKS__\udcff", "2", "UTF-8", id="bytes in a name"),
+        pytest.param("RELAY_DATABASE_URL", "postgresql://me:${\udcff}@db/app", "UTF-8", id="bytes in a value"),
+        pytest.param("RELAY_SINKS", '{"\\ud800": 1}', "UTF-8", id="half a surrogate pair"),
+        pytest.param("RELAY_SINKS__ORDERS__WORKERS", "0x" + "f" * 5000, "digits", id="a long number"),
+        pytest.param(f"RELAY_ROUTES__{'9' * 5000}__KIND", "a", "no route", id="a long index"),
+    ],
+)
+def test_what_python_cannot_print_or_convert(tmp_path: Path, name: str, value: str, fact: str) -> None:
+    assert problems(tmp_path, MEMORY, {name: value}) == [Facts(f"environment {name}: ... {fact}")]

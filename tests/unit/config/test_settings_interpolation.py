@@ -77,6 +77,18 @@ def test_a_reference_that_leads_nowhere(tmp_path: Path, text: str, problem: str)
     ]
 
 
+@pytest.mark.parametrize("url", ["postgresql://me:${A}@db/app", "postgresql://db/${A}", "host=db password=${A}"])
+def test_a_variable_that_is_no_text(tmp_path: Path, url: str) -> None:
+    """Python reads bytes that are not UTF-8 as surrogates."""
+    (problem,) = problems(tmp_path, f'database.url = "{url}"', {"A": "hush\udce9"})
+    assert problem == Facts("database.url: ... UTF-8 ... variable A")
+    assert "hush" not in problem
+
+
+def test_a_number_that_python_cannot_print(tmp_path: Path) -> None:
+    assert problems(tmp_path, f"{MEMORY}lease = 0x{'f' * 5000}") == [Facts("relay.toml: ... digits")]
+
+
 def test_a_secret_file_that_is_no_text(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_bytes(b"\xff")
