@@ -6,7 +6,7 @@ Only JSON is sent, so that a writer cannot make a Celery worker load a pickle.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
@@ -15,6 +15,8 @@ from sinks.envelopes.celery_checks import CONTEXT_INTERNALS, Eta, Expiry, TimeLi
 from sinks.wire import digits_kept, replay_of
 
 _BODY: Final = b'[%b,%b,{"callbacks":null,"errbacks":null,"chain":null,"chord":null}]'
+
+ModelT = TypeVar("ModelT", bound=BaseModel)
 
 
 class TaskHeaders(BaseModel):
@@ -102,19 +104,30 @@ def _celery_header(message: Message, own_types: Collection[str]) -> Mapping[str,
     if header is None:
         return {}
     # Kombu decodes typed values before a worker looks at the headers.
-    _validate(CeleryHeader, decode(digits_kept(header).encode(), own_types, 'header "celery"'), 'header "celery{}"')
+    validate(CeleryHeader, decode(digits_kept(header).encode(), own_types, 'header "celery"'), 'header "celery{}"')
     return header
 
 
-def _validate(model: type[BaseModel], value: Any, place: str) -> None:
-    """Raise `Unsendable` unless the value fits the model. `place` names it in the error, with {} for a field's path."""
+def validate(model: type[ModelT], value: Any, place: str) -> ModelT:
+    """Return the value as a `model`, or raise `Unsendable`. `place` names it in errors, with {} for a field's path."""
     try:
-        model.model_validate(value)
+        return model.model_validate(value)
     except ValidationError as error:
         first = error.errors()[0]
         path = "".join(f".{step}" for step in first["loc"])
         what = "expected an object" if first["type"] == "model_type" else first["msg"].removeprefix("Value error, ")
         raise Unsendable(f"{place.format(path)}: {what[0].lower()}{what[1:]}") from None
+
+
+def whole_body(text: bytes, own_types: Collection[str] | None) -> bytes:
+    """Return `text` if a worker can read it as `[args, kwargs, embed]`; else raise `Unsendable`. See `decode`."""
+    match decode(text, own_types, "the payload"):
+        case [list(), dict(), dict() | None as embed]:
+            # A worker merges `embed` into the headers.
+            validate(TaskHeaders, embed or {}, '"embed{}" in the payload')
+            return text
+        case _:
+            raise Unsendable('"protocol" in header "celery": expected a payload of [args, kwargs, embed]')
 
 
 def _body(message: Message, own_types: Collection[str], *, whole: bool) -> bytes:
@@ -126,14 +139,9 @@ def _body(message: Message, own_types: Collection[str], *, whole: bool) -> bytes
     payload = message.payload
     if payload is None:
         raise Unsendable("a body of bytes: this sink sends JSON only")
-    value = decode(payload, own_types, "the payload")
-    match value:
-        case [list(), dict(), dict() | None as embed] if whole:
-            # A worker merges `embed` into the headers.
-            _validate(TaskHeaders, embed or {}, '"embed{}" in the payload')
-            return payload
-        case _ if whole:
-            raise Unsendable('"protocol" in header "celery": expected a payload of [args, kwargs, embed]')
+    if whole:
+        return whole_body(payload, own_types)
+    match decode(payload, own_types, "the payload"):
         case dict():
             return _BODY % (b"[]", payload)
         case list():

@@ -49,11 +49,11 @@ _ISO_8601: Final = re.compile(
 _FIRST_DAY, _LAST_DAY = date(1, 1, 3), date(9999, 12, 29)
 
 
-def decode(text: bytes, own_types: Collection[str], place: str) -> Any:
+def decode(text: bytes, own_types: Collection[str] | None, place: str) -> Any:
     """Parse JSON as kombu does, where an object with only `__type__` and `__value__` stands for a Python value.
 
     Args:
-        own_types: further values of `__type__` that the workers have registered.
+        own_types: further values of `__type__` that the workers have registered; None allows any.
         place: the text's name in an error.
 
     Raises:
@@ -63,16 +63,19 @@ def decode(text: bytes, own_types: Collection[str], place: str) -> Any:
         raise Unsendable(f"Python cannot read {place}: it is nested more than {MAX_DEPTH} levels deep")
     may_have_types = b"__type__" in text or b"\\u00" in text
     try:
-        return json.loads(text, object_hook=partial(_typed_value, own_types, place) if may_have_types else None)
+        # Not as bytes, for which Python would also accept UTF-16.
+        return json.loads(
+            text.decode(), object_hook=partial(_typed_value, own_types, place) if may_have_types else None
+        )
     except (ValueError, RecursionError):
         raise Unsendable(f"Python cannot read {place}: it is nested too deeply, or a number is too long") from None
 
 
-def _typed_value(own_types: Collection[str], place: str, fields: dict[str, Any]) -> Any:
+def _typed_value(own_types: Collection[str] | None, place: str, fields: dict[str, Any]) -> Any:
     if fields.keys() != {"__type__", "__value__"}:
         return fields
     name = fields["__type__"]
-    if isinstance(name, str) and name in own_types:
+    if own_types is None or (isinstance(name, str) and name in own_types):
         return object()
     if not isinstance(name, str) or name not in _KOMBU_TYPES:
         known = ", ".join([*_KOMBU_TYPES, *own_types])

@@ -22,7 +22,7 @@ from pika.credentials import ExternalCredentials, PlainCredentials
 from pika.exceptions import ChannelClosedByBroker
 from pika.spec import Basic
 
-from sinks.base import DELIVERED, Defer, Outcome, Reject, SinkConfig, SinkUnavailable
+from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry, SinkConfig, SinkUnavailable
 from sinks.pipelined.connection import Connection, Paused, Transfer, in_slices
 from sinks.pipelined.options import Address
 from sinks.rabbitmq import errors
@@ -54,6 +54,8 @@ class RabbitConnection(Connection[Publication]):
         logging.getLogger("pika").setLevel(logging.CRITICAL + 1)
         self._parameters = _parameters(config, address)
         self._exchange = config.options.exchange
+        self._working_exchanges = {self._exchange}
+        """The sink's exchange, and those of tasks that have taken a message on this connection."""
         self._publisher: _Publisher | None = None
         self._requests: _Channel | None = None
         self._denied_keys: set[str] = set()
@@ -78,6 +80,8 @@ class RabbitConnection(Connection[Publication]):
         for one in wave:
             if one.header_bytes > room:
                 transfer.answered(one, Reject(f"headers of {one.header_bytes:,} bytes: frame_max allows {room:,}"))
+            elif one.early_s:
+                transfer.answered(one, Retry("the task waits for its eta", one.early_s, counted=False))
             else:
                 left.append(one)
         searching = False
@@ -95,6 +99,7 @@ class RabbitConnection(Connection[Publication]):
                     transfer.answered(unconfirmed[0], self._refused(unconfirmed[0], refusal))
             elif transfer.outcomes[part[0].position] is DELIVERED:
                 self._denied_keys.discard(part[0].destination)
+                self._working_exchanges.add(part[0].exchange)
             if left and not transfer.may_publish():
                 return
 
@@ -145,7 +150,7 @@ class RabbitConnection(Connection[Publication]):
         """Publish messages, and wait for their confirms. Return the channel error if one of them caused one."""
         self._raise_if_blocked()
         if self._publisher is None or not self._publisher.channel.pika.is_open:
-            self._publisher = _Publisher(await self._new_channel(), self._exchange)
+            self._publisher = _Publisher(await self._new_channel())
             await self._publisher.start()
         publisher, channel = self._publisher, self._publisher.channel
         transfer.publishing(part)
@@ -162,13 +167,14 @@ class RabbitConnection(Connection[Publication]):
             await self.ping()
             transfer.defer_unanswered(errors.UNCONFIRMED)
         elif transfer.in_flight and channel.refusal:
-            if not errors.is_about_a_message(channel.refusal):
+            if not errors.is_about_a_message(channel.refusal) and all(one.exchange == self._exchange for one in part):
                 raise SinkUnavailable(channel.refusal.reply_text, unknown=False)
             return channel.refusal
         return None
 
     def _is_suspect(self, one: Publication) -> bool:
-        return len(one.body) >= self._large or one.destination in self._denied_keys
+        untried = one.exchange not in self._working_exchanges
+        return untried or len(one.body) >= self._large or one.destination in self._denied_keys
 
     def _refused(self, one: Publication, refusal: ChannelClosedByBroker) -> Outcome:
         outcome = errors.outcome_of(refusal, one.destination)
@@ -224,14 +230,13 @@ class _Channel:
 class _Publisher:
     """A channel in confirm mode. It matches the broker's answers with the messages."""
 
-    def __init__(self, channel: _Channel, exchange: str) -> None:
+    def __init__(self, channel: _Channel) -> None:
         self.channel = channel
-        self._exchange = exchange
         self._last_tag = 0
         self._unconfirmed: dict[int, tuple[Publication, Transfer]] = {}
         """The messages by delivery tag, in rising order."""
-        self._returned: set[tuple[object, str]] = set()
-        """The `message_id` and routing key of returned messages. A return has no tag, and precedes its `basic.ack`."""
+        self._returned: set[tuple[object, ...]] = set()
+        """The `_identity` of returned messages. A return has no tag, and precedes its `basic.ack`."""
 
     async def start(self) -> None:
         self.channel.pika.add_on_return_callback(self._on_return)
@@ -240,7 +245,7 @@ class _Publisher:
     def publish(self, part: Sequence[Publication], transfer: Transfer) -> None:
         channel = self.channel.pika
         for one in part if channel.is_open else ():
-            channel.basic_publish(self._exchange, one.destination, one.body, one.properties, mandatory=True)
+            channel.basic_publish(one.exchange, one.routing_key, one.body, one.properties, mandatory=True)
             self._last_tag += 1
             self._unconfirmed[self._last_tag] = one, transfer
 
@@ -250,7 +255,7 @@ class _Publisher:
         self._returned.clear()
 
     def _on_return(self, channel: object, method: Any, properties: pika.BasicProperties, body: bytes) -> None:
-        self._returned.add((properties.message_id, method.routing_key))
+        self._returned.add(_identity(method, properties))
 
     def _on_confirm(self, frame: Any) -> None:
         method = frame.method
@@ -262,12 +267,17 @@ class _Publisher:
             if isinstance(method, Basic.Nack):
                 transfer.doubt([one])  # Other queues of the exchange may have taken it.
                 transfer.answered(one, Defer(errors.NACKED, one.destination))
-            elif self._returned and (one.properties.message_id, one.destination) in self._returned:
-                transfer.answered(one, Defer(errors.unroutable(self._exchange), one.destination))
+            elif self._returned and _identity(one, one.properties) in self._returned:
+                transfer.answered(one, Defer(errors.unroutable(one.exchange), one.destination))
             else:
                 transfer.answered(one, DELIVERED)
         if not self._unconfirmed:
             self.channel.connection.wake()
+
+
+def _identity(address: Publication | Basic.Return, properties: pika.BasicProperties) -> tuple[object, ...]:
+    """Return what tells a returned message from the others. A task of Celery's client has no `message_id`."""
+    return properties.message_id, properties.correlation_id, address.exchange, address.routing_key
 
 
 def _parameters(config: SinkConfig[RabbitMqOptions], address: Address) -> pika.ConnectionParameters:

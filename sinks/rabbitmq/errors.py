@@ -8,6 +8,7 @@
 | closes the channel, 406 | larger than `max_message_size`, or an invalid property | `Reject` |
 | closes the channel, other 403 | no write permission, or an internal exchange | the sink is unavailable |
 | closes the channel, 404 | no such exchange | the sink is unavailable |
+| closes the channel, 403 or 404 | the same, for an exchange that a task names | `Defer` of the routing key there |
 | sends `connection.blocked` | a memory or disk alarm | the sink is unavailable |
 | closes the connection | a login, the virtual host, a shutdown | the sink is unavailable |
 

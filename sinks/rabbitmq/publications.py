@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import json
 import math
 import re
+from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from pika import BasicProperties
 
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
 from sinks.envelopes.celery import task_id_of, to_task
+from sinks.envelopes.celery_checks import decode
+from sinks.envelopes.celery_client import ClientHeader, client_header, client_task
 from sinks.pipelined.content import ContentMaker
 from sinks.pipelined.names import DottedTemplate, examples
 from sinks.rabbitmq.options import LONGEST_NAME, RabbitMqOptions
 
 PERSISTENT: Final = 2
+VIA: Final = " via exchange "
+"""The text between the routing key and the exchange, in the destination of a task that names its own exchange."""
 
 _BROKERS_HEADER: Final = re.compile(
     r"B?CC|x-(?:death|delay|delivery-count|acquired-count|received-from|shovelled"
@@ -24,6 +31,11 @@ _BROKERS_HEADER: Final = re.compile(
 """Matches the headers that RabbitMQ or its plug-ins act on. `CC` and `BCC` are further routing keys."""
 _CELERYS_QUEUE: Final = re.compile(r"celeryev\..*|.*\.pidbox", re.DOTALL)
 """Matches the queues of Celery's events and remote control."""
+_CELERYS_EXCHANGE: Final = re.compile(r"celeryev|.*\.pidbox|amq\.rabbitmq\..*", re.DOTALL)
+"""Matches their exchanges, and those of RabbitMQ's logs and traces."""
+_TEXT_PROPERTIES: Final = ("correlation_id", "reply_to", "expiration", "message_id", "type", "user_id", "app_id")
+_SOON_S: Final = 5
+"""The most seconds until a task's `eta` with which it is published. They allow for a difference between clocks."""
 _DIRECT_REPLY: Final = "amq.rabbitmq.reply-to"
 """The `reply_to` for which RabbitMQ closes a channel without a consumer, which duplicates the unconfirmed messages."""
 _DEEPEST: Final = 30
@@ -37,11 +49,15 @@ class Publication(NamedTuple):
 
     position: int
     destination: str
-    """The routing key."""
+    """The routing key; with `VIA` and the exchange, if that is not the sink's."""
+    exchange: str
+    routing_key: str
     body: bytes
     properties: BasicProperties
     header_bytes: int
     """An upper bound for the size of the frame with the properties, which AMQP cannot split."""
+    early_s: float = 0.0
+    """The seconds for which a task must still wait in the outbox."""
 
 
 class PublicationMaker:
@@ -67,19 +83,36 @@ class PublicationMaker:
             raise self._template.refusal(key, expected)
         return key
 
+    def destination_of(self, message: Message) -> str:
+        """Return a message's `Publication.destination`, or raise `Unsendable`."""
+        return self._address(message, self._client_header(message))[0]
+
     def make(self, message: Message, position: int) -> Publication:
         """Return the publication of the message at `position` of its batch, or raise `Unsendable`."""
-        key = self.routing_key_of(message)
+        client = self._client_header(message)
+        address = self._address(message, client)
         texts: dict[str, Any] = {"type": message.kind}
+        fixed: dict[str, Any] = {
+            "message_id": str(message.message_id),
+            "timestamp": max(message.created_us // 1_000_000, 0),
+            "delivery_mode": PERSISTENT,
+        }
         headers: dict[str, Any]
+        early_s = 0.0
         if self._options.envelope == "celery":
-            task_id = task_id_of(message)
-            headers, body, reply_to = to_task(message, task_id, self._options.json_types)
-            texts |= {"content_type": "application/json", "content_encoding": "utf-8", "correlation_id": task_id}
-            if reply_to == _DIRECT_REPLY:
+            if client is None:
+                task_id = task_id_of(message)
+                headers, body, reply_to = to_task(message, task_id, self._options.json_types)
+                texts |= {"correlation_id": task_id, "reply_to": reply_to or ""}
+            else:
+                headers, given, body = client_task(message, client, self._options.json_types)
+                headers, (texts, fixed) = _amqp_headers(headers), _amqp_properties(given)
+            texts |= {"content_type": "application/json", "content_encoding": "utf-8"}
+            if texts.get("reply_to") == _DIRECT_REPLY:
                 raise Unsendable(f'header "celery.reply_to": expected a queue, not {_DIRECT_REPLY}')
-            texts["reply_to"] = reply_to or ""
-            size = _size_of_task_headers(headers)
+            size = _size_of_field(headers, 0) if client else _size_of_task_headers(headers)
+            # In an ordered sink, the later messages of its key would wait with it.
+            early_s = 0.0 if self._config.ordered else _early_s(headers.get("eta"))
         else:
             body, texts["content_type"], attributes, headers = self._content.make(message)
             headers |= attributes
@@ -89,14 +122,25 @@ class PublicationMaker:
             if length > LONGEST_NAME:
                 raise Unsendable(f'AMQP takes at most {LONGEST_NAME} bytes in the property "{name}", not {length:,}')
             size += length
-        properties = BasicProperties(
-            message_id=str(message.message_id),
-            timestamp=max(message.created_us // 1_000_000, 0),
-            delivery_mode=PERSISTENT,
-            headers=headers,
-            **texts,
-        )
-        return Publication(position, key, body, properties, size + _FIXED_BYTES)
+        properties = BasicProperties(headers=headers, **fixed, **texts)
+        return Publication(position, *address, body, properties, size + _FIXED_BYTES, early_s)
+
+    def _client_header(self, message: Message) -> ClientHeader | None:
+        return client_header(message) if self._options.envelope == "celery" else None
+
+    def _address(self, message: Message, client: ClientHeader | None) -> tuple[str, str, str]:
+        """Return a message's destination, exchange and routing key."""
+        own = self._options.exchange
+        if client is None or not client.exchange:
+            key = self.routing_key_of(message)
+            return key, own, key
+        exchange, key = client.exchange, client.routing_key
+        # With the default template and exchange, a writer can reach every queue anyway.
+        if self._template.text != "{header.queue:celery}" or own not in ("", exchange):
+            raise Unsendable("the task names an exchange: expected a sink without another exchange or a routing_key")
+        if _CELERYS_EXCHANGE.fullmatch(exchange) or max(len(exchange.encode()), len(key.encode())) > LONGEST_NAME:
+            raise Unsendable(f"expected an exchange for tasks and a routing key, each of at most {LONGEST_NAME} bytes")
+        return key if own else f"{key}{VIA}{exchange}", exchange, key
 
     def _problem(self, key: str) -> str | None:
         """Return a description of the valid routing keys if `key` is none of them."""
@@ -114,6 +158,43 @@ class PublicationMaker:
 
 def _fits(name: str, text: str) -> bool:
     return 0 < len(name.encode()) <= LONGEST_NAME and not _BROKERS_HEADER.fullmatch(name)
+
+
+def _amqp_headers(headers: dict[str, Any]) -> dict[str, Any]:
+    """Return the headers of a task of Celery's client, with times, decimals and bytes as AMQP's own types."""
+    if {"CC", "BCC"} & headers.keys():
+        raise Unsendable('header "celery.headers": expected no CC or BCC, by which RabbitMQ would route')
+    # A retry repeats the headers that RabbitMQ has added to the first delivery.
+    kept = {name: value for name, value in headers.items() if name == "x-delay" or not _BROKERS_HEADER.fullmatch(name)}
+    for name in {"argsrepr", "kwargsrepr"} & kept.keys():
+        # These texts for logs quote the arguments, where JSON allows half of a surrogate pair.
+        kept[name] = kept[name] and str(kept[name]).encode(errors="backslashreplace").decode()
+    decoded: dict[str, Any] = decode(json.dumps(kept).encode(), (), 'header "celery.headers"')
+    return decoded
+
+
+def _amqp_properties(given: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the properties of a task of Celery's client that AMQP has: the texts, and the numbers."""
+    texts = {name: given[name] for name in _TEXT_PROPERTIES if given.get(name) is not None}
+    limits = {"delivery_mode": 3, "priority": 2**8, "timestamp": 2**63}
+    numbers = {name: given[name] for name in limits if given.get(name) is not None}
+    wrong = [name for name, text in texts.items() if not isinstance(text, str)]
+    wrong += [name for name, number in numbers.items() if type(number) is not int or not 0 <= number < limits[name]]
+    if wrong:
+        raise Unsendable(f'header "celery.properties.{wrong[0]}": expected a value that fits this property of AMQP')
+    return texts, numbers
+
+
+def _early_s(eta: str | None) -> float:
+    """Return the seconds until a task's `eta`, or 0 if that is soon.
+
+    A worker cannot prefetch beyond its limit from a quorum queue, so tasks for later would keep it from all others.
+    """
+    if eta is None:
+        return 0.0
+    at = datetime.fromisoformat(eta)
+    seconds = (at.replace(tzinfo=at.tzinfo or UTC) - datetime.now(UTC)).total_seconds()
+    return seconds if seconds > _SOON_S else 0.0
 
 
 def _size_of_task_headers(headers: dict[str, Any]) -> int:
@@ -143,5 +224,13 @@ def _size_of_field(value: Any, depth: int) -> int:
             raise Unsendable("a task's headers: expected integers of at most 64 bits")
         case float() if not math.isfinite(value):
             raise Unsendable("a task's headers: expected numbers within the range of a double")
-        case _:
+        case bytes():
+            return 5 + len(value)
+        case Decimal() if value.is_finite() and abs(value.adjusted()) < 10 and len(value.as_tuple().digits) < 10:
             return 9
+        case datetime() if value.year > 1970:
+            return 9
+        case int() | float() | None:
+            return 9
+        case _:
+            raise Unsendable(f"a task's headers: AMQP cannot hold this {type(value).__name__}")

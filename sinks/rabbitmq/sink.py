@@ -17,7 +17,7 @@ from sinks.pipelined.sink import PipelinedSink
 from sinks.rabbitmq.connection import RabbitConnection, Refused
 from sinks.rabbitmq.doctor import examine_publishing, examine_queue
 from sinks.rabbitmq.options import LONGEST_NAME, RabbitMqOptions
-from sinks.rabbitmq.publications import Publication, PublicationMaker
+from sinks.rabbitmq.publications import VIA, Publication, PublicationMaker
 from sinks.window import Load, Measured, Wanted
 
 
@@ -41,7 +41,7 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
         return self.config.options.routing.constant
 
     def destination(self, message: Message) -> str | None:
-        return self._maker.routing_key_of(message)
+        return self._maker.destination_of(message)
 
     def new_connection(self, address: Address) -> RabbitConnection:
         return RabbitConnection(self.config, address)
@@ -60,14 +60,17 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         options = self.config.options
+        destinations = [name for name in backlog.destinations if VIA not in name]
+        if len(destinations) < len(backlog.destinations):
+            yield NOT_CHECKED.found("the exchanges that tasks name, and their bindings: AMQP cannot list them")
         if options.exchange:
             yield NOT_CHECKED.found(f'the bindings and queues of exchange "{options.exchange}": AMQP cannot list them')
         elif not backlog.destinations:
             yield NOT_CHECKED.found("queues: messages choose theirs, and none waits")
-        for queue in () if options.exchange else backlog.destinations:
+        for queue in () if options.exchange else destinations:
             yield from self.call(partial(examine_queue, options=options, name=queue))
         # Last, because an alarm blocks a connection once it publishes.
-        yield from self.call(partial(examine_publishing, options=options, routing_keys=backlog.destinations))
+        yield from self.call(partial(examine_publishing, options=options, routing_keys=destinations))
 
 
 async def _depth(queues: Collection[str], connection: RabbitConnection) -> int:

@@ -1,0 +1,49 @@
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+import sqlalchemy as sa
+from celery.backends.redis import RedisBackend
+from kombu import pools
+
+from relay.celery import Celery
+
+
+def add(*args, **kwargs):
+    pass
+
+
+def _disconnect(app):
+    if isinstance(app.backend, RedisBackend):
+        app.backend.result_consumer.stop()
+        app.backend.client.connection_pool.disconnect()
+
+
+@pytest.fixture
+def engine(relay_database_url):
+    engine = sa.create_engine(relay_database_url.replace("postgresql:", "postgresql+psycopg:"))
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+def new_app(engine):
+    """Makes applications with the task `add`. By default their broker is in memory, and must stay empty."""
+    with ExitStack() as stack:
+        stack.callback(pools.reset)
+
+        def new(app_class=Celery, **settings):
+            app = stack.enter_context(app_class(set_as_current=False, fixups=[]))
+            app.conf.update({"broker_url": "memory://", "outbox_database": engine, **settings})
+            app.add = app.task(add, name="add", shared=False, lazy=False)
+            stack.callback(_disconnect, app)
+            return app
+
+        yield new
+
+
+@pytest.fixture
+def written(outbox):
+    """Gives the first argument of each committed task, in order."""
+    return lambda: [row[0] for row in outbox.sql("select payload->0->0 from relay.outbox order by id")]
