@@ -151,7 +151,8 @@ def _redis_addresses(
         patterns = routing_key and transport.get("fanout_patterns", True)
         yield f"{exchange}/{routing_key}" if patterns else exchange, {**address, "broadcast": True}
         return
-    router = STANDARD_EXCHANGE_TYPES[kind](None)
+    exchange_class: Any = STANDARD_EXCHANGE_TYPES[kind]
+    router = exchange_class(None)
     table = [router.prepare_bind(queue.name, exchange, one.routing_key or "", None) for queue, one in bound]
     if not (names := router.lookup(table, exchange, routing_key, None)):
         raise InvalidMessage(

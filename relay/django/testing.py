@@ -105,6 +105,6 @@ def _arguments(message: Message) -> tuple[list[Any], dict[str, Any]]:
     if _is_celery_task(message):
         from kombu.utils.json import loads
 
-        args, kwargs, _ = loads(message.data)  # type: ignore[no-untyped-call]
+        args, kwargs, _ = loads(message.data)
         return args, kwargs
     return message.args, {}
