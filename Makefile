@@ -33,7 +33,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-fast test-long check format docs schema release dist constraints crash drill model soak fuzz bench clean
+.PHONY: help venv demo test downloads compiled test-fast test-long check format docs schema release dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -92,8 +92,17 @@ demo: $(VENV)/demo-installed
 	|| true
 	$(BIN)/relay demo
 
-test: check
+# Downloads mostly wait for the network, so the checks run meanwhile.
+test: venv
+	@$(MAKE) --no-print-directory --jobs 2 downloads check compiled
 	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) -m 'not long'
+
+downloads: venv
+	@$(BIN)/python -m tests.downloads
+
+# Otherwise each of the test processes would compile every module at the same time.
+compiled: venv
+	@$(BIN)/pytest --collect-only >/dev/null || true
 
 test-fast: venv
 	$(BIN)/pytest $(AT_ONCE) -m fast

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.servers import forked
-from tests.servers.base import ServerUnavailable
+from tests.servers.base import ServerUnavailable, asked_for
 from tests.servers.given import take_from_environment
 
 pytest_plugins = [
@@ -58,6 +58,17 @@ def _coverage_of_processes(request: pytest.FixtureRequest) -> Iterator[None]:
         if not request.path.relative_to(TESTS).as_posix().startswith(MEASURED):
             patch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)
         yield
+
+
+@pytest.fixture(autouse=True)
+def _only_announced_downloads(request: pytest.FixtureRequest) -> Iterator[None]:
+    yield
+    unlisted = asked_for.copy()
+    asked_for.clear()
+    if unlisted and not request.node.get_closest_marker("long"):
+        from tests.downloads import LISTED
+
+        assert not unlisted - LISTED, "mark the test `long`, or list its download in tests/downloads.py"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

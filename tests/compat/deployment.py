@@ -3,7 +3,6 @@
 import json
 import os
 import shutil
-import subprocess
 from collections import Counter
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from tests.compat.releases import Release
 from tests.harness.outbox import Relay
+from tests.servers import forked
 from tests.servers.base import LOCALHOST, autocommit, free_port, port_open, run_server
 
 PLUGINS = Path(__file__).parent / "plugins"
@@ -60,10 +60,7 @@ class Deployment:
     def run(self, version, *arguments, stdin=""):
         """A command of a version, however it ends."""
         argv = [version.python.with_name("relay"), *arguments]
-        return subprocess.run(
-            argv, cwd=self.folder, env=self.environment, input=stdin, capture_output=True, text=True, timeout=100,
-            check=False,
-        )  # fmt: skip
+        return forked.run(argv, cwd=self.folder, env=self.environment, input=stdin, timeout=100)
 
     def must(self, version, *arguments):
         done = self.run(version, *arguments)

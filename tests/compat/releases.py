@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 import relay
-from tests.servers.base import ServerUnavailable, cache_dir, locked
+from tests.servers import forked
+from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import run_quietly
 
 ROOT = Path(__file__).parents[2]
@@ -35,6 +36,7 @@ class Release:
 TREE = Release(None, Path(relay.__file__).parents[1], Path(sys.executable))
 
 
+@downloads
 def install(schema):
     """The release of a schema version. It is installed once a machine."""
     commit = COMMITS[schema]
@@ -49,6 +51,8 @@ def install(schema):
             wanted = f"{release.source}[{EXTRAS[schema]}]"
             run_quietly(*uv, "pip", "install", "--compile-bytecode", "--python", release.python, wanted, "pytest")
             (folder / "installed").touch()
+    if schema == max(COMMITS):
+        forked.pythons.add(str(release.python))
     return release
 
 

@@ -30,7 +30,7 @@ def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:
     (tmp_path / "relay.toml").write_text(files["toml"])
     with psycopg.connect(database_url) as conn:
         conn.execute(files["sql"])
-    with run_redis("redis:7.0") as redis, sidekiq_at("7.3", redis.url) as sidekiq, redis.client() as client:
+    with run_redis("redis:7.0") as redis, sidekiq_at("8.1", redis.url) as sidekiq, redis.client() as client:
         with (sidekiq.root / sidekiq.files.lstrip("/") / "workers.rb").open("a") as workers:
             workers.write(files["ruby"])
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"

@@ -21,7 +21,7 @@ LENIENT = {"ignore_startup_parameters": "extra_float_digits, options"}
     [
         ("1.18", {}, "direct"),
         ("1.18", LENIENT, "none"),
-        ("1.24", {}, "pooled"),
+        pytest.param("1.24", {}, "pooled", marks=pytest.mark.long),
         ("1.26", LENIENT, "pooled"),
         ("1.26", {}, "none"),
     ],

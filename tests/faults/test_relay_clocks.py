@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import time
-from pathlib import Path
 
 import pytest
 
 from tests.harness.outbox import Outbox
-from tests.servers.base import ServerUnavailable, wait_until
-from tests.servers.packages import apt_install
+from tests.servers.base import wait_until
+from tests.servers.debian import debian_root
 
 
 def faketime() -> str:
     """The library that lies about the time."""
-    apt_install("faketime")
-    found = sorted(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))
-    if not found:
-        raise ServerUnavailable("libfaketime", "apt install faketime", "it was not where Debian puts it")
-    return str(found[0])
+    return str(next(debian_root("bookworm", "libfaketime").glob("usr/lib/*/faketime/libfaketimeMT.so.1")))
 
 
 @pytest.mark.parametrize("order", ["none", "key"])

@@ -188,7 +188,7 @@ def test_a_relay_with_such_a_path_runs_none_of_it(outbox: Outbox, way: str, orde
     if way == "direct":
         drive(outbox, outbox.url, order)
     else:
-        with run_pgbouncer("1.24", outbox.url) as (pooled, _):
+        with run_pgbouncer("1.26", outbox.url) as (pooled, _):
             drive(outbox, pooled, order)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
 import os
 import pwd
 import random
@@ -22,13 +23,14 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import psycopg
 
 from tests.servers import forked
 
 LOCALHOST = "127.0.0.1"
+T = TypeVar("T")
 
 
 class ServerUnavailable(Exception):
@@ -50,6 +52,21 @@ def cache_dir() -> Path:
     path = Path(base) / "outbox-relay"
     path.mkdir(parents=True, exist_ok=True)
     return path
+
+
+asked_for: set[tuple[object, ...]] = set()
+"""The calls of functions that download, each as its name and its arguments."""
+
+
+def downloads(function: Callable[..., T]) -> Callable[..., T]:
+    """Mark a function that downloads something, so that its calls can be compared with `tests/downloads.py`."""
+
+    @functools.wraps(function)
+    def noted(*arguments: object) -> T:
+        asked_for.add((function.__name__, *arguments))
+        return function(*arguments)
+
+    return noted
 
 
 @contextmanager

@@ -9,9 +9,17 @@ from contextlib import contextmanager
 
 from playwright.sync_api import Browser, sync_playwright
 
+from tests.servers.base import downloads
 from tests.servers.packages import apt_install
 
 NAMES = ("chromium", "chromium-browser", "google-chrome")
+
+
+@downloads
+def find_chromium() -> str:
+    if not any(map(shutil.which, NAMES)):
+        apt_install("chromium", "fonts-dejavu-core")
+    return next(filter(None, map(shutil.which, NAMES)))
 
 
 @contextmanager
@@ -21,9 +29,7 @@ def chromium() -> Iterator[Browser]:
     Raises:
         ServerUnavailable: it is neither there nor installable.
     """
-    if not any(map(shutil.which, NAMES)):
-        apt_install("chromium", "fonts-dejavu-core")
-    program = next(filter(None, map(shutil.which, NAMES)))
+    program = find_chromium()
     with sync_playwright() as playwright:
         # Chromium refuses its sandbox to root.
         browser = playwright.chromium.launch(executable_path=program, chromium_sandbox=os.geteuid() != 0)

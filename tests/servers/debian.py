@@ -14,15 +14,19 @@ import re
 import shutil
 import stat
 import tempfile
+import time
 from pathlib import Path
 
-from tests.servers.base import ServerUnavailable, cache_dir, locked
+from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import run_quietly
 
 MERGED_INTO_USR = ("bin", "lib", "lib64", "sbin")
+LISTS_LAST_S = 600
+"""Seconds for which the package lists of a suite are used again."""
 DEVICES = {"null": (1, 3), "zero": (1, 5), "random": (1, 8), "urandom": (1, 9)}
 
 
+@downloads
 def debian_root(suite: str, *packages: str) -> Path:
     """A folder with these packages of a suite (`bookworm`, `trixie`, `sid`) and all that they need.
 
@@ -71,15 +75,17 @@ def chrooted(root: Path, *argv: str) -> list[str]:
 def _download(suite: str, packages: tuple[str, ...], state: Path, folder: Path) -> list[Path]:
     archives = folder / "archives"
     (archives / "partial").mkdir(parents=True)
-    nothing_installed = folder / "status"
-    nothing_installed.touch()
-    sources = folder / "sources.list"
-    sources.write_text(f"deb {debian_mirror()} {suite} main\n")
+    nothing_installed, sources, updated = state / "status", state / "sources.list", state / "updated"
+    is_stale = not updated.exists() or time.time() - updated.stat().st_mtime > LISTS_LAST_S
+    if is_stale:
+        nothing_installed.touch()
+        sources.write_text(f"deb {debian_mirror()} {suite} main\n")
     settings = {
         "Dir::State": state,
         "Dir::State::status": nothing_installed,
-        "Dir::Cache": folder,
+        "Dir::Cache": state,
         "Dir::Cache::archives": archives,
+        "Dir::Cache::pkgcache": "pkgcache.bin",
         "Dir::Etc::sourcelist": sources,
         "Dir::Etc::sourceparts": "/dev/null",
         "Dir::Etc::preferencesparts": "/dev/null",
@@ -90,7 +96,9 @@ def _download(suite: str, packages: tuple[str, ...], state: Path, folder: Path) 
         "Debug::NoLocking": "true",
     }
     options = [part for name, value in settings.items() for part in ("-o", f"{name}={value}")]
-    run_quietly("apt-get", *options, "update", "-qq")
+    if is_stale:
+        run_quietly("apt-get", *options, "update", "-qq")
+        updated.touch()
     run_quietly("apt-get", *options, "install", "-qq", "-y", "--download-only", *packages)
     return sorted(archives.glob("*.deb"))
 

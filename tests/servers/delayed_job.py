@@ -19,11 +19,10 @@ import pytest
 
 from tests.servers.base import Server, run_server
 from tests.servers.debian import chrooted, debian_root
-from tests.servers.sidekiq import Sidekiq
+from tests.servers.sidekiq import PACKAGES, Sidekiq
 
 SUITES = ("bookworm", "sid")
 """Delayed Job 4.1 with Rails 6.1 and Sidekiq 6.4; Delayed Job 4.2 with Rails 7.2 and Sidekiq 8.1."""
-PACKAGES = ("ruby-delayed-job-active-record", "ruby-activejob", "ruby-sidekiq", "ruby-pg", "tzdata")
 RUBY = Path(__file__).with_name("delayed_job")
 
 every_delayed_job = pytest.mark.parametrize(

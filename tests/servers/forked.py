@@ -19,7 +19,6 @@ import threading
 from importlib import import_module
 from pathlib import Path
 
-COMMANDS = ([sys.executable, "-m", "relay"], [str(Path(sys.executable).with_name("relay"))])
 READ_AT_START = ("PYTHON", "LD_", "LANG", "LC_", "TZ", "COVERAGE_")
 """Variables that the interpreter reads only once."""
 NOT_IMPORTED = ("redis.bullmq", "testing", "demo", "__main__", "spans", "child", "relay.django", "relay.celery")
@@ -27,16 +26,20 @@ PR_SET_CHILD_SUBREAPER = 36
 
 enabled = False
 _lock = threading.Lock()
-_server = None
+_servers = {}
+"""By interpreter, the process that its forks come from, and the socket to it."""
+pythons = {sys.executable}
+"""The interpreters whose `relay` may be forked."""
 
 
 def popen(argv, **options):
     """As `subprocess.Popen`; a fork if the command is `relay`, and nothing asks for a new interpreter."""
     argv = [os.fspath(part) for part in argv]
-    prefix = next((one for one in COMMANDS if argv[: len(one)] == one), None)
-    is_plain = _read_at_start(options.get("env") or os.environ) == _AT_START and not options.get("user")
-    if enabled and prefix and is_plain:
-        return _Forked(argv[len(prefix) :], **options)
+    if enabled and _is_plain(options.get("env") or os.environ) and not options.get("user"):
+        for python in pythons:
+            for prefix in ([python, "-m", "relay"], [str(Path(python).with_name("relay"))]):
+                if argv[: len(prefix)] == prefix:
+                    return _Forked([python, *argv[len(prefix) :]], **options)
     return subprocess.Popen(argv, **options)
 
 
@@ -52,11 +55,23 @@ def run(argv, *, input="", timeout, **options):
 
 
 def stop():
-    """End the process that the forks come from, if it was started."""
-    if _server is not None:
-        process, channel = _server
+    """End the processes that the forks come from."""
+    for process, channel in _servers.values():
         channel.close()
         process.wait()
+
+
+def _is_plain(environment):
+    """Whether a fork can have this environment. It can add folders to its path, unless they replace our modules."""
+    ours = Path(__file__).resolve().parents[2]
+    folders = [Path(folder) for folder in _added_path(environment) if Path(folder) != ours]
+    replaces = any((folder / name).exists() for folder in folders for name in ("relay", "sinks", "sitecustomize.py"))
+    return not replaces and _read_at_start(environment) | {"PYTHONPATH": ""} == _AT_START | {"PYTHONPATH": ""}
+
+
+def _added_path(environment):
+    before = _AT_START.get("PYTHONPATH", "").split(os.pathsep)
+    return [folder for folder in environment.get("PYTHONPATH", "").split(os.pathsep) if folder and folder not in before]
 
 
 def _read_at_start(environment):
@@ -74,33 +89,33 @@ class _Forked(subprocess.Popen):
         ends = [given[name] for name in ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")]
         streams = [own if end == -1 else end for own, end in enumerate((ends[0], ends[3], ends[5]))]
         request = {
-            "arguments": given["args"],
+            "arguments": given["args"][1:],
             "cwd": os.fspath(given["cwd"] or os.getcwd()),
             "env": dict(given["env"] or os.environ),
             "session": given["start_new_session"],
         }
         try:
-            self.pid = _fork(request, streams)
+            self.pid = _fork(given["args"][0], request, streams)
             self._child_created = True
         finally:
             self._close_pipe_fds(*ends)
 
 
-def _fork(request, streams):
-    global _server  # noqa: PLW0603
+def _fork(python, request, streams):
     with _lock:
-        if _server is None:
+        if python not in _servers:
             ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
             with theirs:
-                argv = [sys.executable, "-P", __file__, str(theirs.fileno())]
+                argv = [python, "-P", __file__, str(theirs.fileno())]
                 others = {name: value for name, value in os.environ.items() if not name.startswith(READ_AT_START)}
-                _server = subprocess.Popen(argv, pass_fds=[theirs.fileno()], env=others | _AT_START), ours
+                _servers[python] = subprocess.Popen(argv, pass_fds=[theirs.fileno()], env=others | _AT_START), ours
+        _, channel = _servers[python]
         # The fork's parent ends at once, and this process inherits it. At other times it must inherit no orphans.
         prctl = ctypes.CDLL(None).prctl
         prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         try:
-            socket.send_fds(_server[1], [json.dumps(request).encode()], streams)
-            return int(_server[1].recv(100))
+            socket.send_fds(channel, [json.dumps(request).encode()], streams)
+            return int(channel.recv(100))
         finally:
             prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
 
@@ -110,7 +125,8 @@ def _serve(channel):
     for package in map(import_module, ("relay", "sinks")):
         for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
             if not any(part in module.name for part in NOT_IMPORTED):
-                import_module(module.name)
+                with contextlib.suppress(ModuleNotFoundError):  # An earlier release is installed without some extras.
+                    import_module(module.name)
     gc.freeze()
     while True:
         text, streams, _, _ = socket.recv_fds(channel, 1 << 20, 3)
@@ -137,6 +153,7 @@ def _become(request, streams, read, write):
     os.chdir(request["cwd"])
     os.environ.clear()
     os.environ.update(request["env"])
+    sys.path[:0] = _added_path(os.environ)
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         before = getattr(sys, name)
         mode, buffering = ("w", 1 if number == 2 or before.write_through else -1) if number else ("r", -1)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from tests.servers.base import ServerUnavailable, cache_dir, locked
+from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import apt_install, run_quietly
 
 
+@downloads
 def npm_package(name: str, version: str) -> Path:
     """The folder for `NODE_PATH` with a package and all that it needs; Node itself is there then, too.
 

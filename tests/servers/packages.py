@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.servers.base import ServerUnavailable, as_user, cache_dir, locked
+from tests.servers.base import ServerUnavailable, as_user, cache_dir, downloads, locked
 
 DOWNLOAD_TIMEOUT = 900.0
 CHEAP_JAVA = (
@@ -79,6 +79,7 @@ def _installed(package: str) -> bool:
     return subprocess.run(query, capture_output=True, text=True, check=False).stdout == "installed"
 
 
+@downloads
 def maven_jars(*artifacts: str) -> Path:
     """A folder with the jars of some artifacts (`group:artifact:version`) and of all that they need.
 
@@ -119,6 +120,7 @@ def _pom(artifacts: tuple[str, ...]) -> str:
     )
 
 
+@downloads
 def conda_program(name: str, package: str, version: str) -> Path:
     """The path of a program from a package of conda-forge.
 

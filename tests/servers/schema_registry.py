@@ -15,7 +15,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.servers.base import LOCALHOST, ServerUnavailable, cache_dir, free_port, locked, run_server
+from tests.servers.base import LOCALHOST, ServerUnavailable, cache_dir, downloads, free_port, locked, run_server
 from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars, run_quietly
 
 VERSION = "2.6.13.Final"
@@ -63,7 +63,8 @@ class SchemaRegistry:
         return [json.loads(line, parse_float=str) for line in done.stdout.splitlines()]
 
 
-def _runner_jar() -> Path:
+@downloads
+def runner_jar() -> Path:
     """Download and unpack the server once. Raises `ServerUnavailable`."""
     folder = cache_dir() / "maven" / f"apicurio-registry-{VERSION}"
     with locked("maven"):
@@ -88,7 +89,7 @@ def _runner_jar() -> Path:
 @pytest.fixture(scope="session")
 def schema_registry() -> Iterator[SchemaRegistry]:
     registry = SchemaRegistry(free_port())
-    argv = [*JAVA, f"-Dquarkus.http.host={LOCALHOST}", f"-Dquarkus.http.port={registry.port}", "-jar", _runner_jar()]
+    argv = [*JAVA, f"-Dquarkus.http.host={LOCALHOST}", f"-Dquarkus.http.port={registry.port}", "-jar", runner_jar()]
     with (
         tempfile.TemporaryDirectory(prefix="relay-test-apicurio-") as folder,
         run_server(

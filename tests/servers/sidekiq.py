@@ -20,6 +20,8 @@ from tests.servers.base import Server, ServerUnavailable, run_server
 from tests.servers.debian import chrooted, debian_root
 
 SUITES = {"6.4": "bookworm", "7.3": "trixie", "8.1": "sid"}
+PACKAGES = ("ruby-delayed-job-active-record", "ruby-activejob", "ruby-sidekiq", "ruby-pg", "tzdata")
+"""With Delayed Job, whose tests share the download."""
 RUBY = Path(__file__).with_name("sidekiq")
 
 SETTINGS = """
@@ -99,7 +101,7 @@ def sidekiq_at(version: str, redis_url: str) -> Iterator[Sidekiq]:
     Raises:
         ServerUnavailable: it cannot be had here.
     """
-    root = debian_root(SUITES[version], "ruby-sidekiq", "ruby-activejob")
+    root = debian_root(SUITES[version], *PACKAGES)
     with tempfile.TemporaryDirectory(prefix="relay-test-", dir=root / "tmp") as name:
         for file in RUBY.glob("*.rb"):
             shutil.copy(file, name)

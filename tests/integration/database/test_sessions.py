@@ -139,7 +139,7 @@ def test_a_session_sets_what_its_statements_rely_on(database_url: str, way: str)
             connection.execute(f"alter database {database} set {name} = {value}".encode())
     with ExitStack() as stack:
         pooled = way == "pooled"
-        url = stack.enter_context(run_pgbouncer("1.24", database_url))[0] if pooled else database_url
+        url = stack.enter_context(run_pgbouncer("1.26", database_url))[0] if pooled else database_url
         ours = stack.enter_context(closing(Database(url)))
         for name, value in OURS.items():
             assert ours.query(f"select current_setting('{name}')") == [(value,)]

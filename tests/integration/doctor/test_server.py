@@ -127,7 +127,7 @@ def test_encoding_of_a_database_without_the_schema(quiet_server: str, tmp_path: 
 @pytest.mark.full
 @pytest.mark.parametrize("mode", ["transaction", "session"])
 def test_pooler(system: System, mode: str) -> None:
-    with run_pgbouncer("1.24", system.url, pool_mode=mode, pool_size=5) as (pooled, _):
+    with run_pgbouncer("1.26", system.url, pool_mode=mode, pool_size=5) as (pooled, _):
         assert system.doctor(url=pooled).problems == {"pooler"}
         system.doctor(url=pooled, listen_url=pooled).one("pooler")
         assert system.doctor(url=pooled, listen_url=system.url).problems == set()
@@ -136,7 +136,7 @@ def test_pooler(system: System, mode: str) -> None:
 
 @pytest.mark.full
 def test_pooler_in_statement_mode(system: System) -> None:
-    with run_pgbouncer("1.24", system.url, pool_mode="statement") as (pooled, _):
+    with run_pgbouncer("1.26", system.url, pool_mode="statement") as (pooled, _):
         assert system.doctor(url=pooled).problems == {"pooler_statement_mode"}
 
 

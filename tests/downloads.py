@@ -1,0 +1,103 @@
+"""What `make test` downloads, and why. Run as a program, it lists what is missing, and fetches several at a time.
+
+A test would also fetch what it needs, but other tests would then wait for it. `tests/conftest.py` fails a test of
+`make test` that asks for a download which is not listed here.
+"""
+
+import hashlib
+import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
+
+from tests.compat import releases
+from tests.servers import debezium, elasticmq, kafka, kubernetes, postgres, rabbitmq, rails, sidekiq
+from tests.servers import schema_registry as registry
+from tests.servers.base import ServerUnavailable, cache_dir
+from tests.servers.chromium import find_chromium
+from tests.servers.debian import debian_root
+from tests.servers.node import npm_package
+from tests.servers.packages import conda_program, maven_jars
+
+NPM = {
+    "pg": "8",
+    "ioredis": "5",
+    "bullmq": "6.9.0",
+    "graphile-worker": "0.18.0",
+    "pg-boss": "12.38.0",
+    **{f"graphile-worker-{one}": f"npm:graphile-worker@{one}" for one in ("0.13.0", "0.15.1")},
+    **{f"pg-boss-{one}": f"npm:pg-boss@{one}" for one in ("9.0.3", "10.4.2", "12.27.0")},
+}
+DOWNLOADS = {
+    "Rails, from Debian, for the gem": [(debian_root, rails.NEWEST, *rails.PACKAGES, "rubocop")],
+    "Kubernetes, etcd and Helm, from conda-forge, for the chart": [
+        (conda_program, "kube-apiserver", "kubernetes-server", kubernetes.KUBERNETES_VERSION),
+        (conda_program, "etcd", "etcd", kubernetes.ETCD_VERSION),
+        (conda_program, "helm", "kubernetes-helm", kubernetes.HELM_VERSIONS[4]),
+    ],
+    "Kafka, from Maven, for its sink": [(maven_jars, *kafka.JARS)],
+    "Chromium, installed by apt unless it is there, for the dashboard": [(find_chromium,)],
+    "BullMQ, Graphile Worker and pg-boss, from npm, as queues to leave": [(npm_package, *one) for one in NPM.items()],
+    "Redis 7 and PgBouncer 1.18, from Debian, for Sidekiq and for pooled connections": [
+        (debian_root, "bookworm", "redis-server"),
+        (debian_root, "bookworm", "pgbouncer"),
+    ],
+    "NATS, from Debian, for its sink": [(debian_root, "trixie", "nats-server")],
+    "RabbitMQ, from conda-forge, for its sink": [
+        (conda_program, "rabbitmq-server", "rabbitmq-server", rabbitmq.VERSION)
+    ],
+    "ElasticMQ, from Maven, as a stand-in for SQS": [(maven_jars, elasticmq.JARS)],
+    "Sidekiq and Delayed Job, from Debian, as real workers": [(debian_root, "sid", *sidekiq.PACKAGES)],
+    "Prometheus and Compose, from Debian, for the alert rules and the Compose file": [
+        (debian_root, "trixie", "prometheus", "promtool"),
+        (debian_root, "trixie", "docker-compose"),
+    ],
+    "nginx and libfaketime, from Debian, for a proxy and for wrong clocks": [
+        (debian_root, "bookworm", "nginx"),
+        (debian_root, "bookworm", "libfaketime"),
+    ],
+    "Apicurio Registry, from Maven, as a Schema Registry": [
+        (registry.runner_jar,),
+        (maven_jars, registry.DESERIALIZER),
+    ],
+    "Debezium, from Maven, to compare records with": [(maven_jars, *debezium.JARS)],
+    "PostgreSQL 14, from Maven, as the oldest supported version": [
+        (maven_jars, postgres.maven_artifact(postgres.OLDEST_VERSION))
+    ],
+    "PgBouncer 1.26, from Debian, which keeps prepared statements": [(debian_root, "sid", "pgbouncer")],
+    "Our last release, from git history and PyPI, for upgrades": [(releases.install, max(releases.COMMITS))],
+}
+"""By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""
+LISTED = {(function.__name__, *arguments) for calls in DOWNLOADS.values() for function, *arguments in calls}
+AT_ONCE = 5
+
+
+def _marker(what):
+    calls = [(function.__name__, *arguments) for function, *arguments in DOWNLOADS[what]]
+    return cache_dir() / "fetched" / hashlib.sha256(repr(calls).encode()).hexdigest()[:16]
+
+
+def _fetch(what):
+    """Its line of progress. A failure is left to the tests, which name all servers that cannot be had."""
+    try:
+        for function, *arguments in DOWNLOADS[what]:
+            function(*arguments)
+    except (ServerUnavailable, RuntimeError) as error:
+        return f"FAILED: {what}: {error}"
+    _marker(what).parent.mkdir(exist_ok=True)
+    _marker(what).touch()
+    return what.partition(", from")[0].partition(", installed")[0]
+
+
+def main():
+    missing = [what for what in DOWNLOADS if not _marker(what).exists()]
+    if not missing:
+        return
+    print(f"The tests run against real servers. These are downloaded once, into {cache_dir()} (3 GB in all):")
+    print(*(f"  {what}" for what in missing), sep="\n", flush=True)
+    began = time.monotonic()
+    with ThreadPoolExecutor(AT_ONCE) as pool:
+        for number, done in enumerate(as_completed([pool.submit(_fetch, what) for what in missing]), 1):
+            print(f"download {number}/{len(missing)}, {time.monotonic() - began:.0f} s: {done.result()}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
