@@ -1,29 +1,50 @@
 -- Sessions, transactions and locks of any part of the relay, and who holds vacuum back. Run by relay/database/.
 
--- name: begin_session
--- Server-side time-outs: a statement that the client has given up must not go on waiting for locks, and a transaction must not
--- keep its locks after the client has vanished.
-select case when statement = 0 or statement > %(timeout)s::float8
-            then set_config('statement_timeout', round(%(timeout)s::float8 * 1000)::text, false) end,
-       case when idle = 0 or idle > %(timeout)s::float8
-            then set_config('idle_in_transaction_session_timeout', round(%(timeout)s::float8 * 1000)::text, false) end
-  from (select extract(epoch from current_setting('statement_timeout')::interval)::float8 as statement,
-               extract(epoch from current_setting('idle_in_transaction_session_timeout')::interval)::float8 as idle) session
-
 -- name: backend_pid
 -- Detects a pooler in transaction mode: behind one, this pid differs from the one reported at connect.
 select pg_catalog.pg_backend_pid()
 
 -- name: begin
--- Settings that all statements rely on, whatever the defaults of the role or database. The search_path has no schema in which
--- somebody could define a better-fitting operator. Commits are synchronous, because a claim that a crash forgets would leave no
--- token to ask the broker about. String literals are standard. JIT is off: compiling the status statement takes seconds. Run
--- once a session, and behind a pooler in transaction mode once a transaction.
-select pg_catalog.set_config('search_path', 'pg_catalog,pg_temp', %(local)s),
+-- Settings that all statements rely on, whatever the defaults of the role or database. Run once a session, and behind a pooler in
+-- transaction mode once a transaction. The first three columns identify the backend (relay/database/backends.py).
+--
+-- The search_path has no schema in which somebody could define a better-fitting operator. Commits are synchronous, because a claim
+-- that a crash forgets would leave no token to ask the broker about. Only a warning tells that a commit's wait for a standby was
+-- cancelled. String literals are standard. JIT is off: compiling the status statement takes seconds.
+--
+-- A statement that the client has given up must not go on waiting for locks, and a transaction must not keep its locks after the
+-- client has vanished. So both have a time-out, unless the role has a shorter one.
+select pg_catalog.pg_backend_pid(),
+       pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()),
+       pg_catalog.date_part('epoch', pg_catalog.now()),
+       pg_catalog.set_config('search_path', 'pg_catalog,pg_temp', %(local)s),
        pg_catalog.set_config('synchronous_commit', 'on', %(local)s),
+       pg_catalog.set_config('client_min_messages', 'notice', %(local)s),
        pg_catalog.set_config('standard_conforming_strings', 'on', %(local)s),
        pg_catalog.set_config('array_nulls', 'on', %(local)s),
-       pg_catalog.set_config('jit', 'off', %(local)s)
+       pg_catalog.set_config('jit', 'off', %(local)s),
+       (select pg_catalog.count(pg_catalog.set_config(name, %(timeout)s::pg_catalog.text, %(local)s))
+          from (values ('statement_timeout'), ('idle_in_transaction_session_timeout')) timeouts (name)
+         where pg_catalog.current_setting(name) operator(pg_catalog.=) '0'
+            or pg_catalog.current_setting(name)::interval operator(pg_catalog.>) %(timeout)s::pg_catalog.text::interval)
+
+-- name: as_login_role
+-- For the rest of the transaction. A session belongs to the role that logged in, and a role that it has switched to cannot see it.
+select pg_catalog.set_config('role', 'none', true), pg_catalog.set_config('search_path', 'pg_catalog,pg_temp', true)
+
+-- name: lost_backends
+-- Those of these backends that are still there: the position of each, from 1, and whether it waits for a synchronous standby. A
+-- backend that started later only has the same pid. Behind a pooler, one in another transaction works for another client.
+select lost.nth, a.wait_event is not distinct from 'SyncRep'
+  from unnest(%(pid)s::integer[], %(server_started)s::float8[], %(seen_at)s::float8[], %(is_pooled)s::boolean[])
+       with ordinality as lost (pid, server_started, seen_at, is_pooled, nth)
+  join pg_stat_activity a on a.pid = lost.pid
+ where lost.server_started = date_part('epoch', pg_postmaster_start_time())
+   and date_part('epoch', a.backend_start) <= lost.seen_at
+   and (not lost.is_pooled or date_part('epoch', a.xact_start) = lost.seen_at or a.wait_event = 'SyncRep')
+
+-- name: terminate
+select pg_terminate_backend(pid) from unnest(%(pids)s::integer[]) as pid
 
 -- name: row_security
 -- Tables with row security, unless a policy shows every row to everybody; each with whether it applies to this role.

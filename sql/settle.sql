@@ -15,6 +15,12 @@ returning pg_current_xact_id()::text, (select s.history is not null from relay.s
 select coalesce(pg_xact_status(%(transaction)s::xid8) = 'committed', false)
  where %(transaction)s::xid8 < pg_snapshot_xmax(pg_current_snapshot())
 
+-- name: await_standby
+-- After was_committed. That commit may be on the primary alone, if its wait for a synchronous standby was cancelled. A transaction
+-- waits for the standby only if it writes, and then the standby has all earlier commits too.
+insert into relay.witnesses (worker) values (%(worker)s)
+    on conflict (worker) do update set written_at = clock_timestamp()
+
 -- name: write_ledger
 -- Before the delete: record the delivered messages of running cut-overs in the ledger.
 insert into relay.ledger (at, id, created_at, key_hash, digest, message_id, adoption, sink, kind, destination, position)

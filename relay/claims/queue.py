@@ -76,7 +76,7 @@ class SharedState:
 
 
 class _AlreadyEnded(Exception):
-    """An earlier try of this settle has committed, though its response was lost."""
+    """An earlier try of this settle has committed, though its response was lost. The current try must commit too."""
 
 
 class Queue(ABC):
@@ -177,7 +177,7 @@ class Queue(ABC):
         """
         if not next(self._settles):
             self._open_claims.advance()  # Here it sees at least this claim.
-        with suppress(_AlreadyEnded), self._database.transaction() as conn:
+        with self._database.transaction() as conn, suppress(_AlreadyEnded):
             self._end(conn, claim.token)
             if claim.receipts is not None:
                 _write_receipts(conn, claim, claim.receipts, settlement.delivered)
@@ -205,7 +205,7 @@ class Queue(ABC):
             reason: stored as their last error, but only with `unknown` or `died`.
             died: the sink crashed, and one of the messages may be the cause. It raises the `deaths` of each.
         """
-        with suppress(_AlreadyEnded), self._database.transaction() as conn:
+        with self._database.transaction() as conn, suppress(_AlreadyEnded):
             self._end(conn, claim.token)
             if unknown or died:
                 _release(conn, claim, claim.rows, reason=reason, unknown=unknown, died=died)
@@ -227,6 +227,7 @@ class Queue(ABC):
             self._last_end, self._has_history = (token, row[0]), bool(row[1])
             self._last_end_at = {row[2]: row[3]}
         elif self._last_end is not None and self._last_end[0] == token and _is_committed(conn, self._last_end[1]):
+            conn.execute(statement("settle/await_standby"), {"worker": self._worker})
             raise _AlreadyEnded
         else:
             raise LostClaim

@@ -2,7 +2,7 @@
 
 It connects at its first use, and discards a connection that has failed. Each statement has a client-side deadline,
 because a server behind a firewall may never answer. Errors are raised as `DatabaseUnavailable` if they are transient,
-and as `ActionRequired` if an operator has to act.
+and as `ActionRequired` if an operator has to act. `backends.py` decides when a lost connection may be replaced.
 
 It never repeats a statement: only the caller knows whether that is safe.
 """
@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from typing import Any, LiteralString
 
 import psycopg
@@ -20,6 +20,7 @@ from psycopg import errors as pg
 from psycopg.types.numeric import Int8BinaryLoader
 from psycopg.types.string import ByteaBinaryLoader
 
+from relay.database.backends import Backend, Backends
 from relay.database.failures import Role, TooLate, not_connected, translated
 from relay.database.session import codec_of, conninfo, fit
 from relay.liveness import expect_progress_within
@@ -31,28 +32,46 @@ EPOCH_2000_US = 946_684_800_000_000
 STATEMENT_SHARE = 0.9
 """The server's `statement_timeout` as a fraction of the client's deadline, so that no statement outlives its caller."""
 
-CANCEL_S = 2.0
-"""The time limit of a cancel request, in seconds."""
+STANDBY_WAIT = "SyncRepWaitForLSN"
+"""The server's function that warns if a commit's wait for a standby is cancelled. Unlike the warning's text, its name
+is the same in every language.
+"""
 
 
 class _Connection(psycopg.Connection[Any]):
     """A psycopg connection with a deadline on every wait for the server."""
 
     deadline_s: float = 30.0
-    pooled = False
+    backend: Backend | None = None
+    """The backend that works for it. Behind a pooler there is one only during a transaction."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        # The handler must not refer to the connection, or only the garbage collector could free that.
+        self._warned = warned = set[str | None]()
+        self.add_notice_handler(lambda notice: warned.add(notice.source_function))
 
     def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
         expect_progress_within(self.deadline_s)
         try:
-            return super().wait(_until(gen, time.monotonic() + self.deadline_s), *args, **kwargs)
+            result = super().wait(_until(gen, time.monotonic() + self.deadline_s), *args, **kwargs)
         except TooLate:
             # The connection is unusable now, even for a rollback.
-            if self.pooled:
-                # Behind a pooler nothing else ends the statement, and it would keep one of the pooler's connections.
-                with suppress(psycopg.Error):
-                    self.cancel_safe(timeout=CANCEL_S)
             self.close()
             raise
+        if STANDBY_WAIT in self._warned:
+            # The server reports such a commit as a success.
+            self._warned.clear()
+            raise psycopg.OperationalError("committed on the primary, but the wait for its standby was cancelled")
+        return result
+
+    def begin(self, *, pooled: bool) -> None:
+        """Apply the relay's settings and time-outs to the session or, behind a pooler, to the current transaction."""
+        settings = {"local": pooled, "timeout": f"{round(self.deadline_s * STATEMENT_SHARE * 1000)}ms"}
+        ((pid, server_started, now, *_),) = self.execute(
+            statement("database/begin"), settings, binary=True, prepare=False
+        )
+        self.backend = Backend(pid, server_started, now, pooled)
 
 
 def _until(gen: Generator[Any, Any, Any], deadline: float) -> Generator[Any, Any, Any]:
@@ -82,6 +101,8 @@ class Database:
             when repeated. Characters that the database's encoding lacks are then not replaced.
         needs: the role to name in the error if a privilege is missing.
         origin: the place where `url` is configured, to name in the error if connecting fails.
+        backends: the bound that it shares with the other connections of the process, which must have other names. By
+            default it has its own.
     """
 
     def __init__(
@@ -94,7 +115,9 @@ class Database:
         brief: bool = False,
         needs: Role = "relay_worker",
         origin: str | None = None,
+        backends: Backends | None = None,
     ) -> None:
+        self._backends = backends or Backends()
         self._url = url
         self._origin = origin
         self._brief = brief
@@ -125,10 +148,15 @@ class Database:
     @contextmanager
     def transaction(self) -> Iterator[psycopg.Connection[Any]]:
         """A transaction around several statements. Raises as `query` does."""
-        with self._translated() as conn, conn.transaction():
-            if self.pooled:
-                conn.execute(statement("database/begin"), {"local": True})
-            yield conn
+        with self._translated() as conn:
+            try:
+                with conn.transaction():
+                    if self.pooled:
+                        conn.begin(pooled=True)
+                    yield conn
+            finally:
+                if self.pooled and not conn.closed:
+                    conn.backend = None
 
     @contextmanager
     def _one_statement(self) -> Iterator[psycopg.Connection[Any]]:
@@ -137,9 +165,12 @@ class Database:
             yield conn
 
     def close(self) -> None:
-        if self._conn is not None:
-            self._conn.close()
-            self._conn = None
+        conn, self._conn = self._conn, None
+        if conn is None:
+            return
+        if conn.closed and conn.backend is not None:
+            self._backends.lose(self._name, conn.backend)
+        conn.close()
 
     def set_timeout(self, seconds: float) -> None:
         """Set the time limit of statements, in seconds. If it changes, the connection is closed, so that the next one
@@ -154,7 +185,7 @@ class Database:
         """The Python codec of the database's encoding; UTF-8 for SQL_ASCII."""
         return codec_of(self.connection()) or "utf-8"
 
-    def connection(self) -> psycopg.Connection[Any]:
+    def connection(self) -> _Connection:
         """Return the psycopg connection, and connect if there is none. Its errors are not translated, so use it only
         for what `query` cannot do, such as LISTEN.
 
@@ -162,10 +193,12 @@ class Database:
             DatabaseUnavailable, RelayError: connecting failed.
         """
         if self._conn is None or self._conn.closed:
+            self.close()
             try:
-                self._conn = self._connect()
+                self._conn = self._backends.connect(self._name, self._connect, self.timeout)
             except psycopg.Error as error:
                 raise not_connected(error, self._needs, self._origin) from error
+            self.connections += 1
         return self._conn
 
     def _connect(self) -> _Connection:
@@ -180,9 +213,7 @@ class Database:
         conn.deadline_s = self.timeout
         # Sent with every BEGIN, as a pooler passes no options on: each statement must see all earlier commits.
         conn.isolation_level = psycopg.IsolationLevel.READ_COMMITTED
-        self.connections += 1
         self.pooled = self.pooled or not self._begin_session(conn)
-        conn.pooled = self.pooled
         conn.prepare_threshold = None if self.pooled else 5 if self._brief else 0
         if not self._brief:
             fit(conn)
@@ -205,16 +236,14 @@ class Database:
             row = conn.execute(statement("database/backend_pid"), prepare=False).fetchone()
             direct = row is not None and row[0] == conn.info.backend_pid
             if direct:
-                conn.execute(statement("database/begin"), {"local": False}, prepare=False)
-                bounds = {"timeout": self.timeout * STATEMENT_SHARE}
-                conn.execute(statement("database/begin_session"), bounds, prepare=False)
+                conn.begin(pooled=False)
         except psycopg.Error:
             conn.close()
             raise
         return direct
 
     @contextmanager
-    def _translated(self) -> Iterator[psycopg.Connection[Any]]:
+    def _translated(self) -> Iterator[_Connection]:
         try:
             yield self.connection()
         except psycopg.Error as error:

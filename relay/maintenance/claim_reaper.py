@@ -17,6 +17,10 @@ log = structlog.get_logger("relay")
 
 MAX_CLAIMS = 50
 """The most claims that one run reaps."""
+GRACE_S = 7.0
+"""Seconds without reaping after a reconnect. A database outage lets the leases of live relays run out too. Their
+workers are back within this time, and end their claims without counting an attempt or sending a message twice.
+"""
 REASON = "the relay that held it was gone for longer than the lease"
 
 
@@ -56,9 +60,16 @@ class Reaper(Job):
         super().__init__(database)
         self._metrics = metrics
         self._open_claims = OpenClaims(database)
+        self._connections = max(database.connections, 1)
+        self._has_paused = False
 
     def run(self) -> Result:
         self._open_claims.advance()
+        # The run after a pause always reaps, however often the connection breaks.
+        if self.database.connections != self._connections and not self._has_paused:
+            self._has_paused = True
+            return Result(next_run_s=GRACE_S)
+        self._connections, self._has_paused = self.database.connections, False
         freed = 0
         for _ in range(MAX_CLAIMS):
             if (claim := reap(self.database, self._open_claims)) is None:

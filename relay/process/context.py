@@ -9,6 +9,7 @@ from functools import partial
 
 from relay.claims.queue import SharedState
 from relay.config.settings import Settings
+from relay.database.backends import Backends
 from relay.database.connection import Database
 from relay.process.leases import Leases
 from relay.process.shutdown import Shutdown
@@ -32,6 +33,7 @@ class Context:
         self.shutdown = Shutdown()
         self.leases = Leases()
         self.metrics = Metrics(traces_from(os.environ))
+        self._backends = Backends()
 
     def database(
         self, what: str, timeout: float | None = None, *, brief: bool = False, listen: bool = False
@@ -39,7 +41,7 @@ class Context:
         """Return a new connection, which opens at its first use.
 
         Args:
-            what: its purpose, shown in `application_name`.
+            what: its purpose, shown in `application_name`. No other connection of the process may have it.
             timeout: seconds that a statement may take; `database.timeout` of the settings is the upper limit.
             brief: for few statements: plan each for its parameter values, as `brief` of `Database` describes.
             listen: use `listen_url`, which bypasses a pooler.
@@ -52,4 +54,5 @@ class Context:
             pooled=database.listen_url is not None and not listen,
             brief=brief,
             origin=self.settings.database_origin(listen=listen),
+            backends=self._backends,
         )

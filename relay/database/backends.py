@@ -1,0 +1,128 @@
+"""The bound on a process's backends: the server's processes behind its connections.
+
+A backend outlives its connection while it waits for a synchronous standby, is frozen, or has not noticed the loss. New
+connections would pile up beside such backends until the server refuses the application too. So the successor of a lost
+connection first checks on the backends that the process has left behind:
+
+- One that waits for a standby is left alone, and gets no successor, which would only wait too. Ending its wait would
+  show its commit to other sessions before the standby has it.
+- Any other is terminated. It gets a successor when it is gone, or at once if one of the `SPARES` is free.
+
+Only the server knows whether a backend is there: after a failover, a connection to a frozen primary may never end.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple, TypeVar
+
+import psycopg
+from psycopg.errors import InsufficientPrivilege
+
+from relay.errors import DatabaseUnavailable
+from relay.liveness import expect_progress_within
+from relay.statements import statement
+
+C = TypeVar("C", bound=psycopg.Connection[Any])
+
+SPARES = 2
+"""The most backends that may stay beside their successors, so that a frozen one does not stop its thread."""
+CHECK_INTERVAL_S = 1.0
+"""Seconds for which the result of a check answers all connections that it has refused."""
+
+
+class Backend(NamedTuple):
+    """The identity of a backend. Times are seconds since 1970, by the server's clock."""
+
+    pid: int
+    server_started: float
+    seen_at: float
+    """The start of a transaction of ours in it."""
+    is_pooled: bool
+    """True behind a pooler, where the backend is ours only during that transaction."""
+
+
+class Backends:
+    """The backends of the lost connections of one process. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._checking = threading.Lock()
+        self._lost: dict[str, Backend] = {}
+        """Those without a successor, by the name of their connection."""
+        self._replaced: set[Backend] = set()
+        """Those with a successor. Each uses a spare."""
+        self._awaits_standby: dict[Backend, bool] = {}
+        """Those that the last check found, each with whether it waited for a standby."""
+        self._checked_at = -math.inf
+
+    def lose(self, name: str, backend: Backend) -> None:
+        """Note that the connection `name` has ended, and that its backend may still be there."""
+        self._lost[name] = backend
+
+    def connect(self, name: str, connect: Callable[[], C], timeout: float) -> C:
+        """Return the result of `connect`, if the connection `name` may have another backend. Raises as that does.
+
+        Args:
+            timeout: the longest wait for the check of another thread, in seconds.
+
+        Raises:
+            DatabaseUnavailable: its earlier backend is still there.
+        """
+        if name in self._lost:
+            expect_progress_within(timeout)
+            # One check at a time, because a check needs a backend too.
+            if not self._checking.acquire(timeout=timeout):
+                raise DatabaseUnavailable("the server did not answer another connection in time")
+            try:
+                if name in self._lost:
+                    return self._replace(name, connect)
+            finally:
+                self._checking.release()
+        return connect()
+
+    def _replace(self, name: str, connect: Callable[[], C]) -> C:
+        backend = self._lost[name]
+        if time.monotonic() < self._checked_at + CHECK_INTERVAL_S:
+            self._refuse_successor(backend)
+        conn = connect()
+        try:
+            self._check(conn)
+            self._refuse_successor(backend)
+        except BaseException:
+            conn.close()
+            raise
+        if self._lost.pop(name, None):
+            self._replaced.add(backend)
+        return conn
+
+    def _refuse_successor(self, backend: Backend) -> None:
+        """Raise `DatabaseUnavailable` if, by the last check, this backend may have no successor yet."""
+        if self._awaits_standby.get(backend):
+            raise DatabaseUnavailable(f"a commit waits for a synchronous standby, in the backend {backend.pid}")
+        if backend in self._awaits_standby and len(self._replaced) >= SPARES:
+            raise DatabaseUnavailable(
+                f"the backend {backend.pid} of a lost connection was terminated, and has not ended"
+            )
+
+    def _check(self, conn: psycopg.Connection[Any]) -> None:
+        """Forget the backends that are not on this server, and terminate those that wait for no standby."""
+        lost = self._lost.copy()
+        backends = [*lost.values(), *self._replaced]
+        columns = dict(zip(Backend._fields, map(list, zip(*backends, strict=True)), strict=True))
+        found: dict[Backend, bool] = {}
+        # A role that may not see its sessions must still be able to reconnect.
+        with suppress(InsufficientPrivilege), conn.transaction():
+            conn.execute(statement("database/as_login_role"), prepare=False)
+            rows = conn.execute(statement("database/lost_backends"), columns, prepare=False)
+            found = {backends[nth - 1]: awaits_standby for nth, awaits_standby in rows}
+            if pids := [backend.pid for backend, awaits_standby in found.items() if not awaits_standby]:
+                conn.execute(statement("database/terminate"), {"pids": pids}, prepare=False)
+        self._awaits_standby, self._checked_at = found, time.monotonic()
+        self._replaced &= found.keys()
+        for name, backend in lost.items():
+            if backend not in found:
+                del self._lost[name]
