@@ -2,8 +2,8 @@
 
 While a session holds an old snapshot, vacuum cannot remove delivered messages from the index, and a scan from its left
 end reads all of them. So a worker goes on after the last id that was claimed. Ids commit out of order and messages come
-back, so this is only a hint: a full scan runs periodically, and takes at most 5 % of the time. Ordered sinks need more
-than a hint: see `watermarks.py`.
+back, so this is only a hint: a full scan runs periodically, and usually takes at most 5 % of the time. Ordered sinks
+need more than a hint: see `watermarks.py`.
 """
 
 from __future__ import annotations
@@ -15,6 +15,10 @@ from typing import NamedTuple
 
 FULL_SCAN_SHARE = 0.05
 """The largest fraction of the time that full scans may take."""
+LONGEST_PAUSE_S = 5.0
+"""The longest time between two full scans. A slow claim may only have waited, for a lock or a standby, and messages
+that came back meanwhile wait for the next full scan.
+"""
 
 
 class Scan(NamedTuple):
@@ -53,7 +57,7 @@ class StartHint:
         with self._lock:
             if scan.is_full:
                 now = time.monotonic()
-                self._full_scan_at = now + (now - scan.started) * (1 / FULL_SCAN_SHARE - 1)
+                self._full_scan_at = now + min((now - scan.started) * (1 / FULL_SCAN_SHARE - 1), LONGEST_PAUSE_S)
             if last is not None:
                 self._highest = max(self._highest, last)
             if scan.is_full and last is not None:

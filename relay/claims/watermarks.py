@@ -18,6 +18,7 @@ import time
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from relay.claims.start_hint import LONGEST_PAUSE_S
 from relay.database.connection import Database
 from relay.statements import statement
 
@@ -187,7 +188,8 @@ class Watermarks:
                 self._limit(commit_horizon, generation)
         elif now >= self._full_scan_at:
             self._scan(database, self.snapshot.commit_horizon, generation, now)
-        self._advance_at = now + max(ADVANCE_INTERVAL_S, (time.monotonic() - now) / SHARE)
+        ended = time.monotonic()
+        self._advance_at = min(now + max(ADVANCE_INTERVAL_S, (ended - now) / SHARE), ended + LONGEST_PAUSE_S)
 
     def _limit(self, commit_horizon: int, generation: int) -> None:
         """Set the commit horizon, unless the watermarks were reset meanwhile."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-import time
+from types import SimpleNamespace
+
+import pytest
 
 from relay.claims.batch_size import BatchSizer
 from relay.claims.start_hint import StartHint
@@ -61,15 +63,18 @@ def test_a_look_everywhere_that_found_old_ids_is_followed() -> None:
     assert scan._after == 20
 
 
-def test_a_look_everywhere_pays_for_itself_before_the_next_one() -> None:
-    """It may take a twentieth of the time: so the next one is nineteen times later than it took."""
+@pytest.mark.parametrize(("took", "pause"), [(0.125, 2.375), (25.0, 5.0)], ids=["a scan", "a wait for the standby"])
+def test_the_next_full_scan_waits_nineteen_times_as_long_but_only_for_seconds(monkeypatch, took, pause) -> None:
+    clock = SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr("relay.claims.start_hint.time", clock)
     scan = StartHint()
-    look = scan.start()._replace(started=time.monotonic() - 100)
+    look = scan.start()
+    clock.monotonic = lambda: took
     scan.found(look, 100)
-    next_in = scan._full_scan_at - time.monotonic()
-    assert 1890 < next_in < 2000
-    scan.found(scan.start(), 200)
-    assert scan._full_scan_at - time.monotonic() <= next_in
+    clock.monotonic = lambda: took + pause - 0.01
+    assert scan.start().after == 100
+    clock.monotonic = lambda: took + pause
+    assert scan.start().after == 0
 
 
 def test_a_look_everywhere_that_found_nothing_leaves_the_hint() -> None:
