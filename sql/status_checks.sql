@@ -19,6 +19,18 @@ select format('sink "%s", keys blocked until released: %s, the first since %s UT
  group by k.sink
  order by k.sink
 
+-- name: database_rewound
+-- Losses of commits in the last week. Several relays notice the same one, so those of one hour are reported together.
+select format('the database went back in time, as a relay noticed at %s UTC: commits from %s until at least %s UTC are lost',
+              to_char(min(noticed_at) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
+              coalesce(to_char(min(kept_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS'), 'before the start of that relay'),
+              to_char(max(known_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS')),
+       'delete from relay.rewinds;'
+  from relay.rewinds
+ where noticed_at > now() - interval '7 days'
+ group by date_trunc('hour', noticed_at, 'UTC')
+ order by min(noticed_at)
+
 -- name: idle_adoptions
 -- Adoptions for which a running relay reports that it moves no jobs.
 select format('adoption "%s" moves no jobs: %s', a.name, string_agg(distinct a.said ->> 'waits', '; '))

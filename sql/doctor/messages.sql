@@ -1,18 +1,6 @@
 -- Checks of `relay doctor` in the area "messages". Every statement is run, and is named after its finding code in
 -- relay/doctor/kinds.toml. Each row has a description, a command that fixes it, and optionally a different code.
 
--- name: database_rewound
--- Losses of commits in the last week. Several relays notice the same one, so those of one hour are reported together.
-select format('the database went back in time, as a relay noticed at %s UTC: commits from %s until at least %s UTC are lost',
-              to_char(min(noticed_at) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
-              coalesce(to_char(min(kept_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS'), 'before the start of that relay'),
-              to_char(max(known_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS')),
-       'delete from relay.rewinds;'
-  from relay.rewinds
- where noticed_at > now() - interval '7 days'
- group by date_trunc('hour', noticed_at, 'UTC')
- order by min(noticed_at)
-
 -- name: unknown_sink
 -- Sinks that only pending messages name. It jumps through the indexes from one sink to the next; writers may name any number.
 with recursive waiting as not materialized (

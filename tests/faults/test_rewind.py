@@ -175,7 +175,11 @@ def test_a_restore_is_reported_once(outbox, restore):
         collector.collect()
         gauges = {one.name: one.samples[0].value for one in Gauges(collector.current).collect()}
         found = [one for one in examine_database(database).findings if one.kind.code == "database_rewound"]
+    outbox.configure()
+    assert outbox.run_relay("status", "--check").returncode == 3
     assert gauges["relay_database_rewind_timestamp_seconds"] > 0
     assert ["went back in time" in one.what for one in found] == [True]
     assert [one["code"] for one in logged] == ["database_rewound"]
     assert outbox.sql("select kept_until is null from relay.rewinds") == [(restore.startswith("delete"),)]
+    outbox.sql("delete from relay.rewinds")
+    assert outbox.run_relay("status", "--check").returncode == 0
