@@ -273,7 +273,7 @@ select (m.place::text::point)[0]::bigint as major, (m.place::text::point)[1]::in
                  else (select 'its sink is paused: ' || s.paused_reason from relay.sinks s where s.name = m.sink) end, 500) as reason
   from (select place, id, sink, kind, key, message_id, dedupe_key, state, run_at, expires_at, attempts, last_error, created_at
           from relay.messages
-         where place > %(after)s::text::tid and place < %(before)s::text::tid
+         where place > %(after)s::text::tid and place < %(before)s::text::tid and (id <> all(%(skipped)s::bigint[])) is true
            and (id = %(id)s::bigint or message_id = %(message_id)s::uuid or key = any(%(texts)s::text[])
                 or dedupe_key = any(%(texts)s::text[]) or kind = any(%(texts)s::text[]) or kind like relay.like_of(%(pattern)s::text)
                 or ({headers}::jsonb -> %(header)s::text) = any(%(header_values)s::text[]::jsonb[])) is true
@@ -296,7 +296,7 @@ select id as major, 0 as minor, null as place, id, sink, convert_to(kind, getdat
        created_at, expires_at, priority, died_at as at, null as claimed_at, null as worker, null as destination, null as position,
        convert_to(jsonb_build_array(attempts, past_errors)::text, getdatabaseencoding()) as failures, error as reason
   from relay.dead d
- where id between %(lowest)s and %(highest)s
+ where id between %(lowest)s and %(highest)s and (id <> all(%(skipped)s::bigint[])) is true
    and (id = %(id)s::bigint or message_id = %(message_id)s::uuid or key = any(%(texts)s::text[])
         or dedupe_key = any(%(texts)s::text[]) or kind = any(%(texts)s::text[]) or kind like relay.like_of(%(pattern)s::text)
         or ({headers}::jsonb -> %(header)s::text) = any(%(header_values)s::text[]::jsonb[])) is true

@@ -3,7 +3,8 @@
 No index has keys or ids, because every insert would pay for it. So a search reads everything, in steps: a request reads
 for `lists.SEARCH_S` seconds and returns a `Position`, at which the next request goes on. The server keeps no state, and
 no snapshot outlives a statement. The tables are read in the order in which a message passes them, so one that dies or
-is delivered meanwhile is still found.
+is delivered meanwhile is still found. A requeue goes against that order, and an update can move a row to an earlier
+page. So pending and dead messages are read twice.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -30,6 +31,9 @@ MAX_PAGES: Final = 8192
 QUICK_S: Final = 0.1
 MESSAGES_PER_PAGE: Final = 25
 """The number of dead or delivered messages that count as one page."""
+MAX_SEEN: Final = 100
+"""The number of matches from which the second passes are left out. Their ids travel in the URL."""
+AGAIN: Final = "_again"
 _ESCAPE: Final = re.compile(r"\\(?:[nrt]|x(?!00)[0-9a-f]{2}|u(?!0000|d[89a-f])[0-9a-f]{4})")
 
 
@@ -48,17 +52,29 @@ class Terms(NamedTuple):
 
 
 class Position(NamedTuple):
-    """The place behind which a search goes on. In a URL it is written as `pending.12.3`."""
+    """The place behind which a search goes on. In a URL it is written as `pending.12.3`, followed by `seen`."""
 
     source: str
-    """`pending`, `dead` or `delivered`."""
+    """The pass: one of `STARTS`."""
     major: int
     """A page of `relay.outbox`, the id of a dead message, or a batch of the history."""
     minor: int = 0
     """The row in that page, or the message in that batch."""
+    seen: tuple[int, ...] = ()
+    """The ids of the first matches, which a second pass does not show again."""
 
     def __str__(self) -> str:
-        return f"{self.source}.{self.major}.{self.minor}"
+        return ".".join(map(str, (self.source, self.major, self.minor, *self.seen)))
+
+    @property
+    def table(self) -> str:
+        """`pending`, `dead` or `delivered`."""
+        return self.source.removesuffix(AGAIN)
+
+    @property
+    def skipped(self) -> list[int]:
+        """The ids that this pass leaves out."""
+        return list(self.seen) if self.source.endswith(AGAIN) else []
 
 
 class Step(NamedTuple):
@@ -71,7 +87,14 @@ class Step(NamedTuple):
     """Roughly, the fraction of `next.source` that has been read."""
 
 
-STARTS: Final = (Position("pending", 0), Position("dead", LAST_ID), Position("delivered", LAST_ID))
+STARTS: Final = (
+    Position("pending", 0),
+    Position("dead", LAST_ID),
+    Position("pending" + AGAIN, 0),
+    Position("dead" + AGAIN, LAST_ID),
+    Position("delivered", LAST_ID),
+)
+SOURCES: Final = [start.source for start in STARTS]
 
 
 def read_terms(text: str) -> Terms:
@@ -107,10 +130,10 @@ def read_position(text: str | None) -> Position:
     """Parse a position from a URL; None is the start. Raises `UsageError`."""
     if text is None:
         return STARTS[0]
-    found = re.fullmatch(r"(pending|dead|delivered)\.([0-9]+)\.([0-9]{1,9})", text)
-    if not found:
+    found = re.fullmatch(r"(\w+)\.([0-9]+)\.([0-9]{1,9})((?:\.[0-9]+)*)", text)
+    if not found or found[1] not in SOURCES:
         raise UsageError("expected a position for after, as in the links of the search")
-    return Position(found[1], lists.number(found[2]), int(found[3]))
+    return Position(found[1], lists.number(found[2]), int(found[3]), tuple(map(lists.number, found[4].split(".")[1:])))
 
 
 def step(database: BoundedDatabase, terms: Terms, position: Position, rows: int) -> Step:
@@ -120,15 +143,17 @@ def step(database: BoundedDatabase, terms: Terms, position: Position, rows: int)
     pages, end = FIRST_PAGES, time.monotonic() + lists.SEARCH_S
     while True:
         began = time.monotonic()
-        part = _READERS[position.source](database, terms, position, pages, rows - len(found))
+        read = _pending if position.table == "pending" else _newest_first
+        part = read(database, terms, position, pages, rows - len(found))
         found += part.rows
+        seen = (*position.seen, *(row["id"] for row in part.rows))[:MAX_SEEN]
         if len(found) == rows:
-            return Step(found, Position(position.source, found[-1]["major"], found[-1]["minor"]), part.done)
+            return Step(found, Position(position.source, found[-1]["major"], found[-1]["minor"], seen), part.done)
         if part.next:
-            position, is_quick = part.next, time.monotonic() - began < QUICK_S
+            position, is_quick = part.next._replace(seen=seen), time.monotonic() - began < QUICK_S
             pages = min(2 * pages, MAX_PAGES) if is_quick else pages
-        elif later := STARTS[list(_READERS).index(position.source) + 1 :]:
-            position, pages = later[0], FIRST_PAGES
+        elif later := STARTS[SOURCES.index(position.source) + 1 :]:
+            position, pages = later[0 if len(seen) < MAX_SEEN else -1]._replace(seen=seen), FIRST_PAGES
         else:
             return Step(found, None)
         if time.monotonic() > end:
@@ -159,17 +184,19 @@ def matched_by(terms: Terms, row: Row) -> str:
 def _pending(database: BoundedDatabase, terms: Terms, at: Position, pages: int, rows: int) -> Step:
     ((total,),) = database.query(statement("dashboard/outbox_pages"))
     end = min(at.major + pages, total)
-    found = _matches(database, "pending", terms, rows, after=f"({at.major},{at.minor})", before=f"({end},0)")
-    return Step(found, Position("pending", end), end / total) if end < total else Step(found, None)
+    bounds = {"after": f"({at.major},{at.minor})", "before": f"({end},0)"}
+    found = _matches(database, "pending", terms, rows, skipped=at.skipped, **bounds)
+    return Step(found, Position(at.source, end), end / total) if end < total else Step(found, None)
 
 
 def _newest_first(database: BoundedDatabase, terms: Terms, at: Position, pages: int, rows: int) -> Step:
     highest = at.major if at.minor else at.major - 1
     asked = {"highest": highest, "messages": pages * MESSAGES_PER_PAGE}
-    ((lowest, first, last),) = database.query(statement(f"dashboard/range_of_{at.source}"), asked)
+    ((lowest, first, last),) = database.query(statement(f"dashboard/range_of_{at.table}"), asked)
     if lowest is None:
         return Step([], None)
-    found = _matches(database, at.source, terms, rows, lowest=lowest, highest=highest, before=at.minor or None)
+    bounds = {"lowest": lowest, "highest": highest, "before": at.minor or None}
+    found = _matches(database, at.table, terms, rows, skipped=at.skipped, **bounds)
     return (
         Step(found, Position(at.source, lowest), (last - lowest) / (last - first))
         if lowest > first
@@ -180,15 +207,8 @@ def _newest_first(database: BoundedDatabase, terms: Terms, at: Position, pages: 
 def _matches(database: BoundedDatabase, source: str, terms: Terms, rows: int, **bounds: Any) -> list[Row]:
     # A statement that names the column needs the privilege for it, whatever its parameters are.
     sql = SQL(statement(f"dashboard/search_{source}")).format(headers=Identifier("headers") if terms.header else NULL)
-    found = database.rows(sql, **terms._asdict(), **bounds, rows=rows)
+    found = database.rows(sql, **terms._asdict(), **{"skipped": [], **bounds}, rows=rows)
     for row in found:
         attempts, errors, *_ = json.loads(row.pop("failures") or "[0, []]")
         row.update(attempts=attempts, errors=errors or [], source=source)
     return found
-
-
-_READERS: Final[dict[str, Callable[[BoundedDatabase, Terms, Position, int, int], Step]]] = {
-    "pending": _pending,
-    "dead": _newest_first,
-    "delivered": _newest_first,
-}

@@ -32,7 +32,7 @@ def results(visit: Visit) -> Response:
         step=step,
         before=before,
         most=ROWS,
-        sources=[start.source for start in search.STARTS],
+        sources=search.SOURCES,
         matched_by=partial(search.matched_by, terms),
         header_refusal=refusal,
         sinks=sinks_panel(visit),

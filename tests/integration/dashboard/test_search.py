@@ -1,12 +1,15 @@
 """The search box: what it finds, that its steps miss nothing, and what it must not reveal."""
 
 import re
+from contextlib import closing
 from urllib.parse import quote
 
 import pytest
 
 from relay.dashboard import lists, search
 from relay.dashboard.views import search as view
+from relay.database.connection import Database
+from relay.statements import statement
 from tests.facts import Facts
 from tests.harness.dashboard import links, next_page, words
 from tests.servers.postgres import every_postgres
@@ -134,6 +137,28 @@ def test_a_message_that_is_delivered_during_the_search_is_found(stage):
         assert found(next(pages)) == []
         stage.deliver("key = 'k99'")
         assert [id for page in pages for id in found(page)] == [99]
+
+
+@pytest.mark.usefixtures("small_steps")
+@pytest.mark.one_case
+@pytest.mark.parametrize("then", ["waits", "dies", "is delivered"])
+def test_a_message_that_is_requeued_between_the_passes_is_found(stage, then):
+    write = "insert into relay.outbox (kind, key, payload) select 'Send', %s, '1' from generate_series(1, %s)"
+    stage.sql(write, "wanted", 1)
+    stage.sql(write, "other", 9)
+    stage.kill("true")
+    stage.sql(write, "wanted", 1)
+    with stage.serve() as served, closing(Database(stage.url)) as database:
+        matches, moves = [], ["Reading dead messages (", "Reading pending messages again"]
+        for page in steps(served.user("vera"), "wanted"):
+            matches += found(page)
+            if moves and moves[0] in words(page):
+                moves.pop(0)
+                if moves:
+                    assert database.query(statement("dead/requeue"), {"ids": [1], "again": False})
+                elif then != "waits":
+                    (stage.kill if then == "dies" else stage.deliver)("id = 1")
+    assert matches == [11, 1]
 
 
 def test_a_search_confirms_no_guess_of_what_the_user_cannot_see(stage):
