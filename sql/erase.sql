@@ -4,26 +4,47 @@
 -- The bounds that keep out messages which are written from now on.
 select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0), clock_timestamp()::text
 
--- name: message_ids
--- The message_ids of the messages with these row ids.
+-- name: last_batch
+select coalesce(max(batch), 0) from relay.history_batches where %(sink)s::text is null or sink = %(sink)s
+
+-- name: next_batches
+-- The first and the last history batch of the step behind `after`: as many as have `bytes` in the arrays that a search reads, and
+-- at least one. Their stored sizes are known without reading them.
+select min(batch), max(batch)
+  from (select batch, sum(bytes) over (order by batch rows unbounded preceding) - bytes as before
+          from (select batch, pg_column_size(message_ids) + pg_column_size(keys)
+                              + case when %(header)s::text is null then 0 else pg_column_size(headers) end as bytes
+                  from relay.history_batches
+                 where batch > %(after)s and batch <= %(upto)s and (%(sink)s::text is null or sink = %(sink)s)
+                 order by batch
+                 limit %(batches)s) oldest) summed
+ where before < %(bytes)s
+
+-- name: undelivered_ids
+-- The message_ids of the pending and dead messages with these row ids.
 select message_id from relay.outbox where id = any(%(ids)s)
  union
 select message_id from relay.dead where id = any(%(ids)s)
- union
+
+-- name: delivered_ids
+-- The same for one step of the history.
 select m.message_id
   from relay.history_batches b
  cross join lateral unnest(b.ids, b.message_ids) as m (id, message_id)
- where b.ids && %(ids)s::bigint[] and m.id = any(%(ids)s)
+ where b.batch between %(lowest)s and %(highest)s and b.ids && %(ids)s::bigint[] and m.id = any(%(ids)s)
 
 -- name: find
--- The matching messages by place and sink, in one snapshot: a message that moves meanwhile is still found once. Each row has their
--- number, and the ids and addresses (a ctid, or a history batch) of the first `most`. No payload is read.
--- A replayed copy has a new id and the old created_at.
+-- The matching messages by place and sink: those in the history batches `lowest` to `highest` or, without these bounds, the pending
+-- and dead ones. Each row has their number, and the ids and addresses (a ctid, or a history batch) of the first `most`. No payload is
+-- read. A replayed copy has a new id and the old created_at.
 with stored as not materialized (
   select 'pending' as place, o.sink, o.id, o.ctid::text as address, o.message_id, o.kind, o.key, o.headers, o.created_at
     from relay.outbox o
+   where %(lowest)s::bigint is null
   union all
-  select 'dead', d.sink, d.id, null, d.message_id, d.kind, d.key, d.headers, d.created_at from relay.dead d
+  select 'dead', d.sink, d.id, null, d.message_id, d.kind, d.key, d.headers, d.created_at
+    from relay.dead d
+   where %(lowest)s::bigint is null
   union all
   select 'history', b.sink, m.id, b.batch::text, m.message_id, m.kind, m.key, m.headers, m.created_at
     from relay.history_batches b
@@ -31,7 +52,8 @@ with stored as not materialized (
          select unnest(b.ids) as id, unnest(b.message_ids) as message_id, unnest(b.kinds) as kind, unnest(b.keys) as key,
                 unnest(case when %(header)s::text is not null then b.headers end) as headers,
                 unnest(b.created_ats) as created_at) m
-   where (%(message_ids)s::uuid[] is null or b.message_ids && %(message_ids)s::uuid[])
+   where b.batch between %(lowest)s::bigint and %(highest)s::bigint
+     and (%(message_ids)s::uuid[] is null or b.message_ids && %(message_ids)s::uuid[])
      and (%(key)s::text is null or %(key)s::text = any(b.keys))
 )
 select s.place, s.sink, count(*),
@@ -175,3 +197,13 @@ select place, count(*)
                 where jsonb_path_exists(filter, 'strict $.**{0 to 3} ? (@ == $value)', jsonb_build_object('value', value), true))
  group by place
  order by place
+
+-- name: old_statistics
+-- The tables whose statistics still have values of columns that `analyze` no longer reads, as far as this role may see them.
+select distinct format('relay.%I', s.tablename)
+  from pg_stats s
+  join pg_class c on c.relnamespace = 'relay'::regnamespace and c.relname = s.tablename
+  join pg_attribute a on a.attrelid = c.oid and a.attname = s.attname
+ where s.schemaname = 'relay' and a.attstattarget = 0
+   and num_nonnulls(s.most_common_vals, s.histogram_bounds, s.most_common_elems) > 0
+ order by 1

@@ -219,6 +219,13 @@ CREATE TABLE relay.outbox (
     CONSTRAINT priority_is_urgent_high_normal_or_low CHECK ((priority = ANY (ARRAY['urgent'::text, 'high'::text, 'normal'::text, 'low'::text])))
 )
 WITH (fillfactor='45', autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='2000', autovacuum_vacuum_insert_scale_factor='0.1', autovacuum_analyze_scale_factor='0.1', autovacuum_vacuum_cost_delay='0', vacuum_truncate=off);
+ALTER TABLE ONLY relay.outbox ALTER COLUMN key SET STATISTICS 0;
+ALTER TABLE ONLY relay.outbox ALTER COLUMN body SET STATISTICS 0;
+ALTER TABLE ONLY relay.outbox ALTER COLUMN headers SET STATISTICS 0;
+ALTER TABLE ONLY relay.outbox ALTER COLUMN dedupe_key SET STATISTICS 0;
+ALTER TABLE ONLY relay.outbox ALTER COLUMN last_error SET STATISTICS 0;
+ALTER TABLE ONLY relay.outbox ALTER COLUMN past_errors SET STATISTICS 0;
+ALTER TABLE ONLY relay.outbox ALTER COLUMN destination SET STATISTICS 0;
 
 COMMENT ON TABLE relay.outbox IS 'Live messages, one row a message and sink. Delivered rows leave at once.';
 
@@ -897,6 +904,7 @@ CREATE FUNCTION relay.make_history_table(sink text, day date) RETURNS text
     AS $$
 declare
   v_name constant text := relay.history_table(sink, day);
+  v_column name;
 begin
   -- A name has four digits of the year, and no era.
   if day not between '0001-01-01' and '9999-12-31' then
@@ -908,6 +916,13 @@ begin
     execute format('create table if not exists relay.%I (primary key (batch),'
                    ' check (sink = %L and delivered_at >= %L and delivered_at < %L)) inherits (relay.history_batches)',
                    v_name, sink, day, day + 1);
+    -- A child does not inherit which columns have no statistics.
+    for v_column in
+      select a.attname from pg_attribute a
+       where a.attrelid = 'relay.history_batches'::regclass and a.attnum > 0 and not a.attisdropped and a.attstattarget = 0
+    loop
+      execute format('alter table relay.%I alter %I set statistics 0', v_name, v_column);
+    end loop;
   end if;
   return v_name;
 end
@@ -1337,7 +1352,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 26$$;
+    AS $$select 27$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -1520,6 +1535,11 @@ CREATE TABLE relay.actions (
     error text,
     finished_at timestamp with time zone
 );
+ALTER TABLE ONLY relay.actions ALTER COLUMN filter SET STATISTICS 0;
+ALTER TABLE ONLY relay.actions ALTER COLUMN chosen SET STATISTICS 0;
+ALTER TABLE ONLY relay.actions ALTER COLUMN reason SET STATISTICS 0;
+ALTER TABLE ONLY relay.actions ALTER COLUMN outcome SET STATISTICS 0;
+ALTER TABLE ONLY relay.actions ALTER COLUMN error SET STATISTICS 0;
 
 COMMENT ON TABLE relay.actions IS 'Actions of the dashboard: counted, confirmed, running or finished. Kept for 30 days.';
 
@@ -1593,6 +1613,8 @@ CREATE TABLE relay.audit (
     CONSTRAINT audit_changed_check CHECK ((changed > 0)),
     CONSTRAINT listable CHECK (((octet_length((filter)::text) <= 8000000) AND (octet_length((((os_user || host) || command) || COALESCE(reason, ''::text))) <= 200000)))
 );
+ALTER TABLE ONLY relay.audit ALTER COLUMN filter SET STATISTICS 0;
+ALTER TABLE ONLY relay.audit ALTER COLUMN reason SET STATISTICS 0;
 
 COMMENT ON TABLE relay.audit IS 'Changes by operators, one row a transaction.';
 
@@ -1703,6 +1725,12 @@ CREATE TABLE relay.dead (
     expired boolean DEFAULT false NOT NULL,
     priority text
 );
+ALTER TABLE ONLY relay.dead ALTER COLUMN key SET STATISTICS 0;
+ALTER TABLE ONLY relay.dead ALTER COLUMN body SET STATISTICS 0;
+ALTER TABLE ONLY relay.dead ALTER COLUMN headers SET STATISTICS 0;
+ALTER TABLE ONLY relay.dead ALTER COLUMN dedupe_key SET STATISTICS 0;
+ALTER TABLE ONLY relay.dead ALTER COLUMN error SET STATISTICS 0;
+ALTER TABLE ONLY relay.dead ALTER COLUMN past_errors SET STATISTICS 0;
 
 COMMENT ON TABLE relay.dead IS 'Messages given up, kept until a person requeues or discards them.';
 
@@ -1780,6 +1808,8 @@ CREATE TABLE relay.destinations (
     CONSTRAINT destinations_destination_check CHECK ((octet_length(destination) <= 2000))
 )
 WITH (fillfactor='50', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
+ALTER TABLE ONLY relay.destinations ALTER COLUMN destination SET STATISTICS 0;
+ALTER TABLE ONLY relay.destinations ALTER COLUMN reason SET STATISTICS 0;
 
 COMMENT ON TABLE relay.destinations IS 'Unavailable queues, topics and streams of sinks.';
 
@@ -1802,6 +1832,7 @@ CREATE TABLE relay.figures (
     reading jsonb NOT NULL
 )
 WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
+ALTER TABLE ONLY relay.figures ALTER COLUMN reading SET STATISTICS 0;
 
 COMMENT ON TABLE relay.figures IS 'The newest reading of the gauges of all sinks and of the database.';
 
@@ -1946,6 +1977,11 @@ CREATE TABLE relay.history_batches (
     failures jsonb
 );
 ALTER TABLE ONLY relay.history_batches ALTER COLUMN message_ids SET STORAGE EXTERNAL;
+ALTER TABLE ONLY relay.history_batches ALTER COLUMN keys SET STATISTICS 0;
+ALTER TABLE ONLY relay.history_batches ALTER COLUMN bodies SET STATISTICS 0;
+ALTER TABLE ONLY relay.history_batches ALTER COLUMN headers SET STATISTICS 0;
+ALTER TABLE ONLY relay.history_batches ALTER COLUMN destinations SET STATISTICS 0;
+ALTER TABLE ONLY relay.history_batches ALTER COLUMN failures SET STATISTICS 0;
 
 COMMENT ON TABLE relay.history_batches IS 'Delivered messages, one row a settle. The view relay.history has one a message.';
 
@@ -2006,6 +2042,9 @@ CREATE TABLE relay.holds (
     until timestamp with time zone DEFAULT 'infinity'::timestamp with time zone NOT NULL,
     CONSTRAINT holds_check CHECK (((header IS NULL) = (header_values IS NULL)))
 );
+ALTER TABLE ONLY relay.holds ALTER COLUMN key SET STATISTICS 0;
+ALTER TABLE ONLY relay.holds ALTER COLUMN header_values SET STATISTICS 0;
+ALTER TABLE ONLY relay.holds ALTER COLUMN reason SET STATISTICS 0;
 
 COMMENT ON TABLE relay.holds IS 'Messages that an operator has stopped. All conditions of a row must match; null matches all.';
 
@@ -2104,6 +2143,8 @@ CREATE TABLE relay.relays (
     schema_version integer
 )
 WITH (fillfactor='50', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
+ALTER TABLE ONLY relay.relays ALTER COLUMN circuits SET STATISTICS 0;
+ALTER TABLE ONLY relay.relays ALTER COLUMN adoptions SET STATISTICS 0;
 
 COMMENT ON TABLE relay.relays IS 'Relay processes that run now. Nothing depends on it for correctness.';
 
@@ -2161,6 +2202,9 @@ CREATE TABLE relay.stuck_keys (
     hold bigint
 )
 WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
+ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN key SET STATISTICS 0;
+ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN reason SET STATISTICS 0;
+ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN destination SET STATISTICS 0;
 
 COMMENT ON TABLE relay.stuck_keys IS 'Keys of ordered sinks whose first message is not delivered yet.';
 
@@ -2383,6 +2427,8 @@ CREATE TABLE relay.replays (
     changed_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
     finished_at timestamp with time zone
 );
+ALTER TABLE ONLY relay.replays ALTER COLUMN command SET STATISTICS 0;
+ALTER TABLE ONLY relay.replays ALTER COLUMN key SET STATISTICS 0;
 
 COMMENT ON TABLE relay.replays IS 'Runs of "relay replay". Each moves on in the transaction that writes its messages.';
 
@@ -2468,6 +2514,7 @@ CREATE TABLE relay.shadow_jobs (
     CONSTRAINT shadow_jobs_source_check CHECK (has_any_column_privilege((source)::oid, 'insert'::text))
 )
 WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='2000', vacuum_truncate=off);
+ALTER TABLE ONLY relay.shadow_jobs ALTER COLUMN job SET STATISTICS 0;
 
 COMMENT ON TABLE relay.shadow_jobs IS 'New rows of native tables, until a relay has made their shadow copies.';
 

@@ -1,8 +1,11 @@
 """Erases messages wherever the schema stores them: pending, dead, and in the history.
 
-Messages move meanwhile: a settle puts one into the history, and a requeue or a replay into the outbox. So `erase`
-searches and deletes until a search, which sees all three places at one instant, finds nothing. Each batch is its own
-transaction, with its audit row. An interrupted erasure continues when it is run again.
+Messages move meanwhile: a settle puts one into the history, and a requeue or a replay into the outbox. So `erase` works
+in rounds. A round erases pending and dead messages until one snapshot shows none, and then reads the history in steps.
+If it finds nothing there, no selected message existed at that snapshot. Otherwise a replay may have copied one, and the
+next round begins. It reads only the batches that are new.
+
+Each batch of deletes is its own transaction, with its audit row. An interrupted erasure continues when it is run again.
 
 All functions raise the errors of `Database.query`.
 """
@@ -12,6 +15,7 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from itertools import groupby, islice
 from typing import Any, Final, Literal, NamedTuple
@@ -30,11 +34,29 @@ Place = Literal["pending", "dead", "history"]
 PLACES: Final[tuple[Place, ...]] = ("pending", "dead", "history")
 
 PAGE_MESSAGES = 100_000
-"""The most messages of one sink and place that one search returns. Each search reads all three places."""
+"""The most messages of one sink and place that one search returns."""
+STEP_BYTES = 1_000_000
+"""The stored size of the message_ids, keys and headers that one step reads from the history."""
+STEP_ROWS = 2000
+"""The most history rows that one step reads."""
 BATCH_MESSAGES = 1000
 BATCH_ROWS = 20
 """The most history rows that one transaction rewrites. Each has all the payloads of one settle."""
 POLL_INTERVAL_S = 0.25
+
+Progress = Callable[[str, int | None], AbstractContextManager[Callable[[int], None]]]
+"""A reporter of progress, such as `relay.terminal.progress`."""
+
+
+class Step(NamedTuple):
+    """The first and the last history batch that one search reads."""
+
+    lowest: int | None
+    highest: int | None
+
+
+UNDELIVERED: Final = Step(None, None)
+"""The search of pending and dead messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +102,13 @@ class Erasure:
     """The sink and hash of each key that is no longer blocked, because none of its messages is left."""
 
 
-def select(database: Database, wanted: Selection, ids: list[int] | None = None) -> Selection:
+def _silent(what: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
+    return nullcontext(lambda more: None)
+
+
+def select(
+    database: Database, wanted: Selection, ids: list[int] | None = None, progress: Progress = _silent
+) -> Selection:
     """Return `wanted` without messages that are written from now on.
 
     Args:
@@ -93,46 +121,42 @@ def select(database: Database, wanted: Selection, ids: list[int] | None = None) 
         raise ValueError("expected a message, a key or a header to select by, got none")
     ((last, began),) = database.query(statement("erase/begin"))
     if ids is not None:
-        named = [one for (one,) in database.query(statement("erase/message_ids"), {"ids": ids})]
-        wanted = replace(wanted, message_ids=[*(wanted.message_ids or ()), *named])
+        rows = _query(database, "undelivered_ids", ids=ids)
+        for step in _history_steps(database, Selection(), progress):
+            rows += _query(database, "delivered_ids", ids=ids, **step._asdict())
+        wanted = replace(wanted, message_ids=[*(wanted.message_ids or ()), *dict.fromkeys(one for (one,) in rows)])
     return replace(wanted, last=last, began=began)
 
 
-def find(database: Database, selection: Selection) -> list[Found]:
-    """Return the selected messages, by sink and place. `selection` is a result of `select`."""
-    with database.transaction() as conn:
-        # Not prepared: only a plan for these values leaves out the filters that are not given.
-        asked = {**asdict(selection), "most": PAGE_MESSAGES}
-        return [Found(*row) for row in conn.execute(statement("erase/find"), asked, binary=True, prepare=False)]
+def find(database: Database, selection: Selection, progress: Progress = _silent) -> list[Found]:
+    """Return the selected messages in groups, each of one sink and place. `selection` is a result of `select`. A
+    message that is delivered meanwhile may be in two groups.
+    """
+    groups = _find(database, selection, UNDELIVERED)
+    for step in _history_steps(database, selection, progress):
+        groups += _find(database, selection, step)
+    return groups
 
 
-def erase(
-    database: Database, selection: Selection, *, wait: float, on_progress: Callable[[int], None] = lambda count: None
-) -> Erasure:
+def erase(database: Database, selection: Selection, *, wait: float, progress: Progress = _silent) -> Erasure:
     """Erase the selected messages. A claimed one is erased from wherever its settle leaves it.
 
     Args:
         wait: the seconds without any progress after which claimed and locked messages are left as `remaining`.
-        on_progress: called with the number of messages of each batch.
     """
     result = Erasure()
-    give_up_at = time.monotonic() + wait
+    after = 0
     while True:
-        database.query(statement("erase/await_replays"))
-        groups = find(database, selection)
+        # A selected message in a batch up to this number is pending in the next snapshot, or its batch has committed.
+        ((drawn, _),) = database.query(statement("erase/begin"))
+        with progress("erased", None) as advance:
+            _erase_all(database, selection, UNDELIVERED, result, wait=wait, advance=advance)
         before = result.erased.total()
-        for found in groups:
-            for ids, addresses in _batches(found):
-                erased = _erase_batch(database, found, {"sink": found.sink, "ids": ids, "addresses": addresses}, result)
-                result.erased += Counter({(found.sink, found.place): erased})
-                on_progress(erased)
-        if result.erased.total() > before:
-            give_up_at = time.monotonic() + wait
-        elif groups and time.monotonic() < give_up_at:
-            time.sleep(POLL_INTERVAL_S)
-        else:
-            result.remaining = sum(found.messages for found in groups)
+        for step in _history_steps(database, selection, progress, after):
+            _erase_all(database, selection, step, result, wait=wait)
+        if result.remaining or result.erased.total() == before:
             break
+        after = drawn
     for sink, key_hash in stuck_keys(database, selection):
         with database.transaction() as conn:
             audit.record(conn, _clean_keys(conn, sink, [key_hash], [], result))
@@ -149,6 +173,67 @@ def stuck_keys(database: Database, selection: Selection) -> list[tuple[Any, ...]
 def mentions(database: Database, selection: Selection) -> dict[str, int]:
     """Return, by table, the number of operators' records that have the selection's key or header value."""
     return dict(database.query(statement("erase/mentions"), asdict(selection)))
+
+
+def old_statistics(database: Database) -> list[str]:
+    """Return the tables whose planner statistics still have content from before the schema kept it out."""
+    return [name for (name,) in database.query(statement("erase/old_statistics"))]
+
+
+def _query(database: Database, name: str, **params: Any) -> list[tuple[Any, ...]]:
+    with database.transaction() as conn:
+        # Not prepared: only a plan for these values leaves out the filters that are not given.
+        return conn.execute(statement(f"erase/{name}"), params, binary=True, prepare=False).fetchall()
+
+
+def _find(database: Database, selection: Selection, step: Step) -> list[Found]:
+    return [Found(*row) for row in _query(database, "find", **asdict(selection), **step._asdict(), most=PAGE_MESSAGES)]
+
+
+def _history_steps(database: Database, selection: Selection, progress: Progress, after: int = 0) -> Iterator[Step]:
+    """Yield the steps through the batches behind `after` that exist now, oldest first."""
+    ((upto,),) = _query(database, "last_batch", sink=selection.sink)
+    asked = {**asdict(selection), "upto": upto, "bytes": STEP_BYTES, "batches": STEP_ROWS}
+    first, percent = None, 0
+    with progress("percent of the history searched", 100) as advance:
+        while after < upto:
+            ((lowest, after),) = _query(database, "next_batches", **asked, after=after)
+            if lowest is None:
+                return
+            yield Step(lowest, after)
+            first = first or lowest
+            before, percent = percent, 100 * (after - first + 1) // (upto - first + 1)
+            advance(percent - before)
+
+
+def _erase_all(
+    database: Database,
+    selection: Selection,
+    step: Step,
+    result: Erasure,
+    *,
+    wait: float,
+    advance: Callable[[int], None] = lambda more: None,
+) -> None:
+    """Search and erase until a search finds nothing, or nothing could be erased for `wait` seconds."""
+    give_up_at = time.monotonic() + wait
+    while True:
+        if step == UNDELIVERED:
+            database.query(statement("erase/await_replays"))
+        groups = _find(database, selection, step)
+        before = result.erased.total()
+        for found in groups:
+            for ids, addresses in _batches(found):
+                erased = _erase_batch(database, found, {"sink": found.sink, "ids": ids, "addresses": addresses}, result)
+                result.erased += Counter({(found.sink, found.place): erased})
+                advance(erased)
+        if result.erased.total() > before:
+            give_up_at = time.monotonic() + wait
+        elif groups and time.monotonic() < give_up_at:
+            time.sleep(POLL_INTERVAL_S)
+        else:
+            result.remaining += sum(found.messages for found in groups)
+            return
 
 
 def _batches(found: Found) -> Iterator[tuple[list[int], list[str | None]]]:

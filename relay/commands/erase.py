@@ -62,11 +62,11 @@ def erase(
     wanted = work.Selection(message_ids, key, name, values, sink, kind)
     with database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, _):
         warn_if_unknown_sink(database, sink)
-        selection = work.select(database, wanted, ids)
+        selection = work.select(database, wanted, ids, progress)
         result = work.Erasure()
         if dry_run or not yes:
-            found = work.find(database, selection)
-            result.erased = Counter({(one.sink, one.place): one.messages for one in found})
+            for found in work.find(database, selection, progress):
+                result.erased[found.sink, found.place] += found.messages
         if result.erased and not dry_run:
             for line in _lines(result.erased):
                 print_notice(line)
@@ -82,9 +82,15 @@ def erase(
                 "kind": kind,
             }
             chosen = {option: value for option, value in audited.items() if value is not None}
-            with audit.acting(context.command_path, chosen, reason), progress("erased", None) as advance:
-                result = work.erase(database, selection, wait=wait, on_progress=advance)
+            with audit.acting(context.command_path, chosen, reason):
+                result = work.erase(database, selection, wait=wait, progress=progress)
         mentions = work.mentions(database, selection)
+        statistics = work.old_statistics(database)
+    if statistics:
+        print_notice(
+            f"Warning: pg_stats still has content of {', '.join(statistics)} from before an upgrade: "
+            "relay docs guides/erase.md#statistics-from-before-an-upgrade"
+        )
     _show(result, mentions, dry_run=dry_run, as_json=as_json)
     if result.remaining:
         raise RelayError(

@@ -54,13 +54,16 @@ select format('relay.%I has about %s dead rows and %s live ones; last vacuum: %s
 -- name: table_bloat
 -- Tables that, with their indexes, take over 256 MiB and ten times what their rows need. Sizes are those of the last vacuum or
 -- analyze, so no table is locked. Without statistics, a row counts as 2,000 bytes: larger values are stored outside.
+-- Columns with content have no statistics, and count as 500 bytes together.
 with sizes as (
   select c.relname, greatest(t.n_live_tup, c.reltuples::bigint) as live,
          current_setting('block_size')::bigint
            * (c.relpages + (select coalesce(sum(x.relpages), 0)
                               from pg_index i join pg_class x on x.oid = i.indexrelid where i.indrelid = c.oid)) as bytes,
          100 + coalesce((select sum(s.avg_width * (1 - s.null_frac)) from pg_stats s
-                          where s.schemaname = 'relay' and s.tablename = c.relname and not s.inherited), 2000) as width
+                          where s.schemaname = 'relay' and s.tablename = c.relname and not s.inherited), 2000)
+             + case when exists (select from pg_attribute a where a.attrelid = c.oid and a.attnum > 0 and a.attstattarget = 0)
+                    then 500 else 0 end as width
     from pg_class c
     join pg_stat_user_tables t on t.relid = c.oid
    where t.schemaname = 'relay'

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import json
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 
 from relay.admin import erase
 from relay.claims.settlement import Settlement
+from relay.cli import main
 from relay.database.connection import Database
 from relay.history import replay
 from tests.command import Command
@@ -146,7 +147,9 @@ def test_a_claimed_message_is_erased_after_its_settle(site):
         assert "a relay has claimed them" in site.run("erase", "--key", SECRET, "--yes", "--wait", "10ms", code=1)
         batches = []
         selection = erase.select(database, erase.Selection(key=SECRET))
-        running = pool.submit(erase.erase, database, selection, wait=60, on_progress=batches.append)
+        running = pool.submit(
+            erase.erase, database, selection, wait=60, progress=lambda *_: nullcontext(batches.append)
+        )
         wait_until(lambda: batches)
         (later,) = site.outbox.insert(key=SECRET)
         queue.settle(claim, Settlement(delivered=claim.rows))
@@ -219,3 +222,46 @@ def test_a_key_that_is_still_blocked_after_a_discard(site):
     assert command.run("erase", "--key", SECRET).returncode == 1
     assert "no longer blocked" in command("erase", "--key", SECRET, stdin="y\n")
     assert places_with(site, SECRET) == set()
+
+
+@pytest.fixture
+def searches(site, monkeypatch):
+    """The steps that erasures search, in a history of ten batches of which a step reads two."""
+    monkeypatch.setattr(erase, "STEP_ROWS", 2)
+    site.configure(old={"type": "redis-stream", "url": site.redis_url, "history": "7d", "batch_messages": 5})
+    site.write(50)
+    site.deliver()
+    steps, find = [], erase._find
+    monkeypatch.setattr(erase, "_find", lambda *given: steps.append(given[-1]) or find(*given))
+    return steps
+
+
+@pytest.mark.parametrize(("step_bytes", "batches"), [(erase.STEP_BYTES, 2), (1, 1)])
+def test_the_history_is_read_once_in_steps_with_progress(site, searches, monkeypatch, step_bytes, batches):
+    monkeypatch.setattr(erase, "STEP_BYTES", step_bytes)
+    monkeypatch.setattr("relay.terminal.PROGRESS_INTERVAL_S", 0)
+    assert site.json("erase", "--key", "1", "--dry-run")["history"] == 10
+    steps = [step for step in searches if step != erase.UNDELIVERED]
+    read = [site.outbox.count("batch between %s and %s", *step, table="history_batches") for step in steps]
+    assert read == [batches] * (10 // batches)
+    searches.clear()
+    with pytest.raises(SystemExit):
+        main(["erase", "50", "--yes"])
+    assert "100 of 100" in site.capture.readouterr().err
+    # The step with the message is searched again after its erasure.
+    assert [step for step in searches if step != erase.UNDELIVERED] == [*steps, steps[-1]]
+    assert len(history(site)) == 49
+
+
+@pytest.mark.parametrize("delivered", [False, True])
+def test_copies_that_a_replay_makes_between_two_steps_are_erased(site, searches, delivered):
+    def replay_once(_):
+        if searches[-1] != erase.UNDELIVERED and not site.outbox.count(table="replays"):
+            site.run("replay", "--sink", "old", "--key", "1", "--yes")
+            if delivered:
+                site.deliver()
+
+    with closing(Database(site.url)) as database:
+        selection = erase.select(database, erase.Selection(key="1"))
+        result = erase.erase(database, selection, wait=60, progress=lambda *_: nullcontext(replay_once))
+    assert (result.erased.total(), site.outbox.count(), len(history(site))) == (10 + 8, 0, 40)
