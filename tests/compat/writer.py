@@ -34,5 +34,5 @@ with psycopg.connect(url) as conn:
                 conn.execute(insert, [kind, json.dumps(payload), key])
             conn.execute("insert into written values (%s, %s)", [sink, payload[0]])
         conn.commit()
-        if stop.wait(0.02):
+        if stop.wait(0.05):
             break

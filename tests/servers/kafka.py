@@ -381,11 +381,13 @@ def _properties(broker: Broker, nodes: list[Broker], settings: Mapping[str, str 
         # The tests' messages carry times of long ago, and Kafka counts a record's age from its own timestamp.
         "log.retention.ms": -1,
         # A node that is back leads again what it led.
-        "leader.imbalance.check.interval.seconds": 1,
+        "leader.imbalance.check.interval.seconds": 1 if len(nodes) > 1 else 300,
         "leader.imbalance.per.broker.percentage": 0,
         # A dead node is missed in seconds, so that a test of it is short; one alone is only slow.
         "broker.session.timeout.ms": 4000 if len(nodes) > 1 else 60_000,
         "broker.heartbeat.interval.ms": 500,
+        # Otherwise an idle controller writes a record twice a second.
+        "metadata.max.idle.interval.ms": 0,
         "controller.quorum.fetch.timeout.ms": 1000,
         "controller.quorum.election.timeout.ms": 500,
     }

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import subprocess
 from typing import Any
 
 import psycopg
@@ -14,11 +16,13 @@ from relay.statements import statement
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package
 from tests.servers.packages import run_quietly
+from tests.servers.postgres import DEFAULT_VERSION, find_programs
 
 pytestmark = pytest.mark.full
 
 VERSION = "6.9.0"
 NOW = "(extract(epoch from now()) * 1000)::bigint"
+DUMPS: list[bytes] = []
 PROGRAM = """
 const {Queue, FlowProducer, createPostgresBackend} = require("bullmq");
 const options = {connection: {connectionString: process.env.DATABASE_URL, migrate: true}};
@@ -54,7 +58,14 @@ class TestBullMq(StandIn, Described):
     """
 
     def create(self, url: str) -> None:
+        """BullMQ makes its tables once. Later tests get a dump of them, which saves starting Node."""
+        if DUMPS:
+            with psycopg.connect(url, autocommit=True) as conn:
+                conn.execute(DUMPS[0])
+            return
         with_bullmq(url)
+        argv = [find_programs(DEFAULT_VERSION) / "pg_dump", "--schema=bullmq", "--inserts", "--no-owner", url]
+        DUMPS.append(re.sub(rb"(?m)^(\\|SET transaction_timeout).*", b"", subprocess.check_output(argv)))
 
     def poison(self, conn: Conn) -> str | None:
         (native_id,) = self.add(conn)
