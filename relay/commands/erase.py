@@ -12,7 +12,7 @@ import click
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, split
-from relay.commands.options import REASON, change_options, duration, strict_content_options
+from relay.commands.options import REASON, change_options, content_options, duration
 from relay.commands.output import confirm, print_json, print_notice
 from relay.errors import RelayError, UsageError
 from relay.terminal import counted, progress, shown
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("named", nargs=-1, type=any_id, metavar="[MESSAGE]...")
 @click.option("--message-id", "more", multiple=True, type=any_id, metavar="UUID", help="The same as MESSAGE.")
-@strict_content_options
+@content_options
 @click.option("--wait", type=duration, default="1m", show_default=True, help="Longest wait for a claimed message.")
 @change_options
 @click.pass_obj

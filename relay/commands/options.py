@@ -220,4 +220,3 @@ content_options = stacked(
     single_option("--key", metavar="TEXT", help="Only messages with this ordering key."),
     single_option("--header", type=header, metavar="NAME=TEXT", help="Only messages with this header; or NAME:=JSON."),
 )
-strict_content_options = content_options
