@@ -19,6 +19,7 @@ select pg_postmaster_start_time()::text,
 -- it is too large, if relays died with it, or if the caller sets `apart`. Its data is read once the claim exists, so that a
 -- death of the reader counts as an attempt.
 -- With `chosen`, it takes the rows at these ctids instead, in that order (turns.sql). Whatever is there now must be ready.
+-- With `watch`, it claims nothing if a message has a priority or a group, and returns an empty row with the shard -1.
 -- `held` has the ids of existing claims. It goes through an array, which the planner takes for small and so hashes.
 with holds as materialized (
   select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
@@ -32,6 +33,11 @@ with holds as materialized (
 ), held as materialized (
   select array(select id from (select unnest(c.ids) as id from claims c) claimed where id > %(after)s) as ids,
          array(select c.token from claims c) as tokens
+), turns as materialized (
+  select from relay.outbox t
+   where %(watch)s and t.run_at is null and (t.priority <> 'normal' or t.fair_group is not null) and t.sink collate "C" = %(sink)s
+   order by coalesce(t.priority, 'normal') collate "C"
+   limit 1
 ), picked as materialized (
   select array_agg(counted.ctid) as ctids,
          max(counted.size) filter (where counted.suspects > 0 or counted.bytes > %(bytes)s or %(apart)s) as unread
@@ -69,7 +75,7 @@ with holds as materialized (
                                     and case when r.run_at is null then r.sink = %(sink)s and r.shard = 0 end
                                     and r.id not in (select unnest(held.ids) from held)
                                     for update of r skip locked) in_turn) f
-                   where (select s.paused_at is null and s.shards = 0 and not s.resharding
+                   where (select s.paused_at is null and s.shards = 0 and not s.resharding and not exists (table turns)
                             from relay.sinks s where s.name = %(sink)s)
                    limit %(messages)s) sized
           window first_to_this as (rows unbounded preceding)) counted
@@ -104,10 +110,10 @@ with holds as materialized (
   having count(*) > 0
   returning claimed_at
 )
-select taken.*, null::smallint, null::bigint, claim.claimed_at
+select taken.*, (select -1::smallint from turns), null::bigint, claim.claimed_at
   from picked
   left join (taken cross join claim) on true
- where picked.ctids is not null
+ where picked.ctids is not null or exists (table turns)
 
 -- name: first_returned
 -- The lowest id among the ready messages of an unordered sink that came back under an old id.
@@ -244,7 +250,8 @@ select o.*
 -- read. Neighbours in the heap belong to different shards, so a little of many shards costs fewer pages than much of one.
 -- Messages that came back under an old id lie below the watermark, and come first. As in claim_rows, there is always one
 -- message, which comes alone and without its data if it is too large, if relays died with it, or if the caller sets `apart`.
--- With `key_uptos`, only those keys are read, each up to its id (relay/claims/overtaking.py). `uptos` has the highest of each shard.
+-- With `key_uptos`, only those keys are read, each up to its id. `uptos` has the highest of each shard.
+-- With `by_id`, each slice is one message, and they are cut by size in that order (relay/claims/priority/overtaking.py).
 with holds as materialized (
   select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
     from relay.holds h
@@ -285,7 +292,7 @@ with holds as materialized (
                          (select r.ctid as place, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                             from relay.outbox r
                            where r.sink = %(sink)s and r.shard = slice.shard and r.run_at is null
-                             and r.due_at is not null and r.id <= slice.watermark
+                             and r.due_at is not null and r.id <= slice.watermark and not %(by_id)s
                              and r.id <= coalesce((%(uptos)s::bigint[])[slice.nth], 9223372036854775807)
                              and (%(key_uptos)s::jsonb is null
                                   or r.id <= (%(key_uptos)s::jsonb ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
@@ -330,10 +337,16 @@ select f.ctid, f.id,
 -- name: claim_shards
 -- Insert a claim of locked shards, with the ids of its messages: reaping counts an attempt for exactly these. Returns whether
 -- the sink has a hand-over, which may hold some of them back. This snapshot is younger than the messages, and they are younger
--- than their routes, so it cannot miss one.
+-- than their routes, so it cannot miss one. With `watch`, it inserts and returns nothing if a message has a priority or a group.
 insert into relay.claims (token, sink, shards, counts, worker, claimed_at, locked_until, ids)
-values (%(token)s, %(sink)s, %(shards)s::smallint[], %(counts)s::integer[], %(worker)s, statement_timestamp(),
-        statement_timestamp() + make_interval(secs => %(lease)s), %(ids)s)
+select %(token)s, %(sink)s, %(shards)s::smallint[], %(counts)s::integer[], %(worker)s, statement_timestamp(),
+       statement_timestamp() + make_interval(secs => %(lease)s), %(ids)s
+ where (select true
+          from relay.outbox t
+         where %(watch)s and t.run_at is null and (t.priority <> 'normal' or t.fair_group is not null)
+           and t.sink collate "C" = %(sink)s
+         order by coalesce(t.priority, 'normal') collate "C"
+         limit 1) is null
 returning exists (select from relay.handovers h where h.new_sink = %(sink)s)
 
 -- name: read_head

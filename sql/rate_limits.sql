@@ -16,6 +16,7 @@ select sink, rate, slowed_to, tokens, greatest(extract(epoch from clock_timestam
 -- Allow a batch that is claimed already: all of it, or nothing. The row's lock decides between relays, and it ends with
 -- this statement, so a relay that freezes blocks no other. A limit that is null is not configured.
 -- A slow start gains rate / slow_start for each second's worth of messages that it sends, so it does not pass while idle.
+-- A batch that priority and fairness chose stores their `shares`, unless another batch has had its turn (relay/claims/priority/).
 with locked as materialized (
   select tokens, tokens_at, slowed_to, least(slowed_to, %(rate)s::float8) as speed
     from relay.paces
@@ -31,10 +32,12 @@ with locked as materialized (
 update relay.paces p
    set taken = p.taken + %(messages)s, rate = %(rate)s::float8, tokens_at = bucket.now,
        tokens = case when %(rate)s::float8 is null then 'infinity' else bucket.tokens - %(messages)s end,
-       slowed_to = case when bucket.faster < %(rate)s::float8 then bucket.faster end
+       slowed_to = case when bucket.faster < %(rate)s::float8 then bucket.faster end,
+       shares = coalesce(%(shares)s::json, p.shares)
   from bucket
  where p.sink = %(sink)s
    and (%(rate)s::float8 is null or bucket.tokens >= %(messages)s)
+   and (%(after)s::bigint is null or p.shares is null or (p.shares ->> 0)::bigint = %(after)s::bigint)
    and (not %(window)s or p.state = 'blind'
         or p.state = 'read' and (%(depth)s::integer is null or p.taken + %(messages)s - p.consumed <= %(depth)s::integer))
 

@@ -930,6 +930,19 @@ $$;
 
 COMMENT ON FUNCTION relay.make_history_table(sink text, day date) IS 'Make that table if it is missing; answers its name.';
 
+CREATE FUNCTION relay.mark_returned() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  update relay.outbox o set due_at = o.created_at
+   where o.sink = new.sink and o.shard = new.shard and o.id = new.id and o.run_at is null and o.due_at is null;
+  return null;
+end
+$$;
+
+COMMENT ON FUNCTION relay.mark_returned() IS 'Sets due_at of a ready message whose priority or group was changed by hand.';
+
 CREATE FUNCTION relay.matches(kind text, key text, headers jsonb, kind_like text, wanted_key text, header text, header_values jsonb[]) RETURNS boolean
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN (((kind_like IS NULL) OR (kind ~~ kind_like)) AND ((wanted_key IS NULL) OR (key = wanted_key)) AND ((header IS NULL) OR ((headers -> header) = ANY (header_values))));
@@ -1352,7 +1365,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 27$$;
+    AS $$select 29$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2349,6 +2362,7 @@ CREATE TABLE relay.paces (
     state text DEFAULT 'unread'::text NOT NULL,
     failure text,
     failed_since timestamp with time zone,
+    shares json,
     CONSTRAINT paces_state_check CHECK ((state = ANY (ARRAY['unread'::text, 'read'::text, 'too old'::text, 'no memory'::text, 'blind'::text])))
 )
 WITH (fillfactor='20', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
@@ -2388,6 +2402,8 @@ COMMENT ON COLUMN relay.paces.state IS 'Of the window. read: its depth decides; 
 COMMENT ON COLUMN relay.paces.failure IS 'Why the last read failed; null = it did not.';
 
 COMMENT ON COLUMN relay.paces.failed_since IS 'Since when reads fail.';
+
+COMMENT ON COLUMN relay.paces.shares IS 'Whose turn it is among the priorities and groups, and what each is owed.';
 
 CREATE TABLE relay.processed_messages (
     digest uuid NOT NULL,
@@ -2708,6 +2724,8 @@ CREATE INDEX outbox_expiring ON relay.outbox USING btree (expires_at) WHERE ((ex
 
 CREATE INDEX outbox_held ON relay.outbox USING btree (sink, destination, id) WHERE ((run_at = 'infinity'::timestamp with time zone) AND (destination IS NOT NULL));
 
+CREATE INDEX outbox_keys ON relay.outbox USING btree (sink, relay.hash_of(key, NULL::uuid), id) WHERE (((run_at IS NULL) AND (key IS NOT NULL) AND ((priority <> 'normal'::text) OR (fair_group IS NOT NULL))) IS TRUE);
+
 CREATE INDEX outbox_on_hold ON relay.outbox USING btree (hold, id) WHERE (hold IS NOT NULL);
 
 CREATE INDEX outbox_ready ON relay.outbox USING btree (sink, shard, id) WHERE (run_at IS NULL);
@@ -2746,6 +2764,8 @@ CREATE TRIGGER compile AFTER INSERT OR DELETE OR UPDATE OF name, shards, strict 
 CREATE TRIGGER compile_groups AFTER UPDATE OF fair_by ON relay.sinks FOR EACH STATEMENT EXECUTE FUNCTION relay.on_routes_changed();
 
 CREATE TRIGGER digest BEFORE INSERT OR UPDATE OF key ON relay.stuck_keys FOR EACH ROW EXECUTE FUNCTION relay.digest_key();
+
+CREATE TRIGGER mark_returned AFTER UPDATE OF priority, fair_group ON relay.outbox FOR EACH ROW WHEN (((new.run_at IS NULL) AND (new.due_at IS NULL))) EXECUTE FUNCTION relay.mark_returned();
 
 CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_relay();
 

@@ -132,6 +132,14 @@ def size_of(rows: Sequence[Row]) -> int:
     return sum([len(row.payload or row.body or b"") for row in rows])
 
 
+class NextShares(NamedTuple):
+    """The shares of priorities and groups once a claim is sent. The sink's limiter stores them for all relays."""
+
+    text: str
+    after: int | None
+    """The turn that must still be the stored one, or else the claim is refused. None if any will do."""
+
+
 @dataclass(slots=True)
 class Claim:
     """The messages under one lease, in id order."""
@@ -151,6 +159,8 @@ class Claim:
     """
     receipts: Receipts | None = None
     """The sink's receipts, for the ledger and the history; None if neither is kept."""
+    shares: NextShares | None = None
+    """Set if priority and fairness chose the messages, in a sink with a rate or a window."""
     ordered: bool = False
     """True for a claim of an ordered sink, which owns whole shards. The fields below are used only then."""
     shards: tuple[int, ...] = ()

@@ -25,11 +25,11 @@ from relay.claims.large_messages import read
 from relay.claims.open_claims import ADVANCE_EVERY, OpenClaims
 from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
+from relay.claims.priority.turns import Turns
 from relay.claims.scan_floor import ScanFloor
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
 from relay.claims.stuck_keys import park_on_hold, unpark_keys, write_stuck_keys
-from relay.claims.turns import Turns
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -100,7 +100,8 @@ class Queue(ABC):
         self._worker = worker
         self._sizer = BatchSizer(settings.batch_messages, settings.batch_bytes)
         self._open_claims = OpenClaims(database)
-        self._turns = Turns(database, settings, self._open_claims, self._floors)
+        watermarks = self.shared.watermarks if settings.ordered else self.shared.scan_floor.watermarks
+        self._turns = Turns(database, settings, self._open_claims, watermarks)
         self._settles, self._empty_claims = (cycle(range(ADVANCE_EVERY - 1, -1, -1)) for _ in range(2))
         """Countdowns to the next advance of `_open_claims`."""
         self._last_end: tuple[UUID, str] | None = None
@@ -121,10 +122,6 @@ class Queue(ABC):
 
         `token` identifies the claim, and must never have been used. By default it is random.
         """
-
-    @abstractmethod
-    def _floors(self) -> Sequence[int]:
-        """Return, for each shard, the id after which the searches of `Turns` start."""
 
     def _found_nothing(self) -> None:
         """Note an empty claim. Other workers may be busy meanwhile, and leave ended claims behind."""

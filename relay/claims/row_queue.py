@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from uuid import UUID, uuid4
 
-from relay.claims.claim import Claim, Row, claim_of, rows_of
+from relay.claims.claim import Claim, NextShares, Row, claim_of, rows_of
 from relay.claims.ctid import Ctids
+from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import StartHint
@@ -14,8 +15,10 @@ from relay.statements import statement
 
 TRIES = 10
 """The most tries of one claim, which is repeated when other workers took all its rows first."""
-CHOICES = 3
-"""The most choices by priority and fairness for one claim. If others have locked all, it takes the oldest."""
+
+
+class _HasTurns(Exception):
+    """A claim of the oldest messages took nothing, because it saw the sink's first priority or group."""
 
 
 class RowQueue(Queue):
@@ -28,7 +31,11 @@ class RowQueue(Queue):
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         token, limit = token or uuid4(), min(limit, self._sizer.limit)
         try:
-            rows = self._claim_chosen(limit, token) or self._claim_oldest(limit, token)
+            rows, shares = self._claim_chosen(limit, token)
+            rows = rows or self._claim_oldest(limit, token)
+        except _HasTurns:
+            self._turns.use()
+            return self.claim(limit, token)
         except BaseException:
             self._sizer.failed()
             raise
@@ -37,27 +44,23 @@ class RowQueue(Queue):
             self._found_nothing()
             return None
         claim = claim_of(rows, token, self._settings, us_since_1970(rows[0].claimed_at or 0))
+        claim.shares = shares
         self._sizer.took(len(rows), claim.size)
         return claim
 
-    def _floors(self) -> list[int]:
-        return [self.shared.scan_floor.after(self._database)]
-
-    def _claim_chosen(self, limit: int, token: UUID) -> list[Row]:
-        """Claim the messages that priority and fairness choose, and return their rows; none if there is no choice."""
+    def _claim_chosen(self, limit: int, token: UUID) -> tuple[list[Row], NextShares | None]:
+        """Claim the messages that priority and fairness choose. Return their rows, or none if there is no choice, and
+        `Claim.shares`.
+        """
         skip: list[int] = []
-        rows: list[Row] = []
         for _ in range(CHOICES):
             if not (chosen := self._turns.choose(limit, skip)):
                 break
-            try:
-                rows = self._claim_rows(limit, token, 0, Ctids([one.ctid for one in chosen]))
-            finally:
-                self._turns.claimed({row.id for row in rows})
-            if rows:
-                break
+            if rows := self._claim_rows(limit, token, 0, Ctids([one.ctid for one in chosen])):
+                ids = {row.id for row in rows}
+                return rows, self._turns.claimed([one for one in chosen if one.id in ids], limit)
             skip += [one.id for one in chosen]
-        return rows
+        return [], None
 
     def _claim_oldest(self, limit: int, token: UUID) -> list[Row]:
         scan = self._hint.start()
@@ -83,10 +86,13 @@ class RowQueue(Queue):
             "lease": self._settings.lease,
             "after": after,
             "chosen": chosen,
+            "watch": chosen is None and self._turns.is_watching,
             **self._open_claims.params(),
         }
         for _ in range(TRIES):
             rows = rows_of(self._database.query(statement("claims/claim_rows"), params))
+            if rows and rows[0].shard is not None:
+                raise _HasTurns
             # An empty row: others were quicker with all that this claim wanted, and there may be more.
             if not rows or rows[0].claimed_at is not None:
                 return rows

@@ -26,7 +26,7 @@ class ScanFloor:
 
     def __init__(self, sink: str) -> None:
         self._sink = sink
-        self._watermarks = Watermarks(sink, 1)
+        self.watermarks = Watermarks(sink, 1)
         self._advance = Interval(ADVANCE_INTERVAL_S)
         self._messages = 0
         self._claimed_at = 0.0
@@ -45,10 +45,10 @@ class ScanFloor:
         if self._messages < BUSY_MESSAGES:
             return 0
         if self._advance.fire():
-            self._watermarks.advance(database)
+            self.watermarks.advance(database)
         returned = database.query(statement("claims/first_returned"), {"sink": self._sink})
         if self._connections.get(database) != database.connections:
             # After a crash or a restore, the server may draw ids again.
             self._connections[database] = database.connections
-            self._watermarks.forget()
-        return min([self._watermarks.snapshot.after[0], *(first - 1 for (first,) in returned)])
+            self.watermarks.forget()
+        return min([self.watermarks.snapshot.after[0], *(first - 1 for (first,) in returned)])

@@ -8,6 +8,8 @@ is always safe: newer messages that are still ready lie above it.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from itertools import chain
 from typing import Any
 from uuid import UUID, uuid4
@@ -16,7 +18,8 @@ import psycopg
 
 from relay.claims.claim import Claim, claim_of
 from relay.claims.ctid import Ids
-from relay.claims.overtaking import Overtaking
+from relay.claims.priority.overtaking import Overtaking
+from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue, SharedState
 from relay.claims.settlement import Settlement
 from relay.claims.shard_reader import ShardRead, ShardReader
@@ -34,34 +37,52 @@ class ShardQueue(Queue):
         super().__init__(database, settings, worker, shared)
         self._watermarks = self.shared.watermarks
         self._reader = ShardReader(settings, self._watermarks, self._open_claims)
-        self._overtaking = Overtaking(self._turns, self._reader, self._watermarks)
+        self._overtaking = Overtaking(settings, self._turns, self._reader, self._watermarks)
         self._connections = 0
 
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
-        limit = min(limit, self._sizer.limit)
+        token, limit = token or uuid4(), min(limit, self._sizer.limit)
         self._watermarks.advance(self._database)
-        claim = None
-        chosen = [] if self._sizer.apart else self._overtaking.choose(limit)
+        for tried in range(0 if self._sizer.apart else CHOICES):
+            if not (chosen := self._turns.choose(limit, held=self._turns.held if tried else ())):
+                break
+            if claim := self._claim(partial(self._overtaking.read, chosen=chosen, limit=limit), token):
+                return claim
+        was_used = self._turns.is_used
+        claim = self._claim(partial(self._read_oldest, limit=limit), token, watch=self._turns.is_watching)
+        if self._turns.is_used != was_used:
+            return self.claim(limit, token)
+        if claim is None:
+            self._found_nothing()
+        return claim
+
+    def _read_oldest(self, conn: psycopg.Connection[Any], limit: int) -> ShardRead | None:
+        reading = self._reader.read(conn, limit, apart=self._sizer.apart)
+        self._turns.oldest(reading.rows if reading else [], limit, more=bool(reading and reading.more))
+        held, self._turns.held = self._turns.held, set()
+        # A shard that has become free since the choice is left to the next choice.
+        return None if reading and held and any(row.shard in held for row in reading.rows) else reading
+
+    def _claim(
+        self, read: Callable[[psycopg.Connection[Any]], ShardRead | None], token: UUID, *, watch: bool = False
+    ) -> Claim | None:
+        """Claim the rows that `read` returns, in its transaction. `watch` is `Turns.is_watching`."""
         try:
             with self._database.transaction() as conn:
                 if self._database.connections != self._connections:
                     self._connections = self._database.connections
                     self._watermarks.forget()
-                reading = self._overtaking.read(conn, chosen, limit) if chosen else None
-                if reading is None:
-                    reading = self._reader.read(conn, limit, apart=self._sizer.apart)
-                    self._turns.oldest(reading.rows if reading else [], limit, more=bool(reading and reading.more))
-                if reading is not None:
-                    claim = self._claim_of(reading, token or uuid4())
-                    self._insert_claim(conn, claim)
+                if (reading := read(conn)) is None:
+                    return None
+                claim = self._claim_of(reading, token)
+                if not self._insert_claim(conn, claim, watch):
+                    self._turns.use()
+                    return None
         except BaseException:
             self._sizer.failed()
             raise
         finally:
             self._reader.done()
-        if reading is None or claim is None:
-            self._found_nothing()
-            return None
         self._sizer.took(len(reading.rows), claim.size)
         return claim
 
@@ -82,21 +103,19 @@ class ShardQueue(Queue):
         finally:
             self._watermarks.ready.done(claim.shards)
 
-    def _floors(self) -> tuple[int, ...]:
-        # Messages that came back below a watermark are the first that a claim of the oldest takes.
-        return self._watermarks.snapshot.after
-
     def _claim_of(self, reading: ShardRead, token: UUID) -> Claim:
         claim = claim_of(reading.rows, token, self._settings, reading.locked_us)
-        claim.snapshot, claim.more = reading.snapshot, reading.more
+        claim.snapshot, claim.more, claim.shares = reading.snapshot, reading.more, reading.shares
         claim.shards = tuple({row.shard or 0 for row in reading.rows})
         claim.stuck = bool([row for row in reading.rows if row.send_limit is not None])
         if claim.unread is None and (claim.stuck or claim.unsent):
             _leave_out(claim)
         return claim
 
-    def _insert_claim(self, conn: psycopg.Connection[Any], claim: Claim) -> None:
-        """Insert the claim's row. Locked shards without messages are not part of it, and are free after the commit."""
+    def _insert_claim(self, conn: psycopg.Connection[Any], claim: Claim, watch: bool) -> bool:
+        """Insert the claim's row. Locked shards without messages are not part of it, and are free after the commit.
+        With `watch`, return False instead if a message of the sink has a priority or a group.
+        """
         ids: dict[int, list[int]] = {shard: [] for shard in claim.shards}
         for row in claim.rows:
             ids[row.shard or 0].append(row.id)
@@ -108,10 +127,13 @@ class ShardQueue(Queue):
             "shards": list(ids),
             "counts": [len(of_shard) for of_shard in ids.values()],
             "ids": Ids(chain.from_iterable(ids.values())),
+            "watch": watch,
         }
-        if conn.execute(statement("claims/claim_shards"), noted).fetchone() == (True,):
+        inserted = conn.execute(statement("claims/claim_shards"), noted).fetchone()
+        if inserted == (True,):
             asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
             claim.handed_over = dict(conn.execute(statement("handovers/waiting"), asked).fetchall())
+        return inserted is not None
 
 
 def _leave_out(claim: Claim) -> None:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from relay.claims.claim import Row, rows_of
+from relay.claims.claim import NextShares, Row, rows_of
 from relay.claims.ctid import Ids
 from relay.claims.open_claims import OpenClaims
 from relay.claims.watermarks import Snapshot, Watermarks
@@ -39,6 +39,8 @@ class ShardRead(NamedTuple):
     """The watermarks from which the shards were read. None if other keys were skipped: then they must not advance."""
     more: Mapping[int, int]
     """The locked shards that may hold further due messages, each with a lower bound of their ids."""
+    shares: NextShares | None = None
+    """As in `Claim`."""
 
 
 class KeyLimits(NamedTuple):
@@ -93,9 +95,16 @@ class ShardReader:
 
     def read_keys(self, conn: psycopg.Connection[Any], only: KeyLimits, limit: int) -> ShardRead | None:
         """As `read`, but only the first messages of some keys, as far as their shards are free."""
-        locked, locked_us = self._lock(conn, list(only.shards))
+        locked, locked_us = self.lock(conn, list(only.shards))
         rows = self._read(conn, locked, self._watermarks.snapshot, limit, False, only) if locked else []
         return ShardRead(rows, locked_us, None, {}) if rows else None
+
+    def read_ids(self, conn: psycopg.Connection[Any], messages: Sequence[tuple[int, int]]) -> list[Row]:
+        """Read these messages of locked shards, each an id and its shard: the first ones that are ready and fit."""
+        ids, shards = zip(*messages, strict=True)
+        params = self._params(list(shards), [message_id - 1 for message_id in ids], len(ids), False)
+        params |= {"each": 1, "uptos": Ids(ids), "by_id": True}
+        return rows_of(conn.execute(statement("claims/read_shards"), params, binary=True).fetchall())
 
     def done(self) -> None:
         """Clear the busy mark that the last `read` put on its shards in `ReadyShards`, so that searches find them
@@ -109,7 +118,7 @@ class ShardReader:
     ) -> ShardRead | None:
         """Lock those of these shards that no other worker is claiming, and read up to `limit` messages."""
         self._taken += shards
-        locked, locked_us = self._lock(conn, shards)
+        locked, locked_us = self.lock(conn, shards)
         if not locked:
             return None
         # Take the watermarks before the read, which may or may not see what commits from here on.
@@ -118,7 +127,7 @@ class ShardReader:
         more = self._adapt(len(locked), limit, rows)
         return ShardRead(rows[:limit], locked_us, snapshot, more) if rows else None
 
-    def _lock(self, conn: psycopg.Connection[Any], shards: list[int]) -> tuple[list[int], int]:
+    def lock(self, conn: psycopg.Connection[Any], shards: list[int]) -> tuple[list[int], int]:
         """Lock those of these shards that no other worker is claiming. Return them, and `ShardRead.locked_us`."""
         found = conn.execute(
             statement("claims/lock_shards"), {"sink": self._settings.name, "shards": shards}, binary=True
@@ -152,33 +161,39 @@ class ShardReader:
         our lock. So a shard that is in no claim by now is ours, and the messages that its last owner delivered are
         gone.
         """
-        watermarks = snapshot.after
-        part = self._settings.batch_bytes // limit
-        params = {
-            "sink": self._settings.name,
-            "shards": shards,
-            # If the sink was resharded since this worker started, a shard may have no watermark.
-            "watermarks": [watermarks[shard] if shard < len(watermarks) else 0 for shard in shards],
-            "messages": limit,
-            "each": limit if only else each(limit, len(shards)),
-            "uptos": Ids([only.shards[shard] for shard in shards]) if only else None,
-            "key_uptos": only.keys if only else None,
-            "bytes": self._settings.batch_bytes,
-            "part": part,
-            "apart": apart,
-            # Reading all stuck keys pays only if the claim will be full.
-            "few": FEW_KEYS + (2 * limit if self._want < self._settings.shards else 0),
-            **self._open_claims.params(),
-        }
+        # If the sink was resharded since this worker started, a shard may have no watermark.
+        watermarks = [snapshot.after[shard] if shard < len(snapshot.after) else 0 for shard in shards]
+        params = self._params(shards, watermarks, limit, apart)
+        if only:
+            params |= {"each": limit, "uptos": Ids([only.shards[shard] for shard in shards]), "key_uptos": only.keys}
         if self._small and not (apart or only):
             rows = rows_of(conn.execute(statement("claims/read_small_shards"), params, binary=True).fetchall())
             if rows and not [row for row in rows if row.payload is None and row.body is None]:
                 return rows
         rows = rows_of(conn.execute(statement("claims/read_shards"), params, binary=True).fetchall())
         # A longer payload may be compressed, and then `read_small_shards` cannot tell its size.
-        small = min(part, NEVER_COMPRESSED)
+        small = min(params["part"], NEVER_COMPRESSED)
         self._small = all(row.unread is None and len(row.payload or row.body or b"") < small for row in rows)
         return rows
+
+    def _params(self, shards: list[int], watermarks: list[int], limit: int, apart: bool) -> dict[str, Any]:
+        """Return the parameters for a read of the oldest messages of these shards."""
+        return {
+            "sink": self._settings.name,
+            "shards": shards,
+            "watermarks": Ids(watermarks),
+            "messages": limit,
+            "each": each(limit, len(shards)),
+            "uptos": None,
+            "key_uptos": None,
+            "by_id": False,
+            "bytes": self._settings.batch_bytes,
+            "part": self._settings.batch_bytes // limit,
+            "apart": apart,
+            # Reading all stuck keys pays only if the claim will be full.
+            "few": FEW_KEYS + (2 * limit if self._want < self._settings.shards else 0),
+            **self._open_claims.params(),
+        }
 
     def _adapt(self, shards: int, limit: int, rows: Sequence[Row]) -> Mapping[int, int]:
         """Choose how many shards the next claim takes, after `rows` were read from `shards` shards for a claim of

@@ -226,7 +226,7 @@ class Engine:
             return
         decided = not_sent(claim, self._shared.destinations.hold_back(claim), fenced=self._sender.sink.fenced)
         batch = batch_of(claim, decided, settled=self._settled, lost=lease.lost, stopping=self._shutdown.is_set)
-        if not self._may_send(len(batch.messages)):
+        if not self._may_send(claim, len(batch.messages)):
             self._release(claim, unknown=False, reason="not sent: another worker used up the rate or window")
             return
         started = time.monotonic()
@@ -254,10 +254,12 @@ class Engine:
             self._settled.clear()
         self._settle(claim, merge_outcomes(claim, answer.outcomes, decided), answer.certain, asked=bool(batch.messages))
 
-    def _may_send(self, messages: int) -> bool:
+    def _may_send(self, claim: Claim, messages: int) -> bool:
         """Take `messages` from the sink's rate and window. Return False if they refuse, or the database fails."""
+        if self._pacer is None or not messages:
+            return True
         try:
-            return self._pacer is None or not messages or self._calls.call(partial(self._pacer.take, messages), "pace")
+            return self._calls.call(partial(self._pacer.take, messages, claim.shares), "pace")
         except RelayError:
             self._shutdown.wait(self._calls.wait())
             return False

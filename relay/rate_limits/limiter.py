@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import structlog
 
+from relay.claims.claim import NextShares
 from relay.config.rate_limits import format_rate
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -69,13 +70,15 @@ class Limiter:
         self._record_wait(allowance)
         return allowance
 
-    def take(self, messages: int) -> bool:
+    def take(self, messages: int, shares: NextShares | None = None) -> bool:
         """Charge this many claimed `messages` to the rate and window that all relays share: all of them, or none.
-        Return False if they no longer fit; the worker must then give its claim back unsent."""
+        Return False if they no longer fit, or if another worker has had the turn that `shares` follow. The worker must
+        then give its claim back unsent."""
         settings = self._settings
         limits = {"rate": settings.rate, "burst": self._burst, "slow_start": settings.slow_start}
         window = {"window": bool(settings.window), "depth": settings.window.depth}
-        params = {"sink": settings.name, "messages": messages, **limits, **window}
+        turn = {"shares": shares and shares.text, "after": shares and shares.after}
+        params = {"sink": settings.name, "messages": messages, **limits, **window, **turn}
         return self._database.run(statement("rate_limits/take"), params) > 0
 
     def failed(self, *, throttled: bool) -> None:

@@ -12,10 +12,11 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
-from relay.claims import held_messages, ordinary_rows
+from relay.claims import held_messages
 from relay.claims.claim import Claim
 from relay.claims.outcomes import ON_HOLD
 from relay.claims.parking import count_waiting, unpark_due_destinations
+from relay.claims.priority import ordinary_rows
 from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
 from relay.claims.stuck_keys import unpark_due_keys
@@ -104,7 +105,7 @@ HOT = {
     *("park", "mark_unavailable", "lock_due", "lock_parked", "unpark", "lock_keys", "reschedule", "lock"),
     *("register_orphans", "lock_expired_claim", "reap_rows", "promote", "next_due", "unrouted_part"),
     *("ended_holds", "any_expired", "lock_expired_messages", "unclaimed", "wake_keys"),
-    *("find_groups", "read_groups", "read_ordinary", "lock_ahead"),
+    *("state", "find_groups", "read_groups", "find_ordinary", "read_ordinary", "read_keys", "lock_ahead"),
     *("is_drained", "register", "other_relays", "sinks", "known_sinks", "deregister"),
 }
 COUNTS_ALL = {"sinks"}
@@ -256,7 +257,8 @@ def note_waiting(database: Database, settings: Settings, *queues: RowQueue | Sha
 def note_turns(database: Database, settings: Settings) -> None:
     """Claims choose among priorities and groups, and a limited sink looks ahead for held messages."""
     run(settings.database.url, IN_GROUPS)
-    with patch.object(ordinary_rows, "WINDOW", 10 * BATCH), patch.object(held_messages, "MESSAGES", 10 * BATCH):
+    windows = patch.multiple(ordinary_rows, WINDOW=5 * BATCH, CATCH_UP=5 * BATCH)
+    with windows, patch.object(held_messages, "MESSAGES", 10 * BATCH):
         for kind, name in ((RowQueue, "rows"), (ShardQueue, "keys")):
             claims = kind(database, settings.sinks[name], "a worker")
             for _ in range(2):

@@ -158,14 +158,14 @@ PLANTS: Mapping[str, Plant] = {
         parts=("waiting",),
     ),
     "overtaking within a key": Plant(
-        [("sql/claims.sql", "or r.id <= (%(key_uptos)s", "or r.id = (%(key_uptos)s", 2)],
+        [("relay/claims/priority/overtaking.py", "chain.popleft()", "chain.pop()")],
         frozenset({"out of order"}),
         ("stream_keys", "jobs_keys"),
         ("flood",),
         parts=("turns",),
     ),
     "low priority starves": Plant(
-        [("relay/claims/turns.py", "GUARANTEED_SHARE = 0.1", "GUARANTEED_SHARE = 0.0")],
+        [("relay/claims/priority/shares.py", "GUARANTEED_PERCENT = 10", "GUARANTEED_PERCENT = 0")],
         frozenset({"unfair"}),
         ("stream", "jobs"),
         ("flood",),

@@ -7,14 +7,13 @@ from statistics import median
 
 import pytest
 
-from relay.claims import groups, ordinary_rows, scan_floor, start_hint, watermarks
-from relay.claims.time_share import TimeShare
+from relay.claims import scan_floor, start_hint, watermarks
+from relay.claims.priority import groups, ordinary_rows, turns
 from relay.database.connection import Database
 from relay.process.worker import new_queue
-from sinks.base import DELIVERED
+from sinks.base import DELIVERED, Retry
 from tests.harness.ordered import ordered_sink
 from tests.integration.claims.test_old_snapshot import held_snapshot, read_buffers
-from tests.servers.base import wait_until
 
 FAIR = {"fair_by": "{header.tenant}"}
 WRITE = """
@@ -58,15 +57,9 @@ def backlog(relay_database_url):
         yield lambda **keys: Backlog(relay_database_url, stack, **keys)
 
 
-@pytest.fixture
-def unhurried(monkeypatch):
-    """Searches are never put off, however slow the machine is."""
-    monkeypatch.setattr(TimeShare, "spend", lambda self, started: None)
-
-
 @both_orders
 @pytest.mark.parametrize("flood", [3000, pytest.param(500_000, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
-def test_behind_a_flood_another_tenant_and_an_urgent_message_leave_within_two_batches(backlog, unhurried, order, flood):
+def test_behind_a_flood_another_tenant_and_an_urgent_message_leave_within_two_batches(backlog, order, flood):
     sink = backlog(order=order, **FAIR, **({"shards": 64} if order == "key" else {}))
     assert sink.batch(100) == []
     sink.write("big", flood)
@@ -77,7 +70,7 @@ def test_behind_a_flood_another_tenant_and_an_urgent_message_leave_within_two_ba
 
 
 @both_orders
-def test_an_urgent_message_needs_no_configuration(backlog, unhurried, order):
+def test_an_urgent_message_needs_no_configuration(backlog, order):
     sink = backlog(order=order)
     sink.write("ordinary", 1000)
     assert sink.batches(2, 20) == {"ordinary": 40}
@@ -87,8 +80,7 @@ def test_an_urgent_message_needs_no_configuration(backlog, unhurried, order):
 
 @both_orders
 @pytest.mark.parametrize("flood", [3000, pytest.param(200_000, marks=pytest.mark.long)])
-def test_an_ordinary_message_overtakes_a_replay(backlog, monkeypatch, unhurried, order, flood):
-    monkeypatch.setattr(ordinary_rows, "WINDOW", flood // 10)
+def test_an_ordinary_message_overtakes_a_replay(backlog, order, flood):
     sink = backlog(order=order)
     sink.write("replayed", flood, "low")
     assert sink.batches(2, 10) == {"replayed": 20}
@@ -96,16 +88,17 @@ def test_an_ordinary_message_overtakes_a_replay(backlog, monkeypatch, unhurried,
     assert sink.batches(2, 10)["live"] == 1
 
 
-@pytest.mark.parametrize(("limit", "count"), [(1, 60), (50, 6)])
-def test_each_lower_priority_gets_a_tenth(backlog, limit, count):
-    sink = backlog()
+@both_orders
+@pytest.mark.parametrize(("limit", "count"), [(1, 30), (50, 6)])
+def test_each_lower_priority_gets_a_tenth(backlog, order, limit, count):
+    sink = backlog(order=order)
     for priority in ("low", "normal", "high", "urgent"):
         sink.write(priority, 300, priority)
     tenth = limit * count // 10
     assert sink.batches(count, limit) == {"urgent": 7 * tenth, "high": tenth, "normal": tenth, "low": tenth}
 
 
-def test_groups_of_one_message_leave_a_lower_priority_a_tenth(backlog, unhurried):
+def test_groups_of_one_message_leave_a_lower_priority_a_tenth(backlog):
     sink = backlog(**FAIR)
     sink.write("low", 1000, "low")
     sink.write("tenant", 3000, tenants=3000)
@@ -114,8 +107,9 @@ def test_groups_of_one_message_leave_a_lower_priority_a_tenth(backlog, unhurried
     assert 190 <= sent["low"] <= 300
 
 
-def test_large_messages_of_a_lower_priority_get_a_tenth(backlog):
-    sink = backlog(batch_bytes=50_000)
+@both_orders
+def test_large_messages_of_a_lower_priority_get_a_tenth(backlog, order):
+    sink = backlog(order=order, batch_bytes=50_000)
     sink.write("low", 100, "low", size=10_000)
     sink.write("urgent", 1000, "urgent")
     sent = sink.batches(8, 100)
@@ -123,8 +117,9 @@ def test_large_messages_of_a_lower_priority_get_a_tenth(backlog):
     assert sent["urgent"] >= 250
 
 
-def test_a_limit_on_bytes_starves_nobody(backlog):
-    sink = backlog(batch_bytes=5000, **FAIR)
+@both_orders
+def test_a_limit_on_bytes_starves_nobody(backlog, order):
+    sink = backlog(order=order, batch_bytes=5000, **FAIR)
     sink.write("tenant", 300, "high", tenants=3, size=1000)
     sink.write("low", 20, "low", size=1000)
     sent = sink.batches(20, 10)
@@ -134,7 +129,7 @@ def test_a_limit_on_bytes_starves_nobody(backlog):
 
 @both_orders
 @pytest.mark.parametrize("priority", ["urgent", "low"])
-def test_a_message_that_needs_a_claim_of_its_own_gets_one(backlog, unhurried, order, priority):
+def test_a_message_that_needs_a_claim_of_its_own_gets_one(backlog, order, priority):
     sink = backlog(order=order, batch_bytes=5000, **({"shards": 1} if order == "key" else {}))
     sink.write("ordinary", 500)
     sink.write("high", 500, "high")
@@ -152,8 +147,8 @@ def test_tenants_take_turns_whatever_their_backlogs(backlog, limit):
     assert max(sent.values()) - min(sent[tenant] for tenant in "abc") <= 2
 
 
-def test_more_tenants_than_a_worker_remembers(backlog, monkeypatch, unhurried):
-    monkeypatch.setattr(groups, "MOST_KNOWN", 150)
+def test_more_tenants_than_a_worker_remembers(backlog, monkeypatch):
+    monkeypatch.setattr(groups, "MOST_HINTS", 150)
     sink = backlog(**FAIR)
     sink.write("big", 3000)
     sink.write("small", 1200, tenants=400)
@@ -162,7 +157,7 @@ def test_more_tenants_than_a_worker_remembers(backlog, monkeypatch, unhurried):
 
 
 @both_orders
-def test_the_backlog_is_one_group_when_fair_by_is_set_and_keeps_its_groups_after(backlog, unhurried, order):
+def test_the_backlog_is_one_group_when_fair_by_is_set_and_keeps_its_groups_after(backlog, order):
     backlog(order=order).write("before", 500)
     sink = backlog(order=order, **FAIR)
     sink.write("a", 500)
@@ -172,7 +167,7 @@ def test_the_backlog_is_one_group_when_fair_by_is_set_and_keeps_its_groups_after
     assert set(sink.batches(2, 40)) == {"before", "a", "after"}
 
 
-def test_in_an_ordered_sink_a_message_takes_the_earlier_ones_of_its_key_along(backlog, unhurried):
+def test_in_an_ordered_sink_a_message_takes_the_earlier_ones_of_its_key_along(backlog):
     sink = backlog(order="key", shards=1, **FAIR)
     sink.write("big", 500)
     sink.write("first", 1, "low", key="k")
@@ -195,9 +190,10 @@ def test_workers_and_a_writers_lock_stop_no_choice(backlog):
     assert sink.batch(1) == ["urgent"]
 
 
+@both_orders
 @pytest.mark.parametrize("keys", [{}, FAIR], ids=["plain", "fair"])
-def test_messages_below_every_hint_are_found_while_the_backlog_lasts(backlog, keys):
-    sink, sent = backlog(**keys), Counter()
+def test_messages_that_commit_late_or_come_back_are_in_the_next_batch(backlog, order, keys):
+    sink = backlog(order=order, **keys)
     columns = {"headers": '{"tenant": "normal"}'}
     sink.sink.insert(None, kind="back", run_at="2999-01-01", **columns)
     with sink.sink.transaction() as slow:
@@ -206,17 +202,140 @@ def test_messages_below_every_hint_are_found_while_the_backlog_lasts(backlog, ke
         sink.write("high", 200, "high")
         sink.batches(3, 20)
     sink.sink.sql("update relay.outbox set run_at = null, due_at = now() where kind = 'back'")
-
-    def keep_busy():
-        sink.write("normal", 2)
-        sink.write("high", 18, "high")
-        sent.update(sink.batch(20))
-        return sent["back"] and sent["late"]
-
-    wait_until(keep_busy)
+    assert {"back", "late"} <= set(sink.batch(20))
 
 
-def test_a_sink_without_a_backlog_runs_no_further_statement(backlog):
+@pytest.mark.parametrize("how", ["commits late", "comes back", "loses its priority", "has no group"])
+def test_no_message_overtakes_an_earlier_one_of_its_key_that_no_index_by_key_has(backlog, monkeypatch, how):
+    monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(watermarks, "SHARE", 1e9)
+    sink = backlog(order="key", shards=1)
+    sink.write("low", 100, "low")
+    if how == "has no group":
+        sink.write("ordinary", 100)
+    columns = {"comes back": {"run_at": "2999-01-01"}, "loses its priority": {"priority": "low"}}.get(how, {})
+    with sink.sink.transaction() as slow:
+        sink.sink.insert("k", kind="first", on=slow if how == "commits late" else None, **columns)
+        if how == "has no group":
+            sink = backlog(order="key", shards=1, **FAIR)
+        sink.write("high", 100, "high")
+        sink.batches(3, 10)
+    if how == "comes back":
+        sink.sink.sql("update relay.outbox set run_at = null, due_at = now() where key = 'k'")
+    if how == "loses its priority":
+        sink.sink.sql("update relay.outbox set priority = null where key = 'k'")
+    sink.write("second", 1, "urgent", key="k")
+    assert "first" in sink.batch(1) + sink.batch(1)
+    sink.batches(2, 1)
+    assert [message.kind for message in sink.sink.log if message.key == "k"] == ["first", "second"]
+
+
+def test_an_ordered_sink_sends_the_oldest_while_its_index_is_missing(backlog):
+    sink = backlog(order="key")
+    sink.sink.sql("drop index relay.outbox_keys")
+    sink.write("ordinary", 100)
+    sink.write("urgent", 1, "urgent")
+    assert sink.batches(2, 10) == {"ordinary": 20}
+
+
+def test_a_stuck_key_holds_back_its_urgent_message(backlog):
+    sink = backlog(order="key", backoff={"base": "1h", "max": "1h"})
+    sink.write("first", key="k")
+    sink.sink.round(sink.queue, lambda message: Retry("busy", after=3600))
+    sink.write("ordinary", 100)
+    sink.write("second", 1, "urgent", key="k")
+    sink.queue = sink.worker()
+    assert set(sink.batches(2, 10)) == {"ordinary"}
+    assert sink.sink.count(where="run_at = 'infinity'") == 2
+
+
+@pytest.mark.parametrize(("keys", "urgent"), [(1, 500), (30, 30)], ids=["one key", "many keys"])
+def test_keys_that_are_far_behind_do_not_keep_a_free_urgent_message_waiting(backlog, keys, urgent):
+    sink = backlog(order="key")
+    for kind, priority, messages in (("ordinary", None, 3000), ("behind", "urgent", urgent)):
+        sink.sink.sql(WRITE.format(kind=f"'{kind}'", tenant=1, key=f"n %% {keys}"), priority, 1, messages)
+    sink.write("free", 1, "urgent")
+    assert sink.batches(4, 20)["free"] == 1
+
+
+def test_the_earlier_messages_of_a_key_leave_at_the_priority_of_its_urgent_one(backlog):
+    sink = backlog(order="key")
+    sink.write("ordinary", 500)
+    sink.write("earlier", 90, "low", key="k")
+    sink.write("urgent", 1, "urgent", key="k")
+    assert sink.batches(6, 20)["urgent"] == 1
+
+
+def test_a_tenant_whose_shard_another_worker_held_gets_its_turn_afterwards(backlog):
+    sink = backlog(order="key", shards=64, **FAIR)
+    for tenant in "abcd":
+        sink.write(tenant, 50, key=tenant)
+    other = sink.worker()
+    held = other.claim(1)
+    sent = sink.batches(4, 3)
+    assert len(sent) == 3
+    other.release(held, unknown=False, reason=None)
+    sent += sink.batches(4, 3)
+    assert min(sent[tenant] for tenant in "abcd") >= 5
+
+
+def test_at_full_speed_a_claim_leaves_shards_for_the_other_workers(backlog):
+    sink = backlog(order="key", shards=16, workers=4, **FAIR)
+    sink.write("tenant", 2000, tenants=10)
+    assert [len(sink.worker().claim(200).shards) for _ in range(4)] == [4] * 4
+
+
+@both_orders
+def test_an_ordinary_message_is_found_among_many_that_came_back(backlog, monkeypatch, order):
+    monkeypatch.setattr(ordinary_rows, "WINDOW", 200)
+    sink = backlog(order=order)
+    sink.write("low", 1000, "low")
+    sink.write("ordinary")
+    sink.sink.sql("update relay.outbox set due_at = now()")
+    assert sink.batches(7, 5)["ordinary"] == 1
+
+
+def test_a_message_that_was_made_ready_by_hand_is_found_while_the_backlog_lasts(backlog, monkeypatch):
+    monkeypatch.setattr(turns, "FORGET_EVERY", 5)
+    sink = backlog()
+    sink.write("low", 100, "low")
+    sink.sink.insert(None, kind="by hand", run_at="2999-01-01")
+    sink.write("high", 100, "high")
+    sink.batches(2, 5)
+    sink.sink.sql("update relay.outbox set run_at = null where kind = 'by hand'")
+    assert sink.batches(5, 5)["by hand"] == 1
+
+
+@pytest.mark.parametrize(("higher", "lower"), [(None, 1), ("high", 1000)])
+def test_whole_batches_of_small_groups_are_full_and_leave_a_lower_priority_a_tenth(backlog, higher, lower):
+    sink = backlog(batch_messages=500, **FAIR)
+    sink.write("low", 1000, "low", tenants=lower)
+    sink.write("tenant", 2500, higher, tenants=2500)
+    sent = sink.batches(4, 500)
+    assert sent.total() >= 1900
+    assert 190 <= sum(count for kind, count in sent.items() if kind.startswith("low")) <= 300
+
+
+def test_a_stream_of_new_groups_keeps_no_old_one_waiting(backlog):
+    sink = backlog(**FAIR)
+    sink.write("old", 300, tenants=300)
+    for batch in range(12):
+        sink.write(f"new {batch} ", len(sink.batch(50)), tenants=50)
+    assert sink.sink.count(where="kind like 'old%'") == 0
+
+
+@both_orders
+def test_a_sink_without_priorities_and_groups_runs_no_statement_for_them(backlog, monkeypatch, order):
+    monkeypatch.setattr(turns, "statement", pytest.fail)
+    sink = backlog(order=order, rate="100/s")
+    sink.write("ordinary", 100)
+    assert sink.batches(3, 20) == {"ordinary": 60}
+    sizes = "select pg_relation_size('relay.outbox_turns'), pg_relation_size('relay.outbox_keys')"
+    sink.write("ordinary", 1000)
+    assert sink.sink.sql(sizes) == [(8192, 8192)]
+
+
+def test_a_sink_without_a_backlog_does_not_look_for_priorities(backlog):
     sink = backlog()
     scans = "select pg_stat_get_numscans('relay.outbox_turns'::regclass)"
     counts = []
@@ -231,7 +350,7 @@ def test_a_sink_without_a_backlog_runs_no_further_statement(backlog):
 @both_orders
 @pytest.mark.parametrize("keys", [{}, FAIR], ids=["priorities", "tenants"])
 @pytest.mark.parametrize("rounds", [6, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1200)])])
-def test_buffers_a_delivery_stay_flat_beside_a_held_snapshot(backlog, monkeypatch, unhurried, order, keys, rounds):
+def test_buffers_a_delivery_stay_flat_beside_a_held_snapshot(backlog, monkeypatch, order, keys, rounds):
     """Each round delivers 1,000 messages in large claims, and measures claims of one. No timer hides a search."""
     for module in (watermarks, scan_floor):
         monkeypatch.setattr(module, "ADVANCE_INTERVAL_S", 0.0)

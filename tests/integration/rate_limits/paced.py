@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from relay.admin.status import read_status
+from relay.claims.queue import Queue
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.process.leases import Leases
@@ -28,17 +29,19 @@ class Paced:
         self.outbox, self._stack = outbox, stack
         self.settings = load(None, outbox.environment).sinks["main"]
         self.metrics = Metrics()
-        self.engines = [self._engine(), self._engine()]
+        self.engines = [self.engine(), self.engine()]
         self.watch = stack.enter_context(closing(WindowPoller(self.database(), self.settings, self.metrics)))
         self.pacer = Limiter(self.database(), self.settings, self.metrics)
 
     def database(self) -> Database:
         return self._stack.enter_context(closing(Database(self.outbox.url)))
 
-    def _engine(self) -> Engine:
-        queue = new_queue(self.database(), self.settings, "paced")
+    def queue(self) -> Queue:
+        return new_queue(self.database(), self.settings, "paced")
+
+    def engine(self) -> Engine:
         sink = self.settings.sink_class(self.settings.config)
-        engine = Engine(queue, sink, leases=Leases(), shutdown=Shutdown(), metrics=self.metrics)
+        engine = Engine(self.queue(), sink, leases=Leases(), shutdown=Shutdown(), metrics=self.metrics)
         return self._stack.enter_context(closing(engine))
 
     def send(self) -> int:

@@ -1,0 +1,88 @@
+"""Finds the groups and messages that are in the index `outbox_turns`: those with a priority or a group.
+
+Beside an old snapshot, the index keeps delivered messages. So a worker has a start hint for each lane that it has read.
+Like a watermark, a hint stays at or below the commit horizon, and does not count for messages that came back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice, pairwise
+from typing import Any
+
+from relay.claims.ctid import Ids
+from relay.claims.priority.shares import PRIORITIES, RING, Candidate
+from relay.claims.watermarks import Snapshot
+
+MOST_HINTS = 10_000
+"""The number of groups of each level whose hints are kept."""
+RECENT = 32
+"""The number of groups, the last ones read, that a search probes from their hints and then steps over."""
+WINDOW = 4000
+"""The number of rows that a read passes over in all, to find messages that it can use."""
+
+
+@dataclass(slots=True)
+class View:
+    """What a worker knows about the backlog during one choice."""
+
+    query: Callable[[str, dict[str, Any]], list[tuple[Any, ...]]]
+    """Runs a statement of `sql/turns.sql`. Raises as `Database.query` does."""
+    watermarks: Snapshot
+    returned: int | None
+    """The id before the first ready message that came back under an old id."""
+    held: set[int]
+    """The shards that other workers have."""
+    skip: set[int] = field(default_factory=set)
+    """The ids that are chosen already, or that an earlier try could not claim."""
+
+    def leaving_out(self, keys: Collection[int]) -> dict[str, Any]:
+        """Return the parameters by which a read leaves out what cannot be chosen, and the messages of these keys."""
+        return {"skip": Ids(self.skip), "held": Ids(self.held), "keys": Ids(keys)}
+
+
+class Groups:
+    """One worker's reads of `outbox_turns`."""
+
+    def __init__(self) -> None:
+        self._hints: list[dict[int, int]] = [{} for _ in PRIORITIES]
+        """For each level and group, the id after which it is read. The group that was read last is at the end."""
+
+    def following(self, view: View, served: Mapping[int, int], count: int) -> dict[int, list[int]]:
+        """Return, for each level, up to `count` groups with ready messages that follow its `served` one."""
+        ranges: list[tuple[int, int, int, int]] = []
+        floor = min(view.watermarks.after)
+        for level, last in served.items():
+            recent = list(islice(reversed(self._hints[level]), RECENT))
+            bounds = sorted({-RING // 2, last, RING // 2, *recent, *(group + 1 for group in recent)})
+            for _, low, high in sorted(((last - high) % RING, low, high) for low, high in pairwise(bounds)):
+                ranges.append((level, low, high, max(floor, self._hints[level].get(low, 0) if high == low + 1 else 0)))
+        params = dict(zip(("of_levels", "lows", "highs", "afters"), map(Ids, zip(*ranges, strict=True)), strict=True))
+        found: dict[int, list[int]] = {level: [] for level in served}
+        for level, group in view.query("find_groups", params | {"groups": count, "returned": view.returned}):
+            found[level].append(group)
+        return found
+
+    def read(
+        self, view: View, level: int, quotas: Mapping[int, int], keys: Collection[int]
+    ) -> tuple[list[Candidate], dict[int, int]]:
+        """Return the first messages of each group that can be chosen, up to its quota, but none of these keys. Also
+        return the id of each group's very first message.
+        """
+        hints, floor, horizon = self._hints[level], min(view.watermarks.after), view.watermarks.commit_horizon
+        params = {
+            "level": level,
+            "fair_groups": Ids(quotas),
+            "quotas": Ids(quotas.values()),
+            "afters": Ids([max(floor, hints.pop(group, 0)) for group in quotas]),
+            "returned": view.returned,
+            "window": WINDOW // len(quotas),
+        }
+        rows = view.query("read_groups", params | view.leaving_out(keys))
+        firsts = {row[-1]: row[1] for row in rows if row[0] is None}
+        hints.update((group, min(firsts.get(group, horizon + 1) - 1, horizon)) for group in quotas)
+        for group in list(islice(hints, max(len(hints) - MOST_HINTS, 0))):
+            del hints[group]
+        return list(map(partial(tuple.__new__, Candidate), [row for row in rows if row[0] is not None])), firsts

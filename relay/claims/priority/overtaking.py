@@ -1,0 +1,148 @@
+"""Priority and fairness in an ordered sink, where a message may overtake only messages of other keys.
+
+A chosen message is a place in the claim for its key: the key's oldest message takes it, and the lane of the chosen one
+is charged. So the shares hold, however many earlier messages a key has. Room that a priority has left goes to its keys
+that are still behind.
+
+A key's messages with a priority or a group are in the index `outbox_keys`. Its ordinary ones are found by reading the
+shard, from its first ordinary message up to the chosen one.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import Counter, defaultdict, deque
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import islice, takewhile
+from typing import Any
+
+import psycopg
+
+from relay.claims.ctid import Ids
+from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
+from relay.claims.priority.turns import Turns
+from relay.claims.shard_reader import ShardRead, ShardReader
+from relay.claims.watermarks import Watermarks
+from relay.config.settings import SinkSettings
+from relay.statements import statement
+
+MOST_ROWS = 100_000
+"""The estimated number of rows to read for ordinary messages, after which a claim at full speed reads no further."""
+MOST_OF_A_SHARD = 10_000
+"""The number of messages of the chosen keys, beyond those of the claim, at which the read of a shard ends."""
+MOST_BEHIND = 1000
+"""The number of keys of each level that a worker remembers as being behind."""
+
+Chains = Mapping[int, deque[int]]
+"""By `relay.hash_of` a key, the ids of its first ready messages."""
+
+
+class Overtaking:
+    """The claims of one worker of an ordered sink that follow the choice of `Turns`."""
+
+    def __init__(self, settings: SinkSettings, turns: Turns, reader: ShardReader, watermarks: Watermarks) -> None:
+        self._settings = settings
+        self._turns = turns
+        self._reader = reader
+        self._watermarks = watermarks
+
+    def read(self, conn: psycopg.Connection[Any], chosen: Sequence[Candidate], limit: int) -> ShardRead | None:
+        """Lock the free shards of the `chosen` messages, and read up to `limit` of the first messages of their keys.
+        Return None if there are none.
+        """
+        chosen = chosen if self._turns.is_exact else list(self._affordable(chosen))
+        shards = list(dict.fromkeys([one.shard for one in chosen]))
+        locked, locked_us = self._reader.lock(conn, shards)
+        self._turns.held.update(set(shards).difference(locked))
+        chosen = [one for one in chosen if one.shard not in self._turns.held]
+        # The lock has shown whether this is still the server whose ids the cursors know.
+        if not chosen or self._watermarks.snapshot.generation != self._turns.view.watermarks.generation:
+            return None
+        levels: defaultdict[int, list[Candidate]] = defaultdict(list)
+        for one in chosen:
+            levels[one.level].append(one)
+        chains, send_limits = self._read_keys(conn, levels, limit)
+        self._note_behind(levels, chains)
+        places = {level: _places(of_level, chains) for level, of_level in levels.items()}
+        wanted = list(islice(self._turns.shares.merge(places), limit))
+        found = {row.id: row for row in self._reader.read_ids(conn, [one[1:3] for one in wanted])} if wanted else {}
+        # Nothing may pass a message that has changed since `read_keys`, or that did not fit.
+        sent = list(takewhile(lambda one: one.id in found, wanted))
+        if not sent:
+            return None
+        rows = [found[message_id] for message_id in sorted([one.id for one in sent])]
+        # Whether a key is stuck must be judged by the snapshot that showed which of its messages are ready.
+        rows = [
+            row if row.send_limit == (upto := send_limits.get(row.id)) else row._replace(send_limit=upto)
+            for row in rows
+        ]
+        return ShardRead(rows, locked_us, None, {}, self._turns.claimed(sent, limit))
+
+    def _affordable(self, chosen: Sequence[Candidate]) -> Iterator[Candidate]:
+        """Yield those of the `chosen` messages that leave shards for the other workers, and that `MOST_ROWS` allows."""
+        cursors, uptos = self._turns.ordinary.cursors, dict[int, int]()
+        ids, most_shards = 0, max(len(cursors) // self._settings.workers, 1)
+        for one in chosen:
+            read = uptos.get(one.shard) or (cursors[one.shard] if one.shard < len(cursors) else 0)
+            further = 0 if one[-2:] == (NORMAL, NO_GROUP) else max(one.id - read, 0)
+            # On average, a shard has one in `len(cursors)` ids.
+            if (one.shard in uptos or len(uptos) < most_shards) and (not further or ids <= MOST_ROWS * len(cursors)):
+                ids, uptos[one.shard] = ids + further, max(read, one.id)
+                yield one
+
+    def _read_keys(
+        self, conn: psycopg.Connection[Any], levels: Mapping[int, Sequence[Candidate]], limit: int
+    ) -> tuple[Chains, dict[int, int]]:
+        """Return the first messages of the chosen keys, and `Row.send_limit` of those whose key is stuck."""
+        counts, keys, shards = Counter[int](), dict[int, int](), dict[int, int]()
+        shard_of: dict[int, int] = {}
+        for chosen in levels.values():
+            for _, message_id, shard, key, _, _ in chosen:
+                if key is not None:
+                    counts[key] += limit // len(chosen) + 1
+                    keys[key], shard_of[key] = max(keys.get(key, 0), message_id), shard
+                    shards[shard] = max(shards.get(shard, 0), message_id)
+        # If the sink was resharded since this worker started, a shard may have no cursor and no watermark.
+        cursors, watermarks = dict(enumerate(self._turns.ordinary.cursors)), self._turns.view.watermarks.after
+        params = {
+            "sink": self._settings.name,
+            "shards": Ids(shards),
+            "uptos": Ids(shards.values()),
+            "cursors": Ids([cursors.get(shard, 0) for shard in shards]),
+            "watermarks": Ids([watermarks[shard] if shard in cursors else 0 for shard in shards]),
+            "keys": Ids(keys),
+            "key_shards": Ids(shard_of.values()),
+            "key_uptos": json.dumps(keys),
+            "counts": json.dumps(counts),
+            "most": limit + MOST_OF_A_SHARD,
+        }
+        found = conn.execute(statement("turns/read_keys"), params, binary=True).fetchall() if keys else []
+        chains: dict[int, deque[int]] = {key: deque() for key in keys}
+        for key, message_id, _ in found:
+            chains[key].append(message_id)
+        return chains, {message_id: upto for _, message_id, upto in found if upto is not None}
+
+    def _note_behind(self, levels: Mapping[int, Sequence[Candidate]], chains: Chains) -> None:
+        """Tell `Turns` which keys have at least two messages before their first chosen one of a level."""
+        for level, chosen in levels.items():
+            behind = self._turns.behind[level]
+            for key, first in {one.key_hash: one.id for one in reversed(chosen) if one.key_hash is not None}.items():
+                if len(chains[key]) < 2 or chains[key][1] >= first:
+                    behind.discard(key)
+                elif len(behind) < MOST_BEHIND:
+                    behind.add(key)
+
+
+def _places(chosen: Sequence[Candidate], chains: Chains) -> Iterator[Candidate]:
+    """Yield each chosen message with the next id of its key, which it takes from `chains`. Then repeat that with
+    those that are still behind.
+    """
+    while chosen:
+        for one in chosen:
+            if one.key_hash is None:
+                yield one
+            elif chain := chains[one.key_hash]:
+                yield one if (first := chain.popleft()) == one.id else one._replace(id=first)
+        chosen = [
+            one for one in chosen if one.key_hash is not None and (at := chains[one.key_hash]) and at[0] <= one.id
+        ]

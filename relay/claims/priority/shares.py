@@ -1,0 +1,98 @@
+"""The account of a sink's priorities and groups: whose turn it is, and what each is owed. It runs no statement."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import NamedTuple
+
+PRIORITIES = ("urgent", "high", "normal", "low")
+"""A priority's index here is its level."""
+NORMAL = PRIORITIES.index("normal")
+NO_GROUP = 0
+"""The group of the messages without a `fair_group`."""
+RING = 2**32
+"""The number of possible groups, which are signed hashes. Turns go from the highest to the lowest, and round again."""
+GUARANTEED_PERCENT = 10
+"""The part of the claimed messages that each priority gets at least, if it has that many messages."""
+MOST_OWED_GROUPS = 200
+MOST_OWED_MESSAGES = 10
+"""The most messages that a group or a priority is owed, unless claims are larger."""
+
+Lane = tuple[int, int]
+"""A level and a group. The messages of a lane leave oldest first."""
+
+
+class Candidate(NamedTuple):
+    """A ready message that a claim should take."""
+
+    ctid: bytes
+    id: int
+    shard: int
+    key_hash: int | None
+    """`relay.hash_of` its key. None if it has no key, or the sink has no order."""
+    level: int
+    group: int
+
+
+@dataclass(slots=True)
+class Shares:
+    """The state that one choice passes on to the next."""
+
+    turn: int = 0
+    """The number of choices so far."""
+    credit: list[int] = field(default_factory=lambda: [0, 25, 50, 75])
+    """What each level is owed, in hundredths of a message. Staggered, so that the lower ones do not come in a row."""
+    served: list[int] = field(default_factory=lambda: [RING // 2] * len(PRIORITIES))
+    """The group of each level that had the last turn."""
+    owed: Counter[Lane] = field(default_factory=Counter)
+    """The messages that lanes could not send in their turns. These go first within their level."""
+
+    @classmethod
+    def loads(cls, text: str) -> Shares:
+        turn, credit, served, owed = json.loads(text)
+        return cls(turn, credit, served, Counter({(level, group): count for level, group, count in owed}))
+
+    def dumps(self) -> str:
+        """Return the state as JSON. `take` in `sql/rate_limits.sql` compares its first element."""
+        return json.dumps([self.turn, self.credit, self.served, [(*lane, count) for lane, count in self.owed.items()]])
+
+    def guaranteed(self, level: int, limit: int) -> int:
+        """Return the number of messages that a lower level gets of a claim of `limit`."""
+        return max(self.credit[level] + limit * GUARANTEED_PERCENT, 0) // 100
+
+    def merge(self, queues: Mapping[int, Iterable[Candidate]]) -> Iterator[Candidate]:
+        """Yield the messages of each level, the highest first, but a guaranteed one where it becomes owed. So the
+        shares hold wherever a limit on bytes cuts the claim, and a message that it cuts off soon comes first.
+        """
+        waiting, credit = {level: iter(queues[level]) for level in sorted(queues)}, list(self.credit)
+        while len(waiting) > 1:
+            top, *lower = waiting
+            level = next((level for level in lower if credit[level] + GUARANTEED_PERCENT >= 100), top)
+            if (message := next(waiting[level], None)) is None:
+                del waiting[level]
+                continue
+            for other in lower:
+                credit[other] += GUARANTEED_PERCENT - 100 * (other == level)
+            yield message
+        for rest in waiting.values():
+            yield from rest
+
+    def charge(self, chosen: Sequence[Candidate], sent: Sequence[Candidate], lower: Iterable[int], limit: int) -> None:
+        """End a turn in which a claim of up to `limit` messages took those `sent`, of the `chosen` ones.
+
+        Args:
+            lower: the levels that waited behind a higher one.
+        """
+        most, of_level = max(limit, MOST_OWED_MESSAGES), Counter([one.level for one in sent])
+        for level in lower:
+            credit = self.credit[level] + len(sent) * GUARANTEED_PERCENT - 100 * of_level[level]
+            # What a level got because the higher ones had nothing is no debt, beyond one message.
+            self.credit[level] = min(max(credit, -100), 50 * most)
+        left_out = Counter([one[-2:] for one in chosen]) - Counter([one[-2:] for one in sent])
+        owed = islice((left_out + self.owed).items(), MOST_OWED_GROUPS)
+        self.owed = Counter({lane: min(count, most) for lane, count in owed})
+        self.turn += 1
