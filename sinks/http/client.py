@@ -16,6 +16,7 @@ from typing import Any, Final
 import aiohttp
 
 from sinks.base import SinkConfig, SinkUnavailable
+from sinks.http.connector import LARGEST_HEAD, Connector, MalformedResponse
 from sinks.http.errors import Failure, describe, failure_of_error, failure_of_status, retry_after
 from sinks.http.options import HttpOptions
 from sinks.http.request import Request
@@ -71,14 +72,17 @@ class HttpClient:
                     request.url, data=request.body, headers=request.headers, allow_redirects=False
                 )
         except (aiohttp.ClientError, OSError) as error:
-            return failure_of_error(error, self._timeout)
-        async with response:
-            if not response.content.is_eof():
-                await _discard(response.content)
-        if 200 <= response.status < 300:
+            if not isinstance(error.__cause__, MalformedResponse):
+                return failure_of_error(error, self._timeout)
+            status, after = error.__cause__.code, 0.0
+        else:
+            async with response:
+                if not response.content.is_eof():
+                    await _discard(response.content)
+            status, after = response.status, retry_after(response.headers.get("Retry-After"), time.time())
+        if 200 <= status < 300:
             return None
-        after = retry_after(response.headers.get("Retry-After"), time.time())
-        return failure_of_status(response.status, after, self._options.dead_statuses, path_varies=path_varies)
+        return failure_of_status(status, after, self._options.dead_statuses, path_varies=path_varies)
 
     def close(self) -> None:
         try:
@@ -89,11 +93,12 @@ class HttpClient:
 
     async def _new_session(self, context: ssl.SSLContext | bool) -> aiohttp.ClientSession:
         return aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, ssl=context, keepalive_timeout=IDLE_S),
+            connector=Connector(limit=0, ssl=context, keepalive_timeout=IDLE_S),
             headers={"User-Agent": "outbox-relay", "Accept-Encoding": "identity"},
             proxy=self._options.proxy and self._options.proxy.strip(),
             cookie_jar=aiohttp.DummyCookieJar(),
             auto_decompress=False,
+            max_field_size=LARGEST_HEAD,
             timeout=aiohttp.ClientTimeout(),
         )
 

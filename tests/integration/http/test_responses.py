@@ -4,6 +4,7 @@ import gzip
 import itertools
 import threading
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -13,6 +14,7 @@ from sinks.receipts import Receipts
 from sinks.testing import message
 from tests.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, free_port
+from tests.servers.serving import serving
 from tests.servers.webhooks import Raw
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -111,11 +113,49 @@ def test_the_status_decides_whatever_the_body_is(receiver):
         Raw([OK + b"Content-Encoding: gzip\r\nContent-Length: %d\r\n\r\n" % len(packed), packed]),
         Raw([OK + b"Content-Encoding: gzip\r\nContent-Length: 7\r\n\r\nno gzip"]),
         Raw([OK + b"Content-Length: 100\r\n\r\ncut"]),
+        Raw([OK + b"Content-Length: 2\r\n\r\nok, and more"]),
+        Raw([b"HTTP/1.1 204 No Content\r\nContent-Length: 2\r\n\r\nok"]),
+        Raw([b"HTTP/1.1 204 No Content\r\n\r\nok"]),
+        Raw([b"HTTP/1.1 100 Continue\r\n\r\n" + OK + b"Content-Length: 0\r\n\r\nok"]),
+        Raw([OK + b"Transfer-Encoding: chunked\r\n\r\nno chunk"]),
+        Raw([OK + b"Transfer-Encoding: chunked\r\nContent-Length: 2\r\n\r\nok"]),
+        Raw([OK + b"Content-Length: two\r\nNo header\r\n\r\nok"]),
+        Raw([OK + b"Set-Cookie: a=" + b"b" * 20_000, b"\r\nContent-Length: 0\r\n\r\n"]),
     ]
     for answer in answers:
         receiver.answer = lambda request, answer=answer: answer
         with opened(receiver.url, send_timeout=3600) as sink:
             assert send(sink, message(1)) == [DELIVERED]
+
+
+@pytest.mark.parametrize(("status", "expected"), [(413, "Reject"), (503, "Defer"), (500, "uncounted")])
+def test_the_status_of_a_failure_decides_too(receiver, status, expected):
+    receiver.answer = lambda request: Raw([b"HTTP/1.1 %d No\r\nContent-Length: 2\r\n\r\nno, and more" % status])
+    with opened(receiver.url) as sink:
+        (outcome,) = send(sink, message(1))
+    assert (result(outcome), str(status) in outcome.reason) == (expected, True)
+
+
+@pytest.mark.parametrize(("head", "repeated"), [(b"204 No Content", 0), (b"200 OK", 1)])
+def test_stray_bytes_that_come_late_spoil_at_most_one_response(head, repeated):
+    """They come only when the next request has arrived on the connection."""
+    body = b"" if repeated == 0 else b"ok"
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        stray = b""
+
+        def do_POST(self):
+            requests.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.wfile.write(self.stray + b"HTTP/1.1 " + head + b"\r\nContent-Length: 2\r\n\r\n" + body)
+            self.stray = b"more"
+
+    server = ThreadingHTTPServer((LOCALHOST, 0), Handler)
+    with serving(server, "stray bytes", None) as port, opened(f"http://{LOCALHOST}:{port}") as sink:
+        for number in range(10):
+            assert send(sink, message(number)) == [DELIVERED] or send(sink, message(number)) == [DELIVERED]
+    assert 10 <= len(requests) <= 10 + repeated
 
 
 def test_no_reason_or_log_quotes_a_response_a_url_or_a_secret(receiver, caplog):
