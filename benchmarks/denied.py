@@ -164,7 +164,8 @@ def measure(report: Report, kafka: KafkaCluster, turns: Turns, folder: Path, sec
     versus = f"{MESSAGES:,} messages behind each of {len(DENIED)} topics for {waited:.0f} s"
     for topic, what in DENIED.items():
         # A wait is at least half of the longest one; the first ones are shorter, and a producer may ask once more.
-        most = round(10 + waited / (LONGEST_WAIT_S / 2))
+        # A probe is two sends.
+        most = 2 * round(10 + waited / (LONGEST_WAIT_S / 2))
         report.add(f"questions for the topic that {what}", asked[topic], "", versus=versus, at_most=most)
     writes(report, before, written(turns), versus)
     latency(report, turns)

@@ -31,3 +31,18 @@ class Interval:
     def restart(self, seconds: float | None = None) -> None:
         """Make the timer due after `seconds`, or after its usual interval. 0 makes it due at once."""
         self._due_at = time.monotonic() + (self.seconds if seconds is None else seconds)
+
+
+class Quota:
+    """A limit of `events` in each period of `seconds`, as for log lines."""
+
+    def __init__(self, events: int, seconds: float) -> None:
+        self._events = self._left = events
+        self._period = Interval(seconds)
+
+    def take(self) -> bool:
+        """Return whether a further event is allowed now, and count it."""
+        if self._period.fire():
+            self._left = self._events
+        self._left -= 1
+        return self._left >= 0

@@ -105,7 +105,7 @@ class Cancellation:
     lost: Callable[[], bool] = never
     """Returns True once another relay may own the batch's messages."""
     stopping: Callable[[], bool] = never
-    """Returns True once the relay is shutting down."""
+    """Returns True once the relay is shutting down, or the send has had its time."""
 
 
 NEVER = Cancellation()
@@ -172,8 +172,9 @@ class Batch:
         return self.cancellation.lost()
 
     def stopping(self) -> bool:
-        """Return True once the relay is shutting down. A sink that spends long on each message checks this before each
-        one, starts no further message, and returns `Defer` for the rest."""
+        """Return True once the relay is shutting down, or this send has had its time. A sink that spends long on each
+        message checks this before each one, starts no further message, and returns `Defer` without a destination for
+        the rest."""
         return self.cancellation.stopping()
 
 

@@ -3,9 +3,10 @@
 
 -- name: park
 -- Park messages until a probe of their destination succeeds. The attempt does not count. `ctids` are from lock_rows in
--- settle.sql.
+-- settle.sql. `keep_token` is the claim's token if the messages may have been delivered anyway.
 update relay.outbox
    set run_at = 'infinity',
+       prior_tokens = relay.add_token(prior_tokens, %(keep_token)s::uuid),
        destination = %(destination)s,
        last_error = %(reason)s
  where ctid = any(%(ctids)s)
@@ -21,7 +22,7 @@ values (%(sink)s, %(destination)s, %(reason)s,
    set reason = case when %(refused)s then excluded.reason else d.reason end,
        failures = case when not %(refused)s then d.failures
                        when d.failures = 0 or %(delivered)s then 1
-                       when %(probe)s then least(d.failures + 1, 60)
+                       when %(probe)s then least(d.failures, 2147483646) + 1
                        else d.failures end,
        retry_at = case when d.retry_at is null then excluded.retry_at
                        when not %(refused)s then d.retry_at
@@ -33,8 +34,11 @@ values (%(sink)s, %(destination)s, %(reason)s,
 
 -- name: lock
 -- Lock a destination in order to unpark more. A later statement must read its parked messages: until the row is locked, other
--- transactions may add some.
-select failures from relay.destinations where sink = %(sink)s and destination = %(destination)s for update
+-- transactions may add some. A next probe that is further away than any backoff means that one is under way: see reschedule.
+select failures, coalesce(retry_at > clock_timestamp() + make_interval(secs => %(max)s::float8), false)
+  from relay.destinations
+ where sink = %(sink)s and destination = %(destination)s
+   for update
 
 -- name: lock_due
 -- Lock destinations whose next probe is due, skipping those that another relay has locked.
@@ -47,22 +51,36 @@ select d.sink, d.destination, d.failures
    for update skip locked
 
 -- name: lock_parked
--- Lock parked messages of a locked destination: the first ones, or for a probe a random one, so that one message which always
--- fails does not speak for all. Locked rows are skipped, because an open transaction may be cancelling them.
-select o.ctid
-  from relay.outbox o
- where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity'
-   and o.id >= case when not %(probe)s then 0 else (
-         select lowest.id + floor(random() * (highest.id - lowest.id + 1))::bigint
-           from (select p.id from relay.outbox p
-                  where p.sink = %(sink)s and p.destination = %(destination)s and p.run_at = 'infinity'
-                  order by p.id limit 1) lowest
-          cross join (select p.id from relay.outbox p
-                       where p.sink = %(sink)s and p.destination = %(destination)s and p.run_at = 'infinity'
-                       order by p.id desc limit 1) highest) end
- order by o.id
- limit %(messages)s
-   for update skip locked
+-- Lock parked messages of a locked destination: the `oldest`, the `newest` below an id, and `random` ones, which are drawn as in
+-- searches.sql. Locked rows are skipped, because an open transaction may be cancelling them.
+with parked as not materialized (
+  select o.id from relay.outbox o where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity'
+), start as materialized (
+  select bottom.id + floor(random() * (top.id - bottom.id + 1))::bigint as id
+    from (select id from parked order by id limit 1) bottom
+   cross join (select id from parked order by id desc limit 1) top
+), drawn as materialized (
+  select run.id
+    from ((select id from parked where id >= (select id from start) order by id limit %(sampled)s)
+          union all
+          (select id from parked where id < (select id from start) order by id limit %(sampled)s)
+          limit %(sampled)s) run
+   order by random()
+   limit %(random)s
+)
+select * from (select o.id, o.ctid from relay.outbox o
+                where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity'
+                order by o.id limit %(oldest)s for update skip locked) oldest
+ union all
+select * from (select o.id, o.ctid from relay.outbox o
+                where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity' and o.id < %(below)s
+                order by o.id desc limit %(newest)s for update skip locked) newest
+ union all
+select one.*
+  from drawn
+ cross join lateral (select o.id, o.ctid from relay.outbox o
+                      where o.sink = %(sink)s and o.destination = %(destination)s and o.run_at = 'infinity' and o.id = drawn.id
+                      limit 1 for update skip locked) one
 
 -- name: unpark
 -- Unpark messages. They keep the destination's name, so no relay holds them back, and their outcome is that of the probe.
@@ -71,13 +89,24 @@ update relay.outbox
  where ctid = any(%(ctids)s)
 
 -- name: lock_keys
--- Lock stuck keys whose first message waits for a locked destination, from the hash `from` on.
-select k.sink, k.key_hash, k.key_digest
-  from relay.stuck_keys k
- where k.sink = %(sink)s and k.destination = %(destination)s and k.key_hash >= %(from)s
- order by k.key_hash
- limit %(keys)s
-   for update skip locked
+-- As lock_parked, for stuck keys whose first message waits for a locked destination. That message's id is `upto` + 1. The random
+-- keys are those from the hash `from` on, continued with the lowest hashes.
+select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.stuck_keys k
+                where k.sink = %(sink)s and k.destination = %(destination)s
+                order by k.upto limit %(oldest)s for update skip locked) oldest
+ union all
+select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.stuck_keys k
+                where k.sink = %(sink)s and k.destination = %(destination)s and k.upto < %(below)s::bigint - 1
+                order by k.upto desc limit %(newest)s for update skip locked) newest
+ union all
+(select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.stuck_keys k
+                 where k.sink = %(sink)s and k.destination = %(destination)s and k.key_hash >= %(from)s
+                 order by k.key_hash limit %(random)s for update skip locked) above
+  union all
+ select * from (select k.upto + 1, k.sink, k.key_hash, k.key_digest from relay.stuck_keys k
+                 where k.sink = %(sink)s and k.destination = %(destination)s and k.key_hash < %(from)s
+                 order by k.key_hash limit %(random)s for update skip locked) below
+  limit %(random)s)
 
 -- name: reschedule
 -- Set the next probe of a locked destination after an unpark. Normally the settle of the unparked messages comes first; the

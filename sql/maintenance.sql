@@ -54,7 +54,8 @@ update relay.outbox
 
 -- name: next_due
 -- Seconds until the next scheduled message, stuck key or probe is due; and the rows of relay.destinations, as JSON. They share
--- one statement because idle relays run it once a second.
+-- one statement because idle relays run it once a second. Relays keep far fewer than 1,000 rows for a sink, but earlier releases
+-- had no limit.
 select extract(epoch from least(
          (select min(run_at) from relay.outbox
            where run_at is not null and run_at < 'infinity'
@@ -64,7 +65,9 @@ select extract(epoch from least(
          (select min(retry_at) from relay.destinations
            where sink = any(array(select name from relay.sinks where paused_at is null and not resharding)))
        ) - now())::float8,
-       (select json_agg(json_build_array(sink, destination, reason, failures, retry_at is null)) from relay.destinations)
+       (select json_agg(json_build_array(d.sink, d.destination, d.reason, d.failures, d.retry_at is null))
+          from unnest(array(select name from relay.sinks)) as named (sink)
+         cross join lateral (select * from relay.destinations k where k.sink = named.sink order by k.destination limit 1000) d)
 
 -- name: ended_holds
 -- Holds that are over. A settle can park messages for a hold that was deleted meanwhile, so the ids that messages and keys name

@@ -1365,7 +1365,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 29$$;
+    AS $$select 30$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2739,6 +2739,8 @@ CREATE INDEX outbox_turns ON relay.outbox USING btree (sink COLLATE "C", COALESC
 CREATE INDEX outbox_waiting ON relay.outbox USING btree (sink, relay.hash_of(key, NULL::uuid), id) WHERE (run_at = 'infinity'::timestamp with time zone);
 
 CREATE UNIQUE INDEX replays_unfinished ON relay.replays USING btree (target) WHERE (finished_at IS NULL);
+
+CREATE INDEX stuck_keys_by_age ON relay.stuck_keys USING btree (sink, destination, upto) WHERE (destination IS NOT NULL);
 
 CREATE INDEX stuck_keys_by_state ON relay.stuck_keys USING btree ((
 CASE

@@ -1,6 +1,21 @@
-"""The number of messages that the next claim asks for."""
+"""The number of messages that the next claim asks for: by their size, and by the time that a send takes."""
 
 from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from sinks.base import Defer, Outcome, Retry
+
+SEND_S = 2.0
+"""The seconds that a send should take at most, so that an urgent message does not wait long for a worker."""
+STEADY_SENDS = 4
+"""The sends after a cut that have as many messages as it let start, and twice the time. A batch is in id order, so a
+cut takes off the newest messages, which are often the urgent ones.
+"""
+
+UNSENT = Retry("not sent: its batch was cut short", counted=False)
+"""The outcome of a message that stays ready as it is."""
 
 
 class BatchSizer:
@@ -44,3 +59,69 @@ class BatchSizer:
     def failed(self) -> None:
         """Lower `limit` to 1 and set `apart`, because a message may have made the last claim fail."""
         self._careful = 1
+
+
+class SendTimer:
+    """Keeps the sends of one worker short.
+
+    A sink that works on one message after another checks `Batch.stopping`, which turns true after `SEND_S`. Any other
+    sink gets smaller batches, as long as that makes its sends shorter.
+
+    Args:
+        messages: the most messages in a claim.
+        stopping: returns whether the relay is shutting down.
+    """
+
+    def __init__(self, messages: int, stopping: Callable[[], bool]) -> None:
+        self.limit = self._messages = messages
+        """The most messages of the next claim."""
+        self._stopping = stopping
+        self._target_s = SEND_S
+        """`SEND_S`, or more if the broker takes that long for any batch."""
+        self._shrunk_at_s: float | None = None
+        """The seconds of the last send, if that lowered the limit."""
+        self._started = 0.0
+        self._cut_at: float | None = None
+        """The time from which `must_stop` is true. It counts from the sink's first check, so one message can start."""
+        self._is_cut = False
+        self._steady = 0
+        """The sends that are left of `STEADY_SENDS`."""
+
+    def start(self) -> None:
+        """Note the start of a send."""
+        self._started, self._cut_at, self._is_cut = time.monotonic(), None, False
+
+    def must_stop(self) -> bool:
+        """Return whether the sink must start no further message of this send."""
+        if self._stopping():
+            return True
+        self._cut_at = self._cut_at or time.monotonic() + (2 * SEND_S if self._steady else SEND_S)
+        self._is_cut = time.monotonic() > self._cut_at
+        return self._is_cut
+
+    def end(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
+        """Adapt `limit` to the send that has ended. Return its outcomes, with `UNSENT` for the messages cut off."""
+        if self._is_cut:
+            marked = [UNSENT if isinstance(one, Defer) and one.destination is None else one for one in outcomes]
+            if 0 < (started := len(marked) - marked.count(UNSENT)) < len(marked):
+                self.limit, self._steady = started, STEADY_SENDS
+                return marked
+        seconds = time.monotonic() - self._started
+        shrunk_at_s, self._shrunk_at_s = self._shrunk_at_s, None
+        if self._cut_at is None and seconds > self._target_s:
+            if shrunk_at_s is None or seconds < 0.75 * shrunk_at_s:
+                self.limit = max(1, int(len(outcomes) * self._target_s / seconds / 2))
+                self._shrunk_at_s = seconds
+                return outcomes
+            self._target_s = 2 * seconds
+        self._target_s = max(SEND_S, min(self._target_s, 2 * seconds))
+        self._steady = max(0, self._steady - 1)
+        # Only a larger batch shows whether a sink with long sends can work on more messages at once.
+        may_grow = seconds < 0.75 * self._target_s or (self._cut_at is not None and not self._steady)
+        if may_grow and 2 * len(outcomes) > self.limit:
+            self.limit = min(self._messages, 2 * self.limit)
+        return outcomes
+
+    def start_over(self) -> None:
+        """Lower `limit` to 1, from where it doubles again, because one message may have failed a whole batch."""
+        self.limit = 1

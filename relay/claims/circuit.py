@@ -3,20 +3,26 @@
 closed ──failed──▶ open ──backoff──▶ probing (one worker, few messages) ──worked──▶ ramping up ──▶ closed
 
 An outage is no message's fault, so it counts no attempt. A broker that comes back is not flooded: the size of a claim
-doubles with each success.
+doubles with each success. A probe takes the oldest messages. If it is refused, `searches.py` tries others.
 """
 
 from __future__ import annotations
 
 import threading
 import time
+from itertools import count
 
 from relay.outage_retries import Backoff
+from relay.timers import Quota
 
 PROBE_MESSAGES = 10
 FIRST_PROBE_S = 0.25
 LONGEST_PROBE_S = 4.0
 """The longest pause between probes, in seconds. A recovery is noticed within this time."""
+LASTING_FAILURES = 5
+"""The number of failures in a row after which a broker that throttled counts as down."""
+NEWS_PER_MINUTE = 10
+"""The most outages that are logged in a minute. A broker that throttles can open the circuit five times a second."""
 
 
 class Circuit:
@@ -27,6 +33,13 @@ class Circuit:
         self._backoff = Backoff(FIRST_PROBE_S, LONGEST_PROBE_S)
         self.reason: str | None = None
         """The error that opened the circuit; None while it is closed."""
+        self.probe_messages = PROBE_MESSAGES
+        """The size of a probe. It is smaller while the broker takes only a few messages at a time."""
+        self.refused_probes = count()
+        """Numbers the probes of this outage that were refused whole."""
+        self._news = Quota(NEWS_PER_MINUTE, 60.0)
+        self._announced = False
+        """True if the current outage was reported as news."""
         self._probe_at = 0.0
         self._prober: object | None = None
         self.unsettled: dict[object, str] = {}
@@ -62,7 +75,7 @@ class Circuit:
             if self._prober not in (None, sender) or time.monotonic() < self._probe_at:
                 return 0
             self._prober = sender
-            return min(full, PROBE_MESSAGES)
+            return min(full, self.probe_messages)
 
     def wait(self) -> float:
         """Return the seconds after which a sender should call `allowance` again."""
@@ -70,35 +83,41 @@ class Circuit:
             return min(max(self._probe_at - time.monotonic(), 0.05), 1.0)
 
     def failed(self, reason: str, delivered: int = 0) -> bool:
-        """Open the circuit, and schedule the next probe after a backoff. Return True if it was closed.
+        """Open the circuit, and schedule the next probe after a backoff. Return True if the outage is to be logged.
 
         Args:
             delivered: the number of messages of the batch that the broker still took. If there are any, it is
                 throttling and not down: the claim size then doubles up to half that number, and grows slowly from
-                there.
+                there. A probe has at most twice that number, because a refused message may still leave a copy.
         """
         with self._lock:
-            news = self.reason is None
+            news = not self._announced and self._news.take()
+            self._announced |= news
             self.reason = reason
             if delivered:
                 self._backoff.reset()
                 self._steady = max(PROBE_MESSAGES, delivered // 2)
-            self._limit = PROBE_MESSAGES
+                self.probe_messages = min(PROBE_MESSAGES, 2 * delivered)
+            elif self._backoff.failures >= LASTING_FAILURES:
+                self.probe_messages = PROBE_MESSAGES
+            self._limit = self.probe_messages
             self._prober = None
             self._probe_at = time.monotonic() + self._backoff.next()
             return news
 
     def worked(self, full: int) -> bool:
         """After a success, close the circuit and raise the claim size one step towards `full` messages. Return True if
-        the circuit was open.
+        that ends an outage that was logged.
         """
         with self._lock:
             if self._limit is None:
                 return False
-            news = self.reason is not None
+            news, self._announced = self._announced, False
             self.reason = None
+            self.refused_probes = count()
             self._backoff.reset()
             limit = self._limit
+            self.probe_messages = min(PROBE_MESSAGES, limit)
             if self._steady is None or limit < self._steady:
                 self._limit = limit * 2 if self._steady is None else min(limit * 2, self._steady)
             else:

@@ -2,26 +2,55 @@
 
 The table `relay.destinations` is the source, so that all relays together send one probe at a time. Messages for a
 destination in this cache are parked without being sent, unless they are probes.
+
+Three names in that table are pools and no real destinations. Their messages are parked and probed in the same way, but
+no new message has such a name, so a pool holds nothing back.
 """
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from uuid import UUID
 
+from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim, Row
+from relay.claims.refusals import Refusals
+from relay.timers import Quota
 from sinks.base import DELIVERED, Defer, Message, Outcome, Retry, Sink
 
 LOCAL_PRECEDENCE_S = 2.0
 """Seconds for which a worker's own result overrides the database, where it may not be settled yet."""
+NEWS_PER_MINUTE = 20
+"""The most changes of a sink's destinations that are logged in a minute."""
+
+REFUSED = "(refused messages)"
+"""The pool of messages that were refused while the broker accepts others: see `refusals.py`."""
+UNTRIED = "(untried messages)"
+"""The pool of messages that were deferred with those, perhaps without a try. Each is tried once more."""
+OTHERS = "(other destinations)"
+"""The pool of messages for unavailable destinations beyond `pools.MOST_DESTINATIONS`."""
+POOLS = frozenset({REFUSED, UNTRIED, OTHERS})
+BY_KEY = "(named by key)"
+"""Stands in logs for the name of a destination that depends on a message's key."""
 
 BEHIND = Retry("not sent: an earlier message of its key was not delivered")
 
 
+class _AnyHeaders(dict[str, str]):
+    """Headers that fill any template."""
+
+    def get(self, name: str, default: object = None) -> str:
+        return "x"
+
+
 class HeldBack(Defer):
-    """The outcome of a message that was not sent because its destination is known to be unavailable."""
+    """The outcome of a message that was not sent because its destination is known to be unavailable, or that may
+    not have been sent.
+    """
 
 
 @dataclass(slots=True)
@@ -35,19 +64,25 @@ class DestinationResult:
     delivered: int = 0
     """The number of messages that the destination accepted."""
     untried: int = 0
-    """The number of messages that were unparked for it but not sent, because they are on hold or expired."""
-    probe: bool = False
-    """True if a refused message was a probe."""
+    """The number of messages that were unparked for it and tell nothing about it, as those on hold or rejected."""
+    probes: int = 0
+    """The number of refused messages that were probes."""
+    sorting: bool = False
+    """True if it accepts some messages and refuses others, so that each parked message has to be tried."""
+    lowest_delivered: int | None = None
+    """The lowest id among the messages that were unparked for it and delivered."""
+    lowest_unparked: int | None = None
+    """The lowest id among the messages that the settle unparked for it."""
     parked: bool = True
     """True if messages that wait for it are parked. False for a sink's only destination: the circuit opens."""
     rows: list[Row] = field(default_factory=list)
     """The messages to park. Keyed messages of an ordered sink are not among them: they wait with their key."""
     news: bool = False
-    """True if this claim made the destination unavailable, or available again."""
+    """True if this claim made the destination unavailable, or available again, and that is to be logged."""
 
     @property
     def works(self) -> bool:
-        return self.delivered > 0 and not self.refused
+        return (self.delivered > 0 or self.sorting) and not self.refused
 
 
 class Destinations:
@@ -56,8 +91,12 @@ class Destinations:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._name_of: Callable[[Message], str | None] = lambda message: None
-        self._unavailable: dict[str, str] = {}
+        self.unavailable: Mapping[str, str] = {}
+        """The reason for each unavailable destination, by name."""
         self._probed_by_circuit: frozenset[str] = frozenset()
+        self.refusals = Refusals()
+        self._news = Quota(NEWS_PER_MINUTE, 60.0)
+        self._are_named_by_key = False
         self._flowing = False
         self._learnt_at = -LOCAL_PRECEDENCE_S
         self.sole: str | None = None
@@ -66,6 +105,13 @@ class Destinations:
     def of(self, sink: Sink) -> None:
         """Remember the sink's function that names a message's destination, and set `sole`."""
         self._name_of, self.sole = sink.destination, sink.sole_destination
+        self.check_names(Message(0, "x", None, b"{}", None, _AnyHeaders(), UUID(int=0), 1, 0))
+
+    def for_log(self, name: str, reason: str) -> dict[str, str]:
+        """Return the log fields `name` and `reason` of a destination, without any message's key."""
+        if self._are_named_by_key and name not in POOLS:
+            return {"name": BY_KEY, "reason": unnamed(name, reason)}
+        return {"name": name, "reason": reason}
 
     def refresh(self, unavailable: Mapping[str, str], probed_by_circuit: frozenset[str]) -> None:
         """Update the cache from `relay.destinations`. `unavailable` is ignored for `LOCAL_PRECEDENCE_S` after a worker
@@ -78,20 +124,20 @@ class Destinations:
         with self._lock:
             self._probed_by_circuit = probed_by_circuit
             if time.monotonic() - self._learnt_at >= LOCAL_PRECEDENCE_S:
-                self._unavailable = dict(unavailable)
+                self.unavailable = dict(unavailable)
 
     @property
     def blocked(self) -> str | None:
         """The reason why the sink delivers nothing, if every destination that was tried is unavailable. Else None."""
         if self._flowing:
             return None
-        return next((named(name, reason) for name, reason in list(self._unavailable.items())), None)
+        return next((named(name, reason) for name, reason in list(self.unavailable.items()) if name != REFUSED), None)
 
     def hold_back(self, claim: Claim) -> dict[int, Outcome]:
         """Return outcomes, by position in the claim, for the messages not to send: those for an unavailable destination
         and, in an ordered sink, the later ones of their keys. Probes and a sink's only destination are exempt.
         """
-        unavailable = self._unavailable
+        unavailable = self.unavailable
         if not unavailable or unavailable.keys() == {self.sole}:
             return {}
         held: dict[int, Outcome] = {}
@@ -100,7 +146,7 @@ class Destinations:
             if row.key in stuck:
                 held[position] = BEHIND
             elif not row.may_pass:
-                name = self._name(message)
+                name = self.name(message)
                 if name is not None and name != self.sole and name in unavailable:
                     held[position] = HeldBack(unavailable[name], name)
                     if claim.ordered and row.key is not None:
@@ -111,7 +157,7 @@ class Destinations:
         """Sum up a claim's outcomes by destination, and update the cache. Destinations without trouble are left out."""
         found: dict[str, DestinationResult] = {}
         probes = bool([row for row in claim.rows if row.destination is not None])
-        is_usual = not (probes or self._unavailable or self._probed_by_circuit)
+        is_usual = not (probes or self.unavailable or self._probed_by_circuit)
         if is_usual and outcomes.count(DELIVERED) == len(claim.rows):
             return found
         for row, outcome in zip(claim.rows, outcomes, strict=True):
@@ -122,44 +168,71 @@ class Destinations:
                 result.reason = result.reason or outcome.reason
                 if not isinstance(outcome, HeldBack):
                     result.refused = True
-                    result.probe = result.probe or row.may_pass
-            elif row.destination is not None and (row.hold or row.expired):
+                    result.probes += row.may_pass
+            if row.destination is not None and self._has_left(row.destination, outcome):
                 found.setdefault(row.destination, DestinationResult()).untried += 1
         if is_usual and not found:
             return found
-        flows = False
-        for row, message, outcome in zip(claim.rows, claim.messages, outcomes, strict=True):
-            if outcome == DELIVERED:
-                flows = True
-                name = row.destination or self._name(message)
-                if row.destination or name in found or name in self._unavailable:
-                    found.setdefault(str(name), DestinationResult()).delivered += 1
+        flows = DELIVERED in outcomes
+        self._add_deliveries(found, claim, outcomes)
         if flows:
             for name in self._probed_by_circuit - found.keys():
                 found[name] = DestinationResult(delivered=1)
         self._learn(found, flows=flows)
         return found
 
+    def _add_deliveries(self, found: dict[str, DestinationResult], claim: Claim, outcomes: Sequence[Outcome]) -> None:
+        sorting = self.refusals.selective | {UNTRIED}
+        for row, message, outcome in zip(claim.rows, claim.messages, outcomes, strict=True):
+            if outcome != DELIVERED:
+                continue
+            name = row.destination or self.name(message)
+            if row.destination or name in found or name in self.unavailable:
+                result = found.setdefault(str(name), DestinationResult())
+                # New messages say nothing about the parked ones of a destination that refuses some.
+                result.delivered += bool(row.destination or name not in sorting)
+                if row.destination and result.lowest_delivered is None:
+                    result.lowest_delivered = row.id
+        for name, result in found.items():
+            result.sorting = name in sorting
+
+    def _has_left(self, source: str, outcome: Outcome) -> bool:
+        """Return whether a message that was unparked for `source` is not delivered, ready, or parked there again."""
+        if isinstance(outcome, Defer):
+            return outcome.destination not in (None, self.sole, source)
+        return outcome != DELIVERED and outcome is not UNSENT
+
     def _learn(self, found: Mapping[str, DestinationResult], *, flows: bool) -> None:
         with self._lock:
-            known = self._unavailable
+            known = self.unavailable
             self._flowing = flows or (self._flowing and bool(known))
             left = dict(known)
             for name, result in found.items():
                 if result.works:
-                    result.news = left.pop(name, None) is not None
+                    result.news = left.pop(name, None) is not None and self._news.take()
                 elif result.refused:
-                    result.news = name not in known
+                    result.news = name not in known and self._news.take()
                     left[name] = result.reason
             if left != known:
                 self._learnt_at = time.monotonic()
-            self._unavailable = left
+            self.unavailable = left
 
-    def _name(self, message: Message) -> str | None:
+    def check_names(self, message: Message) -> None:
+        """Note it if this message's destination depends on its key."""
+        if self.name(message._replace(key="a")) != self.name(message._replace(key="b")):
+            self._are_named_by_key = True
+
+    def name(self, message: Message) -> str | None:
+        """Return a message's destination; None if the sink cannot tell."""
         try:
             return self._name_of(message)
         except Exception:  # noqa: BLE001 - a sink is anybody's code; the send will say what is wrong
             return None
+
+
+def unnamed(destination: str, reason: str) -> str:
+    """Return the reason with an ellipsis in place of the destination's name."""
+    return re.sub(rf"(?<!\w){re.escape(destination)}(?!\w)", "…", reason) if destination in reason else reason
 
 
 def named(destination: str, reason: str) -> str:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
+from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim
 from sinks.base import (
     ARRIVED,
@@ -124,7 +125,8 @@ def merge_outcomes(claim: Claim, outcomes: Sequence[Outcome], decided: Mapping[i
     answers = iter(outcomes)
     found = [decided.get(at) or next(answers) for at in range(len(claim.messages))]
     for at, message in enumerate(claim.messages if claim.unsent else ()):
-        if message.id in claim.unsent and at not in decided and not isinstance(found[at], (Delivered, Defer)):
+        is_final = at in decided or found[at] is UNSENT or isinstance(found[at], (Delivered, Defer))
+        if message.id in claim.unsent and not is_final:
             found[at] = Reject(sanitize(claim.unsent[message.id]))
     return found
 

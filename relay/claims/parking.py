@@ -9,11 +9,14 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 from typing import Any, NamedTuple
+from uuid import UUID
 
 import psycopg
 
+from relay.claims.circuit import PROBE_MESSAGES
 from relay.claims.ctid import Ctids, lock_rows
-from relay.claims.destinations import DestinationResult
+from relay.claims.destinations import OTHERS, POOLS, DestinationResult
+from relay.claims.searches import SAMPLED
 from relay.claims.stuck_keys import unpark
 from relay.database.connection import Database
 from relay.statements import statement
@@ -25,7 +28,19 @@ FEWEST_UNPARKED = 10
 """The smallest batch that is unparked for a destination that works again."""
 MOST_UNPARKED = 1000
 """The most messages that one settle unparks for a destination that works again."""
-LOWEST_HASH = -(2**63)
+OTHERS_PROBED = 500
+"""The random messages in a probe of `OTHERS`, where each may have a destination of its own."""
+HIGHEST_ID = 2**63 - 1
+
+
+class _Choice(NamedTuple):
+    """The numbers of parked messages to unpark. Of a stuck key, only the first message counts."""
+
+    oldest: int = 0
+    newest: int = 0
+    random: int = 0
+    below: int = HIGHEST_ID
+    """The newest are those below this id."""
 
 
 class Unavailable(NamedTuple):
@@ -40,32 +55,40 @@ class Unavailable(NamedTuple):
     """The number of messages that wait for it, up to the limit of the count."""
 
 
-def write_destinations(conn: psycopg.Connection[Any], sink: str, found: Mapping[str, DestinationResult]) -> None:
-    """In a settle's transaction, park messages for failed destinations, and unpark those of recovered ones."""
+def write_destinations(
+    conn: psycopg.Connection[Any], sink: str, found: Mapping[str, DestinationResult], unknown: UUID | None = None
+) -> None:
+    """In a settle's transaction, park messages for failed destinations, and unpark those of recovered ones. `unknown`
+    is the claim's token if the messages may have been delivered anyway.
+    """
     # Sorted, so that all settles lock destinations in the same order and cannot deadlock.
     for name, result in sorted(found.items()):
         at = {"sink": sink, "destination": name}
         if result.rows:
             parked = {"destination": name, "reason": result.reason, "ctids": lock_rows(conn, sink, result.rows)}
-            conn.execute(statement("destinations/park"), parked)
+            conn.execute(statement("destinations/park"), parked | {"keep_token": unknown})
+        failures, is_probed = _lock(conn, at) if result.probes else (0, False)
         if result.reason:
-            _mark_unavailable(conn, at, result)
-        if result.works:
-            _unpark_more(conn, at, result.delivered + result.untried, works=True)
-        elif result.untried and not result.reason:
-            _unpark_more(conn, at, result.untried, works=False)
+            _mark_unavailable(conn, at, result, probe=is_probed)
+        if result.works or (result.delivered and name in POOLS) or (result.untried and not result.refused):
+            _unpark_more(conn, at, result)
+        elif failures and is_probed and not result.delivered and result.probes > 1:
+            # A sink may stop at the first refusal, and one message can fail a whole batch. So one more goes alone.
+            result.lowest_unparked = min(
+                _unpark(conn, at, _Choice(newest=1) if failures % 2 else _Choice(random=1)), default=None
+            )
 
 
 def unpark_due_destinations(database: Database, destinations: int) -> int:
-    """Unpark messages for up to `destinations` destinations whose backoff is over: one as a probe, or `FEWEST_UNPARKED`
-    if the destination works again. Return the number of messages.
+    """Unpark messages for up to `destinations` destinations whose backoff is over: a probe, or `FEWEST_UNPARKED` if the
+    destination works again. Return the number of messages.
     """
     unparked = 0
     with database.transaction() as conn:
         due = conn.execute(statement("destinations/lock_due"), {"destinations": destinations}).fetchall()
         for sink, name, failures in due:
             at = {"sink": sink, "destination": name}
-            count = _unpark(conn, at, 1 if failures else FEWEST_UNPARKED, probe=bool(failures))
+            count = len(_unpark(conn, at, _probe(name, failures) if failures else _Choice(FEWEST_UNPARKED)))
             conn.execute(statement("destinations/reschedule"), {**at, "works": False, "unparked": count})
             unparked += count
     return unparked
@@ -77,12 +100,26 @@ def count_waiting(database: Database, destinations: int = 100, messages: int | N
     return [Unavailable(*row) for row in database.query(statement("destinations/counts"), limits)]
 
 
-def _mark_unavailable(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: DestinationResult) -> None:
+def _probe(name: str, failures: int) -> _Choice:
+    """Return the next probe of a destination: the oldest and the newest message, and every second time random ones. So
+    messages that are always refused do not speak for all.
+    """
+    return _Choice(1, 1, OTHERS_PROBED if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
+
+
+def _lock(conn: psycopg.Connection[Any], at: Mapping[str, Any]) -> tuple[int | None, bool]:
+    """Lock a destination. Return its `failures`, None if it has no row, and whether it waits for a probe's outcome."""
+    return conn.execute(statement("destinations/lock"), {**at, "max": LONGEST_WAIT_S}).fetchone() or (None, False)
+
+
+def _mark_unavailable(
+    conn: psycopg.Connection[Any], at: Mapping[str, Any], result: DestinationResult, *, probe: bool
+) -> None:
     facts = {
         "reason": result.reason,
         "refused": result.refused,
         "delivered": result.delivered > 0,
-        "probe": result.probe,
+        "probe": probe,
         "parked": result.parked,
     }
     conn.execute(
@@ -90,35 +127,39 @@ def _mark_unavailable(conn: psycopg.Connection[Any], at: Mapping[str, Any], resu
     )
 
 
-def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], done: int, *, works: bool) -> None:
-    """Unpark the next messages of the destination `at`: twice `done`, within `FEWEST_UNPARKED` and `MOST_UNPARKED`. If
-    it is still marked as failing and `works` is False, unpark only one, as a probe.
-    """
-    locked = conn.execute(statement("destinations/lock"), at).fetchone()
-    if locked is None:
+def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: DestinationResult) -> None:
+    """Unpark the next messages of the destination `at`: usually twice as many as `result` is done with."""
+    failures, _ = _lock(conn, at)
+    if failures is None:
         return
-    probe = bool(locked[0]) and not works
-    count = _unpark(conn, at, 1 if probe else min(max(2 * done, FEWEST_UNPARKED), MOST_UNPARKED), probe=probe)
-    conn.execute(statement("destinations/reschedule"), {**at, "works": works, "unparked": count})
+    name, works = at["destination"], result.works or result.delivered > 0
+    twice = min(2 * (result.delivered + result.untried), MOST_UNPARKED)
+    if result.sorting:
+        # One at a time while they are refused: only then is it sure which message was.
+        ids = _unpark(conn, at, _Choice(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
+    elif failures and not works:
+        ids = _unpark(conn, at, _probe(name, failures))
+    elif name in POOLS:
+        # Some messages of a pool may never be accepted, so it is worked through from where one was.
+        choice = _Choice(newest=twice if result.refused else max(twice, FEWEST_UNPARKED))
+        ids = _unpark(conn, at, choice._replace(below=result.lowest_delivered or HIGHEST_ID)) or _unpark(
+            conn, at, choice
+        )
+    else:
+        ids = _unpark(conn, at, _Choice(max(twice, FEWEST_UNPARKED)))
+    result.lowest_unparked = min(ids, default=None)
+    conn.execute(statement("destinations/reschedule"), {**at, "works": works, "unparked": len(ids)})
 
 
-def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], messages: int, *, probe: bool) -> int:
-    """Unpark up to `messages` messages of the locked destination `at`, and return their number. Those parked singly
-    come first, then one for each stuck key. With `probe`, the keys are chosen at random.
-    """
-    wanted = {**at, "probe": probe, "messages": messages}
-    ctids = Ctids(row[0] for row in conn.execute(statement("destinations/lock_parked"), wanted, binary=True))
-    if ctids:
+def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Choice) -> list[int]:
+    """Unpark messages of the locked destination `at`, and return their ids. They are parked singly, or with a key."""
+    wanted = {**at, **choice._asdict(), "sampled": SAMPLED, "from": random.getrandbits(64) - 2**63}
+    singles = dict(conn.execute(statement("destinations/lock_parked"), wanted, binary=True).fetchall())
+    keys = {row[0]: row[1:] for row in conn.execute(statement("destinations/lock_keys"), wanted)}
+    ids = sorted({*singles, *keys})
+    between = ids[choice.oldest : max(0, len(ids) - choice.newest)]
+    ids = list({*ids} - {*between}) + random.sample(between, min(choice.random, len(between)))
+    if ctids := Ctids(singles[one] for one in ids if one in singles):
         conn.execute(statement("destinations/unpark"), {"ctids": ctids})
-    left = messages - len(ctids)
-    if not left:
-        return len(ctids)
-    # Probe with a random key: one that always fails must not make the destination look unavailable for all.
-    starts = [random.getrandbits(64) + LOWEST_HASH, LOWEST_HASH] if probe else [LOWEST_HASH]
-    keys: list[tuple[Any, ...]] = []
-    for start in starts:
-        keys = conn.execute(statement("destinations/lock_keys"), {**at, "from": start, "keys": left}).fetchall()
-        if keys:
-            break
-    unpark(conn, keys, 1, at["destination"])
-    return len(ctids) + len(keys)
+    unpark(conn, [keys[one] for one in ids if one in keys], 1, at["destination"])
+    return ids

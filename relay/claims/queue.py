@@ -27,6 +27,7 @@ from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
 from relay.claims.priority.turns import Turns
 from relay.claims.scan_floor import ScanFloor
+from relay.claims.searches import Found
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
 from relay.claims.stuck_keys import park_on_hold, unpark_keys, write_stuck_keys
@@ -123,6 +124,12 @@ class Queue(ABC):
         `token` identifies the claim, and must never have been used. By default it is random.
         """
 
+    @abstractmethod
+    def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
+        """Claim the messages that a search found, as far as they are free. In an ordered sink, the claim has as many
+        messages, but the first ones of their keys.
+        """
+
     def _found_nothing(self) -> None:
         """Note an empty claim. Other workers may be busy meanwhile, and leave ended claims behind."""
         self._sizer.took(0, 0)
@@ -188,7 +195,7 @@ class Queue(ABC):
             if settlement.stuck or settlement.waiting:
                 write_stuck_keys(conn, claim.sink, settlement, self._settings)
             # After the keys: a destination that works again is forgotten unless it sees what waits for it.
-            write_destinations(conn, claim.sink, settlement.destinations)
+            write_destinations(conn, claim.sink, settlement.destinations, settlement.unknown)
             if settlement.progressed:
                 unpark_keys(conn, claim.sink, settlement.progressed)
         self.shared.last_settles.update(self._last_end_at)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from uuid import UUID, uuid4
 
 from relay.claims.claim import Claim, NextShares, Row, claim_of, rows_of
 from relay.claims.ctid import Ctids
 from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue
+from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import StartHint
 from relay.database.connection import us_since_1970
@@ -47,6 +49,10 @@ class RowQueue(Queue):
         claim.shares = shares
         self._sizer.took(len(rows), claim.size)
         return claim
+
+    def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
+        rows = self._claim_rows(len(found), token, 0, Ctids([one.ctid for one in found]))
+        return claim_of(rows, token, self._settings, us_since_1970(rows[0].claimed_at or 0)) if rows else None
 
     def _claim_chosen(self, limit: int, token: UUID) -> tuple[list[Row], NextShares | None]:
         """Claim the messages that priority and fairness choose. Return their rows, or none if there is no choice, and
@@ -105,8 +111,10 @@ class RowQueue(Queue):
 
     def settle(self, claim: Claim, settlement: Settlement) -> None:
         super().settle(claim, settlement)
-        for rows in settlement.uncounted.values():
-            self._hint.go_back(rows[0].id)
+        ready = [rows[0].id for rows in (*settlement.uncounted.values(), settlement.unsent) if rows]
+        ready += [result.lowest_unparked for result in settlement.destinations.values() if result.lowest_unparked]
+        if ready:
+            self._hint.go_back(min(ready))
 
     def release(self, claim: Claim, *, unknown: bool, reason: str | None, died: bool = False) -> None:
         super().release(claim, unknown=unknown, reason=reason, died=died)

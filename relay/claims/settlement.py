@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, assert_never
 from uuid import UUID
 
+from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim, Row
 from relay.claims.destinations import DestinationResult, Destinations, named
 from relay.config.settings import SinkSettings
@@ -55,6 +56,8 @@ class Settlement:
     dead: list[Failed] = field(default_factory=list)
     uncounted: dict[tuple[float, str], list[Row]] = field(default_factory=dict)
     """Rows that are released without an attempt and not parked, by delay in seconds and reason."""
+    unsent: list[Row] = field(default_factory=list)
+    """Rows that stay ready, and for which nothing is written."""
     on_hold: dict[int, list[Row]] = field(default_factory=dict)
     """Rows to park for an operator's hold, by the hold's id."""
     stuck: list[StuckKey] = field(default_factory=list)
@@ -104,12 +107,19 @@ class _Decision:
         self._sole = sole
 
     def message(self, row: Row, outcome: Outcome) -> None:
+        if isinstance(outcome, Defer) and outcome.destination in (None, self._sole):
+            # This holds also where an earlier message decides what becomes of this one.
+            reason = named(outcome.destination or "", outcome.reason)
+            self.settlement.unavailable = self.settlement.unavailable or reason
         # In an unordered sink, the key orders nothing.
         key = row.key if self._ordered else None
         if key in self._waits:
             self.settlement.waiting.append(row)
         elif key in self._left:
             pass
+        elif outcome is UNSENT:
+            self.settlement.unsent.append(row)
+            self._left.update(() if key is None else [key])
         elif row.hold:
             self.settlement.on_hold.setdefault(row.hold, []).append(row)
             self._waits.update(() if key is None else [key])
@@ -149,7 +159,6 @@ class _Decision:
     def _defer(self, row: Row, key: str | None, outcome: Defer) -> None:
         reason, name = outcome.reason, outcome.destination
         if name is None or name == self._sole:
-            self.settlement.unavailable = self.settlement.unavailable or named(name or "", reason)
             # The message stays ready, with the reason as its last error.
             self._uncounted(row, reason, 0.0)
             if key is not None:

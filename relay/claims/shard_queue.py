@@ -8,7 +8,8 @@ is always safe: newer messages that are still ready lie above it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import json
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
 from typing import Any
@@ -21,8 +22,9 @@ from relay.claims.ctid import Ids
 from relay.claims.priority.overtaking import Overtaking
 from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue, SharedState
+from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
-from relay.claims.shard_reader import ShardRead, ShardReader
+from relay.claims.shard_reader import KeyLimits, ShardRead, ShardReader
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.statements import statement
@@ -85,6 +87,15 @@ class ShardQueue(Queue):
             self._reader.done()
         self._sizer.took(len(reading.rows), claim.size)
         return claim
+
+    def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
+        shards: dict[int, int] = {}
+        keys: dict[int, int] = {}
+        for one in found:  # The newest comes first.
+            shards.setdefault(one.shard, one.id)
+            keys.setdefault(one.key_hash, one.id)
+        only = KeyLimits(shards, json.dumps(keys))
+        return self._claim(partial(self._reader.read_keys, only=only, limit=len(found)), token)
 
     def read(self, claim: Claim, largest: int) -> None:
         super().read(claim, largest)

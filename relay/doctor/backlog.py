@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
+from relay.claims.destinations import POOLS
 from relay.database.connection import Database
 from relay.statements import statement
 from sinks.base import Message, Sink, Unsendable, read_headers
@@ -23,7 +24,7 @@ def read_backlog(database: Database, sink: Sink) -> Backlog:
     sizes = [size for *_, size, _ in first] or [0]
     examples = [(kind, key, headers) for kind, key, headers, *_ in first]
     examples += [(kind, None, b"{}") for kind, _ in known if kind]
-    destinations = [*(held for _, held in known if held), *_destinations(sink, examples)]
+    destinations = [*(held for _, held in known if held and held not in POOLS), *_destinations(sink, examples)]
     return Backlog(
         messages=messages,
         size=messages * sum(sizes) // len(sizes),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -27,6 +27,8 @@ MAX_COUNTED = 100_000
 """The number at which counting a destination's messages for the log stops."""
 LOG_INTERVAL_S = 60.0
 """Seconds between warnings about one destination."""
+MOST_LOGGED = 10
+"""The most destinations of a sink that get such warnings: those that have been unavailable for longest."""
 
 
 class KnownDestination(NamedTuple):
@@ -42,7 +44,7 @@ class KnownDestination(NamedTuple):
 
 
 class DestinationProbes(Job):
-    """Unparks one message as a probe for each unavailable destination whose backoff is over. It also warns about the
+    """Unparks a probe for each unavailable destination whose backoff is over. It also warns about the
     waiting messages, and restores missing rows of `relay.destinations`.
 
     Args:
@@ -84,7 +86,11 @@ class DestinationProbes(Job):
 
     def _log_waiting(self) -> None:
         served, timers = self._served(), {}
+        of_sink = Counter[str]()
         for one in count_waiting(self.database, messages=MAX_COUNTED):
+            of_sink[one.sink] += 1
+            if of_sink[one.sink] > MOST_LOGGED:
+                continue
             # A worker logged the destination when it failed. The first warning here comes one count later.
             timer = self._log_timers.get((one.sink, one.name))
             timers[one.sink, one.name] = timer or Interval(LOG_INTERVAL_S)
@@ -93,10 +99,9 @@ class DestinationProbes(Job):
                     "messages wait for an unavailable destination",
                     code="destination_waiting",
                     sink=one.sink,
-                    name=one.name,
                     waiting=one.waiting,
                     capped=one.waiting >= MAX_COUNTED,
                     seconds=round(one.seconds),
-                    reason=one.reason,
+                    **served[one.sink].for_log(one.name, one.reason),
                 )
         self._log_timers = timers

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import structlog
 
+from relay.claims.destinations import Destinations
 from relay.claims.parking import count_waiting
+from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
 from relay.maintenance import handovers
@@ -37,9 +39,16 @@ def _is_idle(database: Database, sinks: Sequence[str]) -> bool:
 
 
 class Drain:
-    """Checks whether the sinks are drained, and logs once each obstacle that an operator has to remove."""
+    """Checks whether the sinks are drained, and logs once each obstacle that an operator has to remove.
 
-    def __init__(self, database: Database, sinks: Sequence[str]) -> None:
+    Args:
+        served: the state of each sink that has workers in this process.
+    """
+
+    def __init__(
+        self, database: Database, sinks: Sequence[str], served: Mapping[str, SharedState] | None = None
+    ) -> None:
+        self._served = {} if served is None else served
         self._database = database
         self._sinks = sinks
         self._logged: set[str | tuple[str, str]] = set()
@@ -64,12 +73,12 @@ class Drain:
         for one in count_waiting(self._database, messages=MAX_COUNTED):
             if one.sink in self._sinks and one.waiting and (one.sink, one.name) not in self._logged:
                 self._logged.add((one.sink, one.name))
+                shared = self._served.get(one.sink)
                 log.warning(
                     "waiting for an unavailable destination",
                     code="drain_waits_for_destination",
                     sink=one.sink,
-                    name=one.name,
                     waiting=one.waiting,
                     capped=one.waiting >= MAX_COUNTED,
-                    reason=one.reason,
+                    **(shared.destinations if shared else Destinations()).for_log(one.name, one.reason),
                 )

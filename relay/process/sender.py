@@ -18,7 +18,7 @@ from relay.process.leases import Lease
 from relay.process.shutdown import Shutdown
 from relay.rate_limits.limiter import Allowance, Limiter
 from relay.timers import Interval
-from sinks.base import Batch, Outcome, Sink, SinkUnavailable
+from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
 
 log = structlog.get_logger("relay")
 
@@ -60,11 +60,15 @@ class Sender:
         self._secrets_timer.restart()
         self._secrets_failed = False
 
-    def allowance(self) -> int:
+    def allowance(self, *, continues_probe: bool = False) -> int:
         """Return how many messages the circuit lets this worker claim now, and open the sink if it is closed. 0 if the
         worker must wait for a probe, or if the sink cannot be opened.
+
+        Args:
+            continues_probe: True for the search after a refused probe, which does not wait for the next one.
         """
-        limit = self._circuit.allowance(self, self._settings.batch_messages)
+        full = self._settings.batch_messages
+        limit = min(full, self._circuit.probe_messages) if continues_probe else self._circuit.allowance(self, full)
         if limit and self._open and self._secrets_timer.fire():
             self._check_secrets()
         return limit if limit and (self._open or self._opened()) else 0
@@ -126,6 +130,14 @@ class Sender:
         if allowance.key == "window":
             self.nothing_to_send()
         return allowance.wait
+
+    def answered(self, outcomes: Sequence[Outcome]) -> None:
+        """Call `worked` if one of a batch's outcomes shows that the broker is up. An uncounted retry does not."""
+        for outcome in outcomes:
+            is_outage = isinstance(outcome, Defer) and outcome.destination in (None, self.sink.sole_destination)
+            if not (is_outage or (isinstance(outcome, Retry) and not outcome.counted)):
+                self.worked()
+                return
 
     def worked(self) -> None:
         """Close the circuit because the broker responded, and let claims grow again. Log it if the circuit was open."""

@@ -225,7 +225,7 @@ class Service:
         The end of a child process also ends the wait. With `drain`, the parent is the last to finish.
         """
         database = self._context.database("drain")
-        drain = Drain(database, self._supervisor.names)
+        drain = Drain(database, self._supervisor.names, self._context.sinks)
         while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
             idle = (
                 self._supervisor.began

@@ -2,7 +2,8 @@
 
 In each round the `Engine`:
 
-1. claims no more than the circuit, the rate limit and the batch limits allow;
+1. claims no more than the circuit, the rate limit and the batch limits allow: the oldest messages or, if those keep
+   failing, others;
 2. sends, and asks a fenced sink again if the outcome is unknown;
 3. settles the outcomes. If the database refuses, it retries the settle, never the send, and claims nothing meanwhile;
 4. releases a claim that it could not try, without counting an attempt;
@@ -14,18 +15,22 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from uuid import UUID
 
 import structlog
 
+from relay.claims.batch_size import SendTimer
 from relay.claims.claim import Claim, LostClaim
 from relay.claims.held_messages import park_ahead
 from relay.claims.outcomes import batch_of, describe_error, error_location, merge_outcomes, not_sent, sanitize
+from relay.claims.pools import Pooling
 from relay.claims.queue import Mismatch, Queue, SharedState
 from relay.claims.row_queue import RowQueue
+from relay.claims.searches import Search, Searches, find
+from relay.claims.settlement import Settlement
 from relay.claims.shard_queue import ShardQueue
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -38,7 +43,7 @@ from relay.process.shutdown import Shutdown
 from relay.rate_limits.limiter import Limiter
 from relay.telemetry.logs import log_settlement
 from relay.telemetry.metrics import Metrics
-from sinks.base import ClaimRevoked, Outcome, Retry, Sink, SinkUnavailable
+from sinks.base import ClaimRevoked, Defer, Outcome, Retry, Sink, SinkUnavailable
 
 log = structlog.get_logger("relay")
 
@@ -134,6 +139,12 @@ class Engine:
         self._pacer = Limiter(queue.database, self._settings, metrics) if paced else None
         self._sender = Sender(queue.shared, sink, shutdown, renew, self._pacer)
         queue.shared.destinations.of(sink)
+        self._timer = SendTimer(self._settings.batch_messages, shutdown.is_set)
+        self._searches = Searches()
+        self._search: Search | None = None
+        """The search of the current round; None if it claims as usual."""
+        self._is_probe = False
+        """True if the circuit was open when the current round began."""
         self._leases = leases
         self._shutdown = shutdown
         self._metrics = metrics
@@ -165,7 +176,9 @@ class Engine:
         """Claim, send and settle one batch. Return 0 after a batch, and None if nothing was due. If the circuit, a
         rate, a window or a database error prevented the claim, return the seconds to wait.
         """
-        limit = self._sender.allowance()
+        self._search = search = self._searches.take()
+        self._is_probe = self._shared.circuit.reason is not None
+        limit = min(self._timer.limit, self._sender.allowance(continues_probe=search is not None and search.is_probe))
         if limit == 0:
             return self._shared.circuit.wait()
         asked_at = time.monotonic()
@@ -179,6 +192,9 @@ class Engine:
             claim = self._calls.call(lambda: self._claim(limit), "claim")
         except RelayError:
             return self._calls.wait()
+        if claim is None and search is not None:
+            self._searches.after_search(search, 0)
+            return self.run_once()
         if claim is None:
             self._sender.nothing_to_send()
             return None
@@ -211,7 +227,7 @@ class Engine:
             self._unconfirmed = None
         token = self._sender.sink.new_token()
         try:
-            claim = self._queue.claim(limit, token)
+            claim = self._queue.claim(limit, token) if self._search is None else self._find(self._search, limit, token)
         except DatabaseUnavailable:
             self._unconfirmed = token
             raise
@@ -221,15 +237,24 @@ class Engine:
             self._unconfirmed = None
         return claim
 
+    def _find(self, search: Search, limit: int, token: UUID) -> Claim | None:
+        started = time.monotonic()
+        try:
+            found = find(self._queue.database, self.name, search, limit)
+            return self._queue.claim_found(found, token) if found else None
+        finally:
+            self._searches.claimed(time.monotonic() - started)
+
     def _deliver(self, claim: Claim, lease: Lease) -> None:
         if claim.unread is not None and not self._read(claim):
             return
         decided = not_sent(claim, self._shared.destinations.hold_back(claim), fenced=self._sender.sink.fenced)
-        batch = batch_of(claim, decided, settled=self._settled, lost=lease.lost, stopping=self._shutdown.is_set)
+        batch = batch_of(claim, decided, settled=self._settled, lost=lease.lost, stopping=self._timer.must_stop)
         if not self._may_send(claim, len(batch.messages)):
             self._release(claim, unknown=False, reason="not sent: another worker used up the rate or window")
             return
         started = time.monotonic()
+        self._timer.start()
         try:
             answer = self._sender.send(batch, lease) if batch.messages else SendResult(())
         except ClaimRevoked:
@@ -237,9 +262,8 @@ class Engine:
             return
         except SinkUnavailable as error:
             self._sender.close()
-            self._sender.broken(error.reason)
             self._traces.failed("sink_unavailable")
-            self._release(claim, unknown=error.unknown, reason=error.reason)
+            self._unavailable(claim, decided, error)
             return
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything, and no message may stop the relay
             self._sender.close()
@@ -250,9 +274,53 @@ class Engine:
             # The sender accepts too few outcomes only if the lease is lost.
             self._lost(claim, "the lease ran out during the send")
             return
-        if batch.messages:
-            self._settled.clear()
-        self._settle(claim, merge_outcomes(claim, answer.outcomes, decided), answer.certain, asked=bool(batch.messages))
+        if not batch.messages:
+            self._settle(claim, self._queue.decide(claim, merge_outcomes(claim, (), decided)))
+            return
+        self._settled.clear()
+        outcomes = self._timer.end(answer.outcomes)
+        settlement = self._decide(claim, merge_outcomes(claim, outcomes, decided))
+        if settlement.unavailable is not None:
+            self._broken(claim, settlement.unavailable, len(settlement.delivered))
+        else:
+            self._sender.answered(outcomes)
+            self._searches.after_batch(self._search, outcomes)
+        # Where an answer was unknown, a copy of the request may still be under way: its fence record must stay.
+        if self._settle(claim, settlement) and answer.certain:
+            self._settled.append(claim.token)
+
+    def _decide(self, claim: Claim, outcomes: Sequence[Outcome]) -> Settlement:
+        if self._shutdown.is_set():  # The sink may have deferred messages only because of that.
+            return self._queue.decide(claim, outcomes)
+        pooling = Pooling(self._shared.destinations, claim, outcomes)
+        pooling.note_evidence(claimed_at=self._claimed_at, probe=self._is_probe, search=self._search is not None)
+        return self._queue.decide(claim, pooling.pooled())
+
+    def _unavailable(self, claim: Claim, decided: Mapping[int, Outcome], error: SinkUnavailable) -> None:
+        """End a claim whose whole batch failed. Usually that is an outage. If refusals are known to depend on the
+        message, the batches start over at one message, until the cause is alone and can be parked.
+        """
+        sent = len(claim.messages) - len(decided)
+        settlement = self._decide(claim, merge_outcomes(claim, [Defer(sanitize(error.reason))] * sent, decided))
+        if settlement.unavailable is not None:
+            self._broken(claim, error.reason)
+        elif sent > 1:
+            self._timer.start_over()
+        else:
+            settlement.unknown = claim.token if error.unknown else None
+            self._searches.after_batch(self._search, [Defer(error.reason)])
+            self._settle(claim, settlement)
+            return
+        self._release(claim, unknown=error.unknown, reason=error.reason)
+
+    def _broken(self, claim: Claim, reason: str, delivered: int = 0) -> None:
+        """Open the circuit, unless this was the search that ends a refused probe. After such a probe, plan it."""
+        if delivered or self._search is None or not self._search.is_probe:
+            self._sender.broken(reason, delivered)
+        if self._search is not None:
+            self._searches.after_search(self._search, delivered)
+        elif self._is_probe and not delivered:
+            self._searches.after_probe(claim.rows[0].id, next(self._shared.circuit.refused_probes))
 
     def _may_send(self, claim: Claim, messages: int) -> bool:
         """Take `messages` from the sink's rate and window. Return False if they refuse, or the database fails."""
@@ -271,37 +339,25 @@ class Engine:
         if failed is None:
             return True
         if failed.is_message_error and claim.messages[0].kind:
-            self._settle(claim, [Retry(sanitize(failed.reason))], True, asked=False)
+            self._settle(claim, self._queue.decide(claim, [Retry(sanitize(failed.reason))]))
         else:
             self._release(claim, unknown=False, reason=failed.reason)
         self._shutdown.wait(failed.wait)
         return False
 
-    def _settle(self, claim: Claim, outcomes: Sequence[Outcome], certain: bool, *, asked: bool) -> None:
-        """Update the circuit, write the outcomes, and count and log them.
-
-        Args:
-            certain: False if an earlier try of the send had an unknown outcome.
-            asked: True if the batch went to the broker.
-        """
+    def _settle(self, claim: Claim, settlement: Settlement) -> bool:
+        """Write a settlement, and count and log it. Return False if the claim was lost."""
         answered_at = time.monotonic()
-        settlement = self._queue.decide(claim, outcomes)
-        if settlement.unavailable is not None:
-            self._sender.broken(settlement.unavailable, len(settlement.delivered))
-        elif asked:
-            self._sender.worked()
         if not self._write(lambda: self._queue.settle(claim, settlement)):
             self._lost(claim, "it was gone at the settle")
-            return
-        if certain and asked:
-            # Where an answer was unknown, a copy of the request may still be under way: its fence record must stay.
-            self._settled.append(claim.token)
+            return False
         self._metrics.took("settle", self.name, answered_at)
         self._metrics.settled(self.name, settlement, claim.claimed_us + round((answered_at - self._claimed_at) * 1e6))
-        log_settlement(self.name, settlement)
+        log_settlement(self.name, settlement, self._shared.destinations)
         if settlement.on_hold and self._pacer is not None:
             with suppress(RelayError):  # Later claims park them too.
                 park_ahead(self._queue.database, self._settings, claim.rows[0].id)
+        return True
 
     def _release(self, claim: Claim, *, unknown: bool, reason: str) -> None:
         if not self._write(lambda: self._queue.release(claim, unknown=unknown, reason=sanitize(reason))):

@@ -10,6 +10,7 @@ from collections import UserString
 import structlog
 
 from relay.claims.claim import Row
+from relay.claims.destinations import Destinations
 from relay.claims.settlement import Settlement
 from relay.config.settings import LogSettings
 from relay.terminal import shown
@@ -60,7 +61,7 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         logging.getLogger(ours).setLevel(settings.level.upper())
 
 
-def log_settlement(sink: str, settlement: Settlement) -> None:
+def log_settlement(sink: str, settlement: Settlement, destinations: Destinations) -> None:
     """Log a settled batch: each dead message, each destination that changed state, and one summary line each for
     expired, already delivered and failed messages. At level debug, also log each delivered message."""
     if logging.getLogger("relay").isEnabledFor(logging.DEBUG):
@@ -73,15 +74,15 @@ def log_settlement(sink: str, settlement: Settlement) -> None:
         log_expired(sink, expired)
     for name, finding in settlement.destinations.items():
         if finding.news and finding.works:
-            log.info("destination works again", code="destination_recovered", sink=sink, name=name)
+            shown_name = destinations.for_log(name, "")["name"]
+            log.info("destination works again", code="destination_recovered", sink=sink, name=shown_name)
         elif finding.news and finding.parked:
             # Warn here: this case opens no circuit and produces no dead message.
             log.warning(
                 "destination is unavailable",
                 code="destination_unavailable",
                 sink=sink,
-                name=name,
-                reason=finding.reason,
+                **destinations.for_log(name, finding.reason),
             )
     for row in settlement.arrived[:1]:
         log.info(

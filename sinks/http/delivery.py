@@ -22,8 +22,6 @@ log = Events("sinks.http")
 
 LONGEST_DELAY_S: Final = 300.0
 """The most seconds before the retry of a message whose attempt was not counted, unless `Retry-After` asks for more."""
-STEP_ASIDE_S: Final = 5.0
-"""The least seconds for which a message that keeps failing leaves the probes to others. They are up to 4 s apart."""
 TURN_POLL_S: Final = 0.005
 
 
@@ -37,7 +35,7 @@ class Target(NamedTuple):
 
 class Delivery:
     """The requests of one batch to one endpoint: `add` them, then `run`. That sets their `outcomes`, except for those
-    that were not started because the claim is lost or the relay stops."""
+    that were not started because the claim is lost, the relay stops, or the send has had its time."""
 
     def __init__(self, target: Target, config: SinkConfig[HttpOptions], batch: Batch, outcomes: BatchOutcomes) -> None:
         self._target = target
@@ -47,10 +45,10 @@ class Delivery:
         self._lanes: dict[str | int, deque[tuple[int, Request]]] = {}
         """Requests with their positions in the batch. Those of a lane, which is a key if ordered, go one by one."""
         self._suspects: list[tuple[int, Failure, History]] = []
-        self._followers: dict[int, int] = {}
-        """By the position of a failed message: that of the next one of its key."""
         self._accepted = False
         self._cancelled = False
+        self._refusal: str | None = None
+        """The reason of the last failure that may be the endpoint's."""
         self._unavailable: str | None = None
         """The reason why no further request starts."""
         self._last_start = math.inf
@@ -66,7 +64,7 @@ class Delivery:
             try:
                 await self._send_all(client)
             finally:
-                self._target.state.release()
+                self._target.state.release(is_done=not self._cancelled)
         self._decide_rest()
 
     async def _take_turn(self) -> bool:
@@ -91,8 +89,8 @@ class Delivery:
                 senders.create_task(self._send_in_turn(client, ready))
 
     async def _send_in_turn(self, client: HttpClient, ready: deque[deque[tuple[int, Request]]]) -> None:
-        """Send the next request of one lane after another. A suspect failure ends this sender, so an endpoint that
-        hangs costs one time-out, not one for each message."""
+        """Send the next request of one lane after another. A failure that may be the endpoint's ends this sender. So
+        an outage costs one round of requests, and a few refused messages stop no others."""
         _, maker, state = self._target
         while ready and self._may_start():
             lane = ready.popleft()
@@ -106,11 +104,10 @@ class Delivery:
                 if lane:
                     ready.append(lane)
                 continue
-            if lane:
-                self._followers[position] = lane[0][0]
             lane.clear()
             self._failed(position, request, failure)
-            if failure.cause is Cause.SUSPECT:
+            if failure.cause in (Cause.ENDPOINT, Cause.SUSPECT):
+                self._refusal = failure.reason
                 return
 
     def _may_start(self) -> bool:
@@ -136,8 +133,7 @@ class Delivery:
         elif failure.cause is Cause.ENDPOINT:
             if failure.after:
                 state.pause(failure)
-            self._unavailable = state.paused() or failure.reason
-            self._outcomes[position] = Defer(self._unavailable, name)
+            self._outcomes[position] = Defer(state.paused() or failure.reason, name)
         elif failure.cause is Cause.SUSPECT:
             if failure.after:
                 state.pause(failure)
@@ -151,25 +147,14 @@ class Delivery:
         """Set the outcomes of the suspect failures, and of the requests that were not started."""
         name = self._target.name
         unsent = [position for lane in self._lanes.values() for position, _ in lane]
-        is_down = bool(unsent) or not self._accepted
-        # The circuit of a sink with one endpoint probes with the oldest messages. So those that keep failing step
-        # aside, as long as another one reports the outage. Parked messages are probed at random.
-        is_sole = not self._config.options.endpoints
-        reported = bool(unsent)
-        for position, failure, history in sorted(self._suspects, key=lambda suspect: -suspect[0]):
-            follower = self._followers.get(position)
-            if not is_down or history == "singled out":
-                self._retry_later(position, failure)
-            elif is_sole and history == "again" and (reported or follower is not None):
-                self._retry_later(position, failure._replace(after=max(failure.after, STEP_ASIDE_S)))
-                if not reported and follower is not None:
-                    # One key can fill a whole probe.
-                    self._outcomes[follower] = Defer(failure.reason, name)
-                    reported = True
-            else:
+        # A send that is cut short leaves requests unsent too, but that is not the endpoint's fault.
+        reason = self._unavailable or (None if self._cancelled else self._target.state.paused() or self._refusal)
+        is_down = bool(unsent and reason) or not self._accepted
+        for position, failure, history in self._suspects:
+            if is_down and history != "singled out":
                 self._outcomes[position] = Defer(failure.reason, name)
-                reported = True
-        reason = self._unavailable or next((failure.reason for _, failure, _ in self._suspects), None)
+            else:
+                self._retry_later(position, failure)
         if reason is not None:
             for position in unsent:
                 if self._outcomes[position] is None:

@@ -75,9 +75,10 @@ def test_a_broker_that_holds_everything_is_asked_more_and_more_rarely(outbox: Ou
     outbox.configure(batch_messages=10)
     outbox.broker.script(kinds={"made": "hold"})
     with outbox.relay():
-        outbox.insert(30)
-        wait_until(lambda: len(outbox.broker.calls()) >= 5, timeout=30)
-        asked = [call.at for call in outbox.broker.calls()]
+        oldest, *_ = outbox.insert(30)
+        wait_until(lambda: len(tried(outbox, oldest)) >= 5, timeout=30)
+        asked = tried(outbox, oldest)
+        assert len(outbox.broker.calls()) <= 2 * len(tried(outbox, oldest)), "one search follows each probe"
         wait_until(lambda: outbox.count("attempts = 0") == 30)
     # Probes after 0.25, 0.5, 1, 2 s, with jitter down to the half.
     assert all(gap > least for gap, least in zip(gaps(asked), (0.12, 0.24, 0.49, 0.99), strict=False)), asked
@@ -88,7 +89,8 @@ def test_one_missing_destination_is_asked_more_and_more_rarely_while_others_flow
     outbox.broker.script(kinds={"lost": {"do": "hold", "destination": "nowhere"}})
     with outbox.relay() as relay:
         held = outbox.insert(20, kind="lost")
-        while len(probes := [call.at for call in outbox.broker.calls() if set(call.ids) & set(held)]) < 4:
+        # Each probe has the oldest and the newest message. One more follows alone.
+        while len(probes := [call.at for call in outbox.broker.calls() if {held[0], held[-1]} <= {*call.ids}]) < 4:
             outbox.insert(2)
             wait_until(lambda: outbox.count("kind = 'made'") == 0, what="the others being delivered")
         wait_until(lambda: outbox.count("attempts = 0") == 20)

@@ -12,7 +12,7 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
-from relay.claims import held_messages
+from relay.claims import held_messages, parking, searches
 from relay.claims.claim import Claim
 from relay.claims.outcomes import ON_HOLD
 from relay.claims.parking import count_waiting, unpark_due_destinations
@@ -201,7 +201,9 @@ def walk(database: Database, settings: Settings) -> None:
         expire(settings.database.url, claim.token)
         while reap(database):
             pass
-    note_destinations(database, settings, rows, shards)
+    with patch.object(searches, "SAMPLED", BATCH), patch.object(parking, "SAMPLED", BATCH):
+        assert all(searches.find(database, name, searches.SAMPLE, BATCH) for name in ("rows", "keys"))
+        note_destinations(database, settings, rows, shards)
     run(settings.database.url, SUSPECT)
     shards.release(taken(shards), unknown=False, reason=None)
     note_stuck(database, shards)
@@ -232,7 +234,7 @@ def expire(url: str, token: UUID) -> None:
 def note_destinations(database: Database, settings: Settings, rows: RowQueue, shards: ShardQueue) -> None:
     """A probe of each destination is let go and delivered, and others follow."""
     database.run(statement("destinations/register_orphans"))
-    run(settings.database.url, "update relay.destinations set retry_at = now()")
+    run(settings.database.url, "update relay.destinations set retry_at = now(), failures = 2")
     assert unpark_due_destinations(database, 50) > 0
     for claims in (rows, shards):
         for _ in range(20):

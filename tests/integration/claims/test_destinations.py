@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from relay.claims.circuit import PROBE_MESSAGES
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
@@ -41,10 +42,11 @@ def parked(outbox: Outbox) -> int:
 
 
 def next_probe(outbox: Outbox) -> None:
-    """The time of the next probe has come; wait until it failed or was delivered."""
-    before = len(outbox.broker.calls())
+    """The time of the next probe has come; wait until it has failed."""
+    failures = "select max(failures) from relay.destinations"
+    before = outbox.sql(failures)
     outbox.sql("update relay.destinations set retry_at = now()")
-    wait_until(lambda: len(outbox.broker.calls()) > before, what="the probe")
+    wait_until(lambda: outbox.sql(failures) != before, what="the probe")
 
 
 def test_what_waits_costs_a_probe_a_step_and_two_writes_a_row(outbox: Outbox) -> None:
@@ -61,7 +63,7 @@ def test_what_waits_costs_a_probe_a_step_and_two_writes_a_row(outbox: Outbox) ->
         new = outbox.insert(300, kind="lost")
         wait_until(lambda: parked(outbox) >= 3299)
         calls = len(outbox.broker.calls())
-        assert calls <= first + 6 + 3
+        assert calls <= first + 2 * (6 + 3)
         ((failures, wait),) = outbox.sql(
             "select failures, extract(epoch from retry_at - now())::float8 from relay.destinations"
         )
@@ -71,7 +73,7 @@ def test_what_waits_costs_a_probe_a_step_and_two_writes_a_row(outbox: Outbox) ->
         outbox.wait_until_empty()
         wait_until(lambda: outbox.count(table="destinations") == 0)
     # Each row: claimed, parked, let go, claimed; each probe: let go, claimed, parked.
-    assert updates(outbox) - before <= 4 * (len(ids) + len(new)) + 3 * calls
+    assert updates(outbox) - before <= 4 * (len(ids) + len(new)) + 3 * PROBE_MESSAGES * calls
     assert outbox.broker.copies() == dict.fromkeys([*ids, *new], 1)
 
 
@@ -87,7 +89,7 @@ def test_what_is_let_go_grows_and_what_fails_again_waits_again(outbox: Outbox) -
         outbox.broker.script(kinds={"lost": HELD})
         wait_until(lambda: parked(outbox) == outbox.count())
         sizes = [len(call.ids) for call in outbox.broker.calls()]
-        while sizes[0] == 1:
+        while sizes[0] <= 2:
             sizes.pop(0)
         assert sizes[0] <= 10
         outbox.broker.script()
@@ -96,7 +98,7 @@ def test_what_is_let_go_grows_and_what_fails_again_waits_again(outbox: Outbox) -
 
 
 def test_ordered_keys_wait_for_a_destination_and_keep_their_order(outbox: Outbox) -> None:
-    """Keys are probed one at a time, too; messages without a key are parked like those of a sink without order."""
+    """Keys are probed a few at a time, too; messages without a key are parked like those of a sink without order."""
     configure(outbox, order="key", shards=4)
     outbox.broker.script(kinds={"lost": HELD})
     with outbox.relay():
@@ -110,7 +112,9 @@ def test_ordered_keys_wait_for_a_destination_and_keep_their_order(outbox: Outbox
         outbox.broker.forget()
         for _ in range(3):
             next_probe(outbox)
-        assert sum(outbox.broker.tries().values()) <= 6, "a probe is one message, whatever the number of keys"
+        assert sum(outbox.broker.tries().values()) <= 4 * (PROBE_MESSAGES + 1), (
+            "a probe is small, whatever the number of keys"
+        )
         outbox.broker.script()
         outbox.wait_until_empty(timeout=30)
         wait_until(lambda: outbox.count(table="stuck_keys") + outbox.count(table="destinations") == 0)

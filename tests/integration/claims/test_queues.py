@@ -178,15 +178,16 @@ def test_a_large_message_of_a_stuck_key_that_is_gone_leaves_an_empty_claim(relay
     here.sink.close()
 
 
-def test_a_probe_is_of_the_key_that_chance_picks(relay_database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else one key for which the destination is never available could keep all others waiting."""
+def test_a_probe_has_the_oldest_and_the_newest_key_and_every_second_time_others(relay_database_url: str) -> None:
+    """Else keys for which the destination is never available could keep all others waiting."""
     here = Ordered(relay_database_url)
-    here.sink.insert("a", "b", "c")
+    ids = here.sink.insert(*"abcdefghijklmnop")
     here.sink.round(here.worker, lambda _: Defer("down", "there"))
-    highest, picked = max(here.sink.sql("select relay.hash_of(key, null), id from relay.outbox"))
-    monkeypatch.setattr("relay.claims.parking.random", Mock(getrandbits=lambda _: highest + 2**63))
-    here.sink.sql("update relay.destinations set retry_at = now()")
     with closing(Database(relay_database_url)) as database:
-        assert unpark_due_destinations(database, 1) == 1
-    assert here.sink.round(here.worker) == [picked]
+        for size in (2, 10):
+            here.sink.sql("update relay.destinations set retry_at = now()")
+            assert size - 2 <= unpark_due_destinations(database, 1) <= size
+            assert {ids[0], ids[-1]} <= {*(here.sink.round(here.worker, lambda _: Defer("down", "there")) or ())}
+            assert len(here.sink.round(here.worker, lambda _: Defer("down", "there")) or ()) == 1, "one more goes alone"
+            assert here.sink.round(here.worker) is None
     here.sink.close()

@@ -79,6 +79,56 @@ def test_secrets_rotate_without_a_restart_or_a_failure(relay_database_url, tmp_p
     assert not [line for line in log if "sink_unavailable" in line or SECRET[6:] in line or new[6:] in line]
 
 
+@pytest.mark.parametrize(
+    ("refused", "status", "keys"),
+    [
+        (12, 401, {}),
+        (12, 401, {"order": "key"}),
+        (40, 403, {"in_flight": 1}),
+        (10_000, 401, {}),
+        (10_000, 503, {"order": "key", "workers": 2}),
+        (10_000, 401, {"endpoint": "a"}),
+    ],
+)
+@pytest.mark.one_case
+@pytest.mark.timeout(400)
+def test_webhooks_that_are_refused_stop_no_others(relay_database_url, tmp_path, receiver, refused, status, keys):
+    receiver.answer = lambda request: 204 if request.body.isascii() else status
+    write = (
+        "insert into relay.outbox (kind, key, payload)"
+        " select 'a', gen_random_uuid(), to_json(%s::text) from generate_series(1, %s)"
+    )
+    place = {"endpoints": {"a": {"url": receiver.url}}} if "endpoint" in keys else {"url": receiver.url}
+    with (
+        running(relay_database_url, tmp_path, **place, **keys),
+        psycopg.connect(relay_database_url, autocommit=True) as conn,
+    ):
+        conn.execute(write, ["zoë", refused])
+        wait_until(lambda: receiver.requests)
+        conn.execute(write, ["zoe", 50])
+        wait_until(lambda: len(receiver.accepted) == 50, timeout=90)
+        conn.execute(write, ["zoe", 200])
+        wait_until(lambda: len(receiver.accepted) == 250, timeout=90)
+        receiver.answer = lambda request: 204
+        wait_until(lambda: len(receiver.accepted) == 250 + refused, timeout=150)
+
+
+@pytest.mark.long
+def test_an_urgent_webhook_passes_the_backlog_of_a_slow_receiver(relay_database_url, tmp_path, receiver):
+    receiver.answer = lambda request: receiver.ended.wait(1) or 204
+    with (
+        running(relay_database_url, tmp_path, url=receiver.url) as (write, log),
+        psycopg.connect(relay_database_url, autocommit=True) as conn,
+    ):
+        write("", 600)
+        wait_until(lambda: receiver.requests)
+        conn.execute("insert into relay.outbox (kind, payload, priority) values ('a', '0', 'urgent')")
+        before = len(receiver.requests)
+        wait_until(lambda: b"0" in [request.body for request in receiver.requests], timeout=90)
+    assert [request.body for request in receiver.requests].index(b"0") - before <= 6 * 16
+    assert not [line for line in log if "sink_unavailable" in line]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(("shards", "bad"), [(1, 30), (8, 30), (8, 1)])
 def test_a_key_that_keeps_failing_does_not_fill_every_probe(relay_database_url, tmp_path, receiver, shards, bad):

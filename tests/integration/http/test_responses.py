@@ -67,12 +67,22 @@ def test_dead_statuses(receiver):
     assert list(map(type, outcomes)) == [Reject, Retry]
 
 
-def test_messages_that_keep_failing_do_not_block_the_probes(receiver):
+@pytest.mark.parametrize("ordered", [False, True])
+def test_an_outage_is_reported_by_every_probe(receiver, ordered):
     receiver.answer = lambda request: 502
-    messages = [message(number) for number in range(3)]
-    with opened(receiver.url) as sink:
-        assert list(map(result, send(sink, *messages))) == ["Defer"] * 3
-        assert list(map(result, send(sink, *messages))) == ["uncounted", "uncounted", "Defer"]
+    messages = [message(number, key="a") for number in range(3)]
+    with opened(receiver.url, ordered=ordered) as sink:
+        assert [result(send(sink, *messages)[0]) for _ in range(3)] == ["Defer"] * 3
+
+
+@pytest.mark.parametrize("status", [401, 429, 503])
+def test_a_refusal_stops_no_other_request_and_an_outage_costs_one_round(receiver, status):
+    receiver.answer = lambda request: status if request.body.startswith(b"[0,") else 204
+    with opened(receiver.url, in_flight=2) as sink:
+        assert list(map(result, send(sink, *map(message, range(20))))) == ["Defer"] + ["Delivered"] * 19
+        receiver.answer = lambda request: status
+        assert list(map(result, send(sink, *map(message, range(20))))) == ["Defer"] * 20
+    assert len(receiver.requests) == 22
 
 
 def test_a_key_stops_at_its_first_failure(receiver):
@@ -190,11 +200,3 @@ def test_a_connection_that_the_server_closed_between_batches_is_not_used(receive
         for number in range(5):
             assert send(sink, message(number)) == [DELIVERED]
             threads[-1].join()
-
-
-def test_a_key_that_fills_a_probe_steps_aside_and_the_outage_is_still_reported(receiver):
-    receiver.answer = lambda request: 502
-    messages = [message(number, key="a") for number in range(3)]
-    with opened(receiver.url, ordered=True) as sink:
-        assert list(map(result, send(sink, *messages))) == ["Defer", "uncounted", "uncounted"]
-        assert list(map(result, send(sink, *messages))) == ["uncounted", "Defer", "uncounted"]

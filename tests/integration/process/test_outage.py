@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 
 from tests.harness.outbox import Outbox
+from tests.harness.scripted import Call
 from tests.servers.base import wait_until
 
 pytestmark = pytest.mark.full
@@ -17,6 +18,11 @@ def circuits(outbox: Outbox) -> dict[str, str]:
     ((said,),) = outbox.sql("select circuits from relay.relays")
     found: dict[str, str] = said
     return found
+
+
+def oldest(outbox: Outbox, ids: list[int]) -> list[Call]:
+    """The sends that began with the oldest message. A search leaves that one out."""
+    return [call for call in outbox.broker.calls() if call.ids[0] == ids[0]]
 
 
 @pytest.mark.parametrize("place", ["open", "batch"])
@@ -30,7 +36,7 @@ def test_an_outage_uses_up_no_attempts_and_ends_by_itself(outbox: Outbox, place:
         ids = outbox.insert(1000)
         wait_until(lambda: circuits(outbox) == {"main": "nobody is there"})
         if place == "batch":
-            wait_until(lambda: len(outbox.broker.calls()) >= 5, what="some probes")
+            wait_until(lambda: len(oldest(outbox, ids)) >= 5, what="some probes")
         assert relay.healthy(), "a restart would not bring the broker back"
         wait_until(lambda: outbox.count("attempts = 0") == 1000)
         before = len(outbox.broker.calls())
@@ -40,23 +46,26 @@ def test_an_outage_uses_up_no_attempts_and_ends_by_itself(outbox: Outbox, place:
         said = [event["code"] for event in relay.events() if event["code"] in ("sink_unavailable", "sink_recovered")]
         assert said == ["sink_unavailable", "sink_recovered"]
     assert outbox.broker.copies() == dict.fromkeys(ids, 1)
-    asked = [call.at for call in outbox.broker.calls()[:5]]
+    asked = [call.at for call in oldest(outbox, ids)[:5]]
     gaps = [later - earlier for earlier, later in pairwise(asked)] if place == "batch" else []
     # After 0.25, 0.5, 1 and 2 s, with jitter down to the half. A busy machine makes them longer.
     assert all(gap > least for gap, least in zip(gaps, (0.12, 0.24, 0.49, 0.99), strict=bool(gaps))), asked
     after = [len(call.ids) for call in outbox.broker.calls()][before:]
-    assert after[:4] == [10, 20, 40, 80], "a probe, then a ramp"
+    assert after[0] <= 10
+    assert [size for size in after if size > 10][:3] == [20, 40, 80], "a probe, then a ramp"
 
 
 def test_a_probe_is_small_and_alone(outbox: Outbox) -> None:
     outbox.configure(batch_messages=100, workers=3)
     outbox.broker.script(batch={"do": "unavailable"})
     with outbox.relay():
-        outbox.insert(500)
-        wait_until(lambda: len(outbox.broker.calls()) >= 6)
+        ids = outbox.insert(500)
+        wait_until(lambda: len(outbox.broker.calls()) >= 9)
     calls = outbox.broker.calls()
-    probes = [call for call in calls if len(call.ids) == 10]
-    assert len(calls) - len(probes) <= 3, "each worker may have claimed once before the circuit opened"
+    small = [call for call in calls if len(call.ids) <= 10]
+    assert len(calls) - len(small) <= 3, "each worker may have claimed once before the circuit opened"
+    probes = [call for call in oldest(outbox, ids) if call in small]
+    assert len(small) <= 2 * len(probes), "one search follows each"
     gaps = [later.at - earlier.at for earlier, later in pairwise(probes)]
     assert min(gaps) > 0.1, "one probe at a time"
 

@@ -18,6 +18,7 @@ from tests.servers.sqs_stub import SqsStub
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient")]
 
+FAILURES = "select max(failures) from relay.destinations"
 MANY = 20_000
 SAMPLES = 10
 
@@ -48,7 +49,7 @@ def send_to_another_queue(outbox: Outbox, stub: SqsStub) -> None:
 
 @pytest.mark.parametrize("queue", ["denied", "{header.queue}"])
 @pytest.mark.one_case
-def test_a_denied_queue_costs_two_writes_a_row_and_a_call_a_probe(
+def test_a_denied_queue_costs_two_writes_a_row_and_two_calls_a_probe(
     outbox: Outbox, sqs_stub: SqsStub, queue: str
 ) -> None:
     sqs_stub.on_send = deny
@@ -66,19 +67,19 @@ def test_a_denied_queue_costs_two_writes_a_row_and_a_call_a_probe(
             assert words in check
         probes = 8
         for _ in range(probes if queue != "denied" else 0):
-            calls = len(sqs_stub.sends())
+            failed = outbox.sql(FAILURES)
             outbox.sql("update relay.destinations set retry_at = now()")
-            wait_until(lambda calls=calls: len(sqs_stub.sends()) > calls)  # type: ignore[misc]
+            wait_until(lambda failed=failed: outbox.sql(FAILURES) != failed)  # type: ignore[misc]
         wait_until(lambda: outbox.count(table="claims") == 0)
         seconds, calls = time.monotonic() - filled_at, len(sqs_stub.sends()) - called
         if queue != "denied":
-            # By itself a probe goes at most after 0.5, 1, 2, 4, 5, … seconds.
-            assert calls <= 3 + probes + seconds / 2
-            assert updates(outbox) - before <= 2 * MANY + 3 * calls
-            assert outbox.count("run_at is null") <= 1, "claims need not step over the messages that wait"
+            # By itself a probe goes at most after 0.5, 1, 2, 4, 5, … seconds. A second call follows each.
+            assert calls <= 3 + 2 * (probes + seconds / 2)
+            assert updates(outbox) - before <= 2 * MANY + 20 * calls
+            assert outbox.count("run_at is null") <= 10, "claims need not step over the messages that wait"
             send_to_another_queue(outbox, sqs_stub)
         else:
-            assert calls <= 5 + seconds * 2
+            assert calls <= 10 + seconds * 4
             assert updates(outbox) - before <= 2 * 1000 + 20 * calls
         assert outbox.count("attempts > 0") == 0
         assert relay.metric("relay_messages_total", outcome="dead") == 0

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from relay.claims.circuit import PROBE_MESSAGES, Circuit
+from relay.claims.circuit import NEWS_PER_MINUTE, PROBE_MESSAGES, Circuit
 
 FULL = 1000
 
@@ -115,11 +115,23 @@ def test_a_throttled_sink_is_led_up_to_half_of_what_it_took_and_then_slowly_on()
     assert ramp(circuit, 6) == [20, 40, 80, 160, 320, 640], "that it was throttled is long ago"
 
 
-@pytest.mark.parametrize("delivered", [1, 2 * PROBE_MESSAGES])
-def test_a_sink_that_takes_very_few_gets_no_fewer_than_a_probe(delivered: int) -> None:
+@pytest.mark.parametrize(("delivered", "probe", "claims"), [(1, 2, [4, 8, 10, 20]), (20, 10, [20, 30, 40, 50])])
+def test_a_probe_has_at_most_twice_what_a_throttled_sink_took(delivered: int, probe: int, claims: list[int]) -> None:
     circuit = Circuit()
     circuit.failed("too many requests", delivered=delivered)
-    assert ramp(circuit, 2) == [2 * PROBE_MESSAGES, 3 * PROBE_MESSAGES]
+    circuit.failed("too many requests")
+    let_probe(circuit)
+    assert circuit.allowance("one", FULL) == probe
+    assert ramp(circuit, 4) == claims
+
+
+def test_a_circuit_that_flaps_is_news_only_a_few_times_and_an_outage_that_stays_is_announced_later() -> None:
+    circuit = Circuit()
+    news = [(circuit.failed("too many requests"), circuit.worked(FULL)) for _ in range(NEWS_PER_MINUTE + 5)]
+    assert news == [(True, True)] * NEWS_PER_MINUTE + [(False, False)] * 5
+    assert not circuit.failed("it is down")
+    circuit._news._period.restart(0)
+    assert circuit.failed("it is down")
 
 
 def test_it_says_how_long_to_wait_within_bounds() -> None:

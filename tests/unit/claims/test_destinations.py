@@ -49,7 +49,7 @@ def test_what_goes_to_an_unavailable_destination_is_held_back_until_it_took_a_me
     first = claim("a", "b", "raises")
     assert destinations.hold_back(first) == {}
     found = destinations.results(first, [Defer("missing", "a"), DELIVERED, DELIVERED])
-    assert (found["a"].refused, found["a"].news, found["a"].probe) == (True, True, False)
+    assert (found["a"].refused, found["a"].news, found["a"].probes) == (True, True, False)
     held = destinations.hold_back(claim("b", "a", "raises"))
     assert held == {1: HeldBack("missing", "a")}
     probe = probe_of("a", "a", "a")
@@ -64,7 +64,7 @@ def test_a_probe_that_failed_is_no_news() -> None:
     destinations.results(claim("a"), [Defer("missing", "a")])
     probe = probe_of("a", "a")
     found = destinations.results(probe, [Defer("denied", "a")])
-    assert (found["a"].probe, found["a"].news, found["a"].reason) == (True, False, "denied")
+    assert (found["a"].probes, found["a"].news, found["a"].reason) == (True, False, "denied")
 
 
 def test_what_is_held_back_says_nothing_of_its_destination() -> None:
@@ -141,7 +141,7 @@ def test_of_several_refusals_the_first_reason_is_kept_and_any_may_be_the_probe()
     destinations = known()
     several = probe_of("a", "a", "a", "a")
     found = destinations.results(several, [Defer("one", "a"), Defer("other", "a"), DELIVERED])
-    assert (found["a"].reason, found["a"].probe, found["a"].delivered, found["a"].works) == ("one", True, 1, False)
+    assert (found["a"].reason, found["a"].probes, found["a"].delivered, found["a"].works) == ("one", True, 1, False)
     assert destinations.hold_back(claim("a")).keys() == {0}
 
 

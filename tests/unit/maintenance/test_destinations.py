@@ -4,6 +4,7 @@ from unittest.mock import MagicMock, Mock
 
 from structlog.testing import capture_logs
 
+from relay.claims.destinations import Destinations
 from relay.maintenance.destinations import DestinationProbes, KnownDestination
 
 KNOWN = [KnownDestination("main", "only", "down", failures=1, by_circuit=True)]
@@ -18,7 +19,7 @@ def test_workers_learn_which_destinations_their_circuit_probes():
 def test_waiting_messages_are_counted_every_ten_seconds_and_logged_every_minute(monkeypatch):
     database = Mock(run=lambda _: 0)
     database.query.return_value = [("main", "only", "down", 5.0, 7)]
-    probes = DestinationProbes(database, lambda: {"main": Mock()})
+    probes = DestinationProbes(database, lambda: {"main": Destinations()})
     probes.refresh(KNOWN)
     logged = []
     for second in range(100):

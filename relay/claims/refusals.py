@@ -1,0 +1,92 @@
+"""Tells an outage from refusals that depend on the message, such as a firewall's 401 for certain payloads.
+
+Both look the same in one response. The evidence is a probe whose first message is refused, although it came after a
+pause, while a later message is accepted at once. A broker that is down accepts neither, and one that throttles accepts
+the first. After `STRIKES` such probes in a row, refusals are *selective*: only the refused messages wait.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+STRIKES = 3
+SAME_PROBE_S = 0.4
+"""Seconds after a destination's refusal in which a claim belongs to the same probe. Probes are further apart."""
+QUIET_S = 60.0
+"""Seconds without a refusal after which refusals are no longer taken to be selective."""
+OUTAGE_S = 30.0
+"""The same, for seconds in which new messages were refused and none was accepted."""
+MOST_SCOPES = 1000
+
+Scope = str | None
+"""A destination's name, or None for the whole sink."""
+
+
+@dataclass(slots=True)
+class _Evidence:
+    """The evidence about one scope. Times are those of `time.monotonic`."""
+
+    strikes: int = 0
+    refused_at: float = -math.inf
+    failing_since: float = math.inf
+    """The first refusal of a new message since the last acceptance."""
+
+
+class Refusals:
+    """The evidence about the refusals of one sink and its destinations, shared by its workers in this process."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._suspected: dict[Scope, _Evidence] = {}
+        self._selective: dict[Scope, _Evidence] = {}
+
+    @property
+    def selective(self) -> frozenset[Scope]:
+        """The scopes whose refusals depend on the message."""
+        with self._lock:
+            since = time.monotonic() - QUIET_S
+            self._selective = {scope: one for scope, one in self._selective.items() if one.refused_at > since}
+            return frozenset(self._selective)
+
+    def probed(self, scope: Scope, accepted: Sequence[bool], *, claimed_at: float, searched: bool) -> None:
+        """Note which messages of a probe were accepted, in the order in which they were sent.
+
+        Args:
+            claimed_at: `time.monotonic()` when the messages were claimed.
+            searched: True if they followed a probe of the sink that was refused whole.
+        """
+        with self._lock:
+            evidence = self._suspected.pop(scope, None) or _Evidence()
+            follows_refusal = searched if scope is None else claimed_at - evidence.refused_at < SAME_PROBE_S
+            if accepted[0] and not follows_refusal:
+                return
+            evidence.strikes += any(accepted)
+            if evidence.strikes >= STRIKES:
+                self._selective[scope] = _Evidence(STRIKES, time.monotonic())
+            elif len(self._suspected) < MOST_SCOPES:
+                evidence.refused_at = -math.inf if any(accepted) else time.monotonic()
+                self._suspected[scope] = evidence
+
+    def sent(self, scope: Scope, accepted: Sequence[bool], *, new_refused: bool) -> None:
+        """Note a send to a selective scope. `new_refused` is True if it refused a message that was never parked."""
+        with self._lock:
+            if (evidence := self._selective.get(scope)) is None:
+                return
+            now = time.monotonic()
+            if not all(accepted):
+                evidence.refused_at = now
+            if any(accepted):
+                evidence.failing_since = math.inf
+            elif new_refused and now - evidence.failing_since > OUTAGE_S:
+                del self._selective[scope]
+            elif new_refused:
+                evidence.failing_since = min(evidence.failing_since, now)
+
+    def forget(self, scope: Scope) -> None:
+        """Drop the evidence about a scope, because it has accepted a message that it had refused."""
+        with self._lock:
+            self._selective.pop(scope, None)

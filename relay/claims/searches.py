@@ -1,0 +1,105 @@
+"""Searches: claims that take the newest or random messages, because the oldest ones keep failing.
+
+A search follows each probe of the circuit that was refused whole, and each batch in a series of failing ones. So no
+number of failing messages in front keeps back the ones behind them.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from relay.claims.batch_size import UNSENT
+from relay.claims.circuit import PROBE_MESSAGES
+from relay.database.connection import Database
+from relay.statements import statement
+from sinks.base import DELIVERED, Outcome, Reject
+
+FAILING_BATCHES = 3
+"""The number of failing batches in a row from which on a search follows each."""
+LONGEST_SEARCH = 512
+"""A search that succeeds is followed by one for twice as many of the newest messages, up to this many."""
+TIME_SHARE = 0.05
+"""The largest fraction of the time that the claims of failing searches take. In an ordered sink they read a shard."""
+SLOW_S = 0.1
+"""The seconds of a claim from which `TIME_SHARE` applies."""
+SAMPLED = 1000
+"""The number of neighbouring messages from which random ones are drawn."""
+
+
+class Search(NamedTuple):
+    """The messages that a search takes."""
+
+    newest: int
+    random: int = 0
+    besides: int = 0
+    """The id of a message to leave out."""
+    is_probe: bool = False
+    """True if the circuit is open."""
+
+
+SAMPLE = Search(1, PROBE_MESSAGES - 1)
+CYCLE = (Search(1), SAMPLE, Search(0, 1), SAMPLE)
+"""Failing searches vary in this order. Some take one message, because one message can fail a whole batch."""
+
+
+class Found(NamedTuple):
+    """A ready message that a search found."""
+
+    id: int
+    ctid: bytes
+    shard: int
+    key_hash: int
+
+
+def find(database: Database, sink: str, search: Search, limit: int) -> list[Found]:
+    """Return up to `limit` ready messages of a sink, the newest first. They may be claimed."""
+    wanted = {"sink": sink, "newest": search.newest, "random": search.random, "sampled": SAMPLED}
+    found = {Found(*row) for row in database.query(statement("searches/find"), wanted)}
+    return sorted((one for one in found if one.id != search.besides), reverse=True)[:limit]
+
+
+class Searches:
+    """Decides for one worker whether its next claim is a search."""
+
+    def __init__(self) -> None:
+        self._next: Search | None = None
+        self._failing_batches = 0
+        self._failed_searches = 0
+        self._not_before = 0.0
+
+    def take(self) -> Search | None:
+        """Return the search that the next claim must make, if any."""
+        search, self._next = self._next, None
+        return search if search is not None and time.monotonic() >= self._not_before else None
+
+    def claimed(self, seconds: float) -> None:
+        """Note the time that the claim of a search took."""
+        self._not_before = time.monotonic() + seconds / TIME_SHARE if seconds > SLOW_S else 0.0
+
+    def after_probe(self, first_id: int, earlier: int) -> None:
+        """Plan a search, because a probe that began with this message was refused whole, like `earlier` ones."""
+        self._next = CYCLE[earlier % len(CYCLE)]._replace(besides=first_id, is_probe=True)
+
+    def after_batch(self, search: Search | None, outcomes: Sequence[Outcome]) -> None:
+        """Note the outcomes of a batch that left the circuit closed. It is failing if most sends were in vain."""
+        if search is not None:
+            self.after_search(search, outcomes.count(DELIVERED))
+            return
+        in_vain = [
+            one for one in outcomes if one is not DELIVERED and one is not UNSENT and not isinstance(one, Reject)
+        ]
+        is_failing = bool(in_vain) and 2 * len(in_vain) > len(outcomes) - outcomes.count(UNSENT)
+        self._failing_batches = self._failing_batches + 1 if is_failing else 0
+        if self._failing_batches >= FAILING_BATCHES:
+            self._next = CYCLE[self._failed_searches % len(CYCLE)]
+
+    def after_search(self, search: Search, delivered: int) -> None:
+        """Note the number of messages that a search delivered."""
+        if not delivered:
+            self._failed_searches += 1
+            return
+        self._not_before = 0.0
+        if not search.is_probe and search.newest <= delivered and search.newest < LONGEST_SEARCH:
+            self._next = Search(max(1, 2 * search.newest))

@@ -1,0 +1,42 @@
+"""The evidence that refusals depend on the message."""
+
+import time
+
+import pytest
+
+from relay.claims.refusals import QUIET_S, STRIKES, Refusals
+
+
+def probe(refusals, scope, *accepted, searched=False, after_s=1.0):
+    refusals.probed(scope, accepted, claimed_at=time.monotonic() + after_s, searched=searched)
+
+
+@pytest.mark.parametrize("scope", [None, "orders"])
+def test_probes_whose_first_message_is_passed_over_make_refusals_selective(scope, monkeypatch):
+    refusals = Refusals()
+    for _ in range(STRIKES):
+        assert not refusals.selective
+        probe(refusals, scope, False, False)
+        probe(refusals, scope, False, True)
+    assert refusals.selective == {scope}
+    later = time.monotonic() + QUIET_S + 1
+    monkeypatch.setattr(time, "monotonic", lambda: later)
+    assert not refusals.selective
+
+
+@pytest.mark.parametrize("scope", [None, "orders"])
+@pytest.mark.parametrize("at_once", [True, False])
+def test_an_acceptance_after_a_refused_probe_counts_only_without_a_pause(scope, at_once):
+    refusals = Refusals()
+    for _ in range(STRIKES):
+        probe(refusals, scope, False, False)
+        probe(refusals, scope, True, searched=at_once, after_s=-60 if at_once else 1)
+    assert bool(refusals.selective) == at_once
+
+
+def test_a_broker_that_throttles_takes_the_first_message_now_and_then():
+    refusals = Refusals()
+    for _ in range(10):
+        probe(refusals, None, False, True)
+        probe(refusals, None, True, False)
+    assert not refusals.selective
