@@ -15,6 +15,8 @@ values.
 
 from __future__ import annotations
 
+import os
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
@@ -28,6 +30,10 @@ from pydantic import ValidationError
 
 from sinks.base import DELIVERED, Defer, Delivered, Message, Outcome, Reject, Sink, SinkUnavailable
 from sinks.testing.messages import PAYLOADS, Received, batch, message
+
+PROBES = 20
+PROBING_S = 0.5
+"""The test of a lasting outage sends `PROBES` probes, or as many as start within so many seconds."""
 
 
 class SinkContract(ABC):
@@ -44,6 +50,8 @@ class SinkContract(ABC):
     step."""
     works_long: ClassVar[bool] = False
     """True if the sink spends so long on each message that it checks `Batch.stopping` before each one."""
+    _closed: Sequence[Sink] = ()
+    """The sink that `_probe` has closed, if any."""
 
     @abstractmethod
     def make(self, *, ordered: bool = False) -> Sink:
@@ -60,6 +68,11 @@ class SinkContract(ABC):
     @abstractmethod
     def outage(self) -> AbstractContextManager[object]:
         """Return a context manager within which the broker cannot be reached."""
+
+    def refused(self, message: Message) -> Message:
+        """Return the message, changed so that the broker refuses it and accepts others. Override it if one message can
+        cause a `Defer` or `SinkUnavailable`. By default it is `unsendable`."""
+        return self.unsendable(message)
 
     def identity(self, message: Message) -> str:
         """Return the id that `received` reports for this message. Override it if that is not the `message_id`."""
@@ -141,6 +154,34 @@ class SinkContract(ABC):
                 assert time.monotonic() - began < 2 * sink.config.send_timeout
                 assert isinstance(outcomes, SinkUnavailable) or {type(one) for one in outcomes} == {Defer}
             assert list(sink.send(batch(messages))) == [DELIVERED] * 2
+        self.assert_arrived(messages)
+
+    def test_progress_refused_messages_leave_no_trace_that_stops_another(self) -> None:
+        """After a refused probe, the relay at once sends a newer message alone."""
+        refused = [self.refused(message(number)) for number in range(1, 13)]
+        accepted = [message(13), message(14)]
+        with self.opened() as sink:
+            for one in accepted:
+                assert DELIVERED not in self._probe(sink, refused)
+                assert self._probe(sink, [one]) == [DELIVERED]
+        self.assert_arrived(accepted)
+
+    def test_recovery_is_immediate_and_an_outage_does_bounded_harm(self) -> None:
+        """The first probe after a lasting outage succeeds. The earlier ones leave no copies, threads or sockets."""
+        messages = [message(1), message(2)]
+        with self.opened() as sink:
+            assert self._probe(sink, messages[:1]) == [DELIVERED]
+            in_use, probes = _threads_and_files(), 0
+            with self.outage():
+                until = time.monotonic() + PROBING_S
+                while probes < PROBES and time.monotonic() < until:
+                    probes += 1
+                    assert {type(outcome) for outcome in self._probe(sink, messages[1:])} <= {Defer}
+            assert self._probe(sink, messages[1:]) == [DELIVERED]
+            deadline = time.monotonic() + 10
+            while _threads_and_files() - in_use >= PROBES:
+                assert time.monotonic() < deadline, "the probes have left threads or open files behind"
+                time.sleep(0.05)
         self.assert_arrived(messages)
 
     def test_open_and_close_can_be_repeated(self) -> None:
@@ -235,3 +276,20 @@ class SinkContract(ABC):
             return sink.send(batch(messages, **changes))
         except SinkUnavailable as error:
             return error
+
+    def _probe(self, sink: Sink, messages: Sequence[Message]) -> list[Outcome]:
+        """Send as the relay does, which closes an unavailable sink and opens it again. Return the outcomes, if any."""
+        try:
+            if sink in self._closed:
+                sink.open()
+                self._closed = []
+            return list(sink.send(batch(messages)))
+        except SinkUnavailable:
+            sink.close()
+            self._closed = [sink]
+            return []
+
+
+def _threads_and_files() -> int:
+    """Return the number of this process's threads and open files. Windows does not list the latter."""
+    return threading.active_count() + (len(os.listdir("/dev/fd")) if os.path.isdir("/dev/fd") else 0)

@@ -22,6 +22,7 @@ class TestHttp(SinkContract):
     @pytest.fixture(autouse=True)
     def _receiver(self, receiver):
         self.receiver = receiver
+        receiver.answer = lambda request: 204 if request.headers["Outbox-Kind"] != "refused" else 401
         with FaultProxy(LOCALHOST, receiver.port) as self.proxy:
             yield
 
@@ -37,6 +38,9 @@ class TestHttp(SinkContract):
 
     def unsendable(self, message):
         return message._replace(kind="..")
+
+    def refused(self, message):
+        return message._replace(kind="refused")
 
     @contextmanager
     def outage(self):

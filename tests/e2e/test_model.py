@@ -39,3 +39,12 @@ def test_a_bug_that_was_planted_is_found() -> None:
     code, said = run("--planted", "prior token dropped", "--seeds", "4", "--seconds", "15", "--seed", "1", "--keep")
     assert code == 0, said
     assert "second copies" in said
+
+
+@pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)
+@pytest.mark.long
+def test_probes_that_take_only_the_oldest_messages_are_found() -> None:
+    bug = "a probe always takes the oldest messages"
+    code, said = run("--planted", bug, "--seeds", "1", "--seconds", "3", "--seed", "1", "--keep")
+    assert code == 0, said
+    assert "no progress" in said

@@ -19,6 +19,7 @@ from tests.model.writers import SHARED
 INVARIANTS = (
     "lost", "ghosts", "out of order", "second copies", "duplicates", "dead without reason", "stranded", "status untrue",
     "crashed", "window exceeded", "replays", "cancelled and sent", "held and sent", "expiry", "unfair",
+    "no progress", "no recovery", "unbounded harm",
 )  # fmt: skip
 SHOWN = 20
 FORGOTTEN_S = 40.0

@@ -15,6 +15,8 @@ from sinks.local import Defer, Message, Reject, Retry
 
 FOLDER = "MODEL_FOLDER"
 LONGEST_S = 0.03
+REFUSING = "refusing"
+"""The file that exists during the last trial of `liveness.py`."""
 
 
 def local_threads(message: Message) -> None:
@@ -33,9 +35,22 @@ def local_block(message: Message) -> None:
     _work(message, "local_block")
 
 
+def is_refused(folder: Path, sink: str, what: list[object]) -> bool:
+    """Whether a sink refuses a message that says `what`. Each refusal of the last trial adds a byte to a file."""
+    if what != ["refused"]:
+        return False
+    if not (folder / REFUSING).exists():
+        return not (folder / "healed").exists()
+    with (folder / f"{sink}.refusals").open("ab") as file:
+        file.write(b".")
+    return True
+
+
 def _work(message: Message, name: str) -> None:
     folder = Path(os.environ[FOLDER])
     number, key, *what = message.args
+    if is_refused(folder, name, what):
+        raise Defer("as the message says")
     if not (folder / "healed").exists():
         if (folder / "down").exists():
             raise Defer("the test switched it off")

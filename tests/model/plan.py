@@ -30,11 +30,12 @@ PARTS: Mapping[str, frozenset[str]] = {
     "window": frozenset({"jobs", "jobs_keys"}),
     "history": frozenset({"stream", "stream_keys", "stream_strict", "jobs", "jobs_keys"}),
     "turns": frozenset(),
+    "refusals": frozenset({"hooks", "hooks_keys", "local_threads", "local_processes", "local_skip", "local_block"}),
 }
 """What a world may have besides: messages with a dedupe_key; keys that all writers write; a pooler in transaction mode
 before the database of some relays; messages that are changed while they wait;
-a window before slow consumers; a history, and replays of it; priorities and tenants. Each with the
-sinks of which it needs one; none: it fits any."""
+a window before slow consumers; a history, and replays of it; priorities and tenants; messages that a
+broker refuses as in an outage. Each with the sinks of which it needs one; none: it fits any."""
 MOST_DEFAULTS = 3
 MOST_SINKS = 4
 RELAYS = (2, 4)

@@ -171,6 +171,17 @@ PLANTS: Mapping[str, Plant] = {
         ("flood",),
         parts=("turns",),
     ),
+    "a probe always takes the oldest messages": Plant(
+        [
+            ("relay/process/worker.py", "self._searches.take()", "None"),
+            ("relay/claims/parking.py", "_Choice(1, 1, OTHERS_PROBED if", "_Choice(10) or (OTHERS_PROBED if"),
+            ("relay/claims/parking.py", "and result.probes > 1", "and False"),
+        ],
+        frozenset({"no progress"}),
+        ("hooks", "hooks_keys"),
+        ("look",),
+        parts=("refusals",),
+    ),
     "window forgets claims": Plant(
         [("sql/rate_limits.sql", "coalesce(sum(cardinality(c.ids)), 0)", "0 * count(*)")],
         frozenset({"window exceeded"}),

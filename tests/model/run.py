@@ -11,7 +11,7 @@ import traceback
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.model import evidence, replays, turns
+from tests.model import evidence, liveness, replays, turns
 from tests.model.check import Violation, check
 from tests.model.plan import Plan
 from tests.model.stage import Stage
@@ -67,6 +67,9 @@ def run(plan: Plan, stage: Stage, tree: Path | None = None) -> Result:
             try:
                 live(world)
                 drained = drain(world)
+                if drained and "refusals" in plan.parts:
+                    violations += [Violation(name, "the last trial", (how,)) for name, how in liveness.trial(world)]
+                    drained = drain(world)
                 if drained and "turns" in plan.parts:
                     turns.race(world)
                     drained = drain(world)

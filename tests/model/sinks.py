@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
 from tests.crash.brokers import Copy
+from tests.model.jobs import is_refused
 from tests.model.stage import Stage, Wires
+from tests.servers.webhooks import Request, run_receiver
 
 REDIS_HOST = "redis.model"
 SEEDED = "seeded"
@@ -29,10 +31,12 @@ PATIENT = 1_000_000
 class Destination(ABC):
     """One sink of a seed.
 
-    `exact`: second copies are a fault. `may_die`: what it is told to refuse becomes dead.
+    `exact`: second copies are a fault. `may_die`: what it is told to refuse becomes dead. `refuses`: it
+    answers certain messages as in an outage.
     """
 
     exact = False
+    refuses = False
     may_die = False
     at_least: ClassVar[Mapping[str, Any]] = {}
     """Keys that it has in every relay, whatever that relay has for the others."""
@@ -123,6 +127,7 @@ class LocalDestination(Destination):
     """Functions of `jobs.py`, which fail on demand."""
 
     may_die = True
+    refuses = True
 
     def __init__(self, name: str, keys: Mapping[str, Any], stage: Stage, wires: Wires) -> None:
         handlers = {"*": f"tests.model.jobs:{name}"}
@@ -133,6 +138,26 @@ class LocalDestination(Destination):
         if self._file.exists():
             # What was killed in the middle of a line did not do its work; lines are whole or absent.
             yield from map(copy_of, self._file.read_text().splitlines())
+
+
+class HttpDestination(Destination):
+    """One endpoint, so that its refusals open the circuit."""
+
+    refuses = True
+
+    def __init__(self, name: str, keys: Mapping[str, Any], stage: Stage, wires: Wires) -> None:
+        self._folder = wires.folder
+        self._receiver = wires.stack.enter_context(run_receiver())
+        super().__init__(name, {"type": "http", "url": self._receiver.url, **keys})
+        self._receiver.answer = self._answer
+
+    def _answer(self, request: Request) -> int:
+        if (self._folder / "down").exists():
+            return 503
+        return 401 if is_refused(self._folder, self.name, json.loads(request.body)[2:]) else 204
+
+    def held(self) -> Iterator[Copy]:
+        return (copy_of(request.body) for request in list(self._receiver.accepted))
 
 
 class SlotsDestination(Destination):
@@ -232,6 +257,8 @@ SINKS: Mapping[str, Make] = {
     "local_processes": _local("local_processes", concurrency=2, executor="process"),
     "local_skip": _local("local_skip", concurrency=3, shards=8, after_dead="skip"),
     "local_block": _local("local_block", concurrency=3, shards=5, after_dead="block"),
+    "hooks": _other("hooks", HttpDestination),
+    "hooks_keys": _other("hooks_keys", HttpDestination, shards=8),
     "slots": _other("slots", SlotsDestination),
     "slots_keys": _other("slots_keys", SlotsDestination, shards=8),
     "sentinel_keys": _other("sentinel_keys", SentinelDestination, shards=4),

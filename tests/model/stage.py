@@ -143,6 +143,8 @@ class Wires:
 
     def __init__(self, stack: ExitStack, folder: Path, ways: Sequence[str], urls: dict[str, str]) -> None:
         self.folder = folder
+        self.stack = stack
+        """Ends with the seed."""
         self._ways = ways
         self.urls = urls
         self.proxies = {name: [stack.enter_context(FaultProxy.before(url)) for _ in ways] for name, url in urls.items()}

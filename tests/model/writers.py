@@ -27,6 +27,8 @@ FATES = {"commit": 60, "roll back": 12, "late": 10, "late roll back": 4, "savepo
 """How often a transaction ends how."""
 LATE_S = (0.3, 4.0)
 WHATS: Sequence[list[Any]] = (["fail", 1], ["fail", 3], ["error", 1], ["exit", 1], ["reject"])
+REFUSED = 0.02
+"""Part of the messages that some brokers refuse, in a world with refusals."""
 DEDUPE_KEYS = 6
 DUPLICATES = 0.2
 """Part of the messages that have a dedupe_key, where there are any."""
@@ -142,9 +144,10 @@ class Writers:
             return
         job = "duplicates" in self._plan.parts and chance.random() < DUPLICATES
         # What waits for its time, or is dead, meets others that come.
-        payload = json.dumps(
-            [number, key or "", *(chance.choice(WHATS) if chance.random() < (0.2 if job else 0.05) else [])]
-        )
+        what = chance.choice(WHATS) if chance.random() < (0.2 if job else 0.05) else []
+        if "refusals" in self._plan.parts and chance.random() < REFUSED:
+            what = ["refused"]
+        payload = json.dumps([number, key or "", *what])
         delay = chance.uniform(0, 3) if chance.random() < (0.3 if job else 0.05) else None
         if job:
             dedupe_key = f"job-{chance.randrange(DEDUPE_KEYS)}"

@@ -33,7 +33,7 @@ KAFKA = _sinks("kafka")
 SQS = _sinks("sqs")
 POOLER = frozenset({"pooler"})
 WAITING = frozenset({"waiting"})
-ORDERED = frozenset(SINKS) - {"stream", "jobs", "local_threads", "local_processes", "slots", "sqs"}
+ORDERED = frozenset(SINKS) - {"stream", "jobs", "hooks", "local_threads", "local_processes", "slots", "sqs"}
 
 STEPS: Mapping[str, Step] = {
     "kill": Step(faults.kill),
@@ -46,7 +46,7 @@ STEPS: Mapping[str, Step] = {
     "disturb sqs": Step(faults.disturb_sqs, SQS),
     "hold requests": Step(faults.hold_requests, REDIS),
     "hold sqs": Step(faults.hold_sqs, SQS),
-    "fail jobs": Step(faults.fail_jobs, LOCAL),
+    "fail jobs": Step(faults.fail_jobs, LOCAL | _sinks("hooks")),
     "crash postgres": Step(servers.crash_postgres),
     "kill pooler": Step(servers.kill_pooler, POOLER),
     "freeze pooler": Step(servers.freeze_pooler, POOLER),
