@@ -163,8 +163,8 @@ select numbered.key_hash, numbered.id,
             then (select k.upto from relay.stuck_keys k
                    where k.sink = %(sink)s and k.key_hash = numbered.key_hash and k.key = numbered.key) end
   from (select found.*, row_number() over (partition by found.key_hash order by found.id) as nth
-          from unnest(%(shards)s::bigint[], %(watermarks)s::bigint[], %(cursors)s::bigint[], %(uptos)s::bigint[])
-               as slice (shard, watermark, after, upto)
+          from unnest(%(shards)s::bigint[], %(watermarks)s::bigint[], %(cursors)s::bigint[], %(uptos)s::bigint[],
+                      %(keys)s::text[]) as slice (shard, watermark, after, upto, keys)
          cross join lateral (
                (select relay.hash_of(o.key, null) as key_hash, o.id, o.key
                   from relay.outbox o
@@ -174,7 +174,7 @@ select numbered.key_hash, numbered.id,
                  limit %(most)s)
                 union all
                (select wanted.key_hash, indexed.id, indexed.key
-                  from unnest(%(keys)s::bigint[], %(key_shards)s::bigint[]) as wanted (key_hash, shard)
+                  from unnest(slice.keys::bigint[]) as wanted (key_hash)
                  cross join lateral (
                        select o.id, o.key
                          from relay.outbox o
@@ -183,8 +183,7 @@ select numbered.key_hash, numbered.id,
                           and o.id > slice.watermark and o.id <= (%(key_uptos)s::jsonb ->> wanted.key_hash::text)::bigint
                           and o.shard = slice.shard and o.due_at is null
                         order by o.id
-                        limit (%(counts)s::jsonb ->> wanted.key_hash::text)::bigint) indexed
-                 where wanted.shard = slice.shard)
+                        limit (%(counts)s::jsonb ->> wanted.key_hash::text)::bigint) indexed)
                 union all
                (select relay.hash_of(o.key, null), o.id, o.key
                   from relay.outbox o

@@ -95,12 +95,13 @@ class Overtaking:
     ) -> tuple[Chains, dict[int, int]]:
         """Return the first messages of the chosen keys, and `Row.send_limit` of those whose key is stuck."""
         counts, keys, shards = Counter[int](), dict[int, int](), dict[int, int]()
-        shard_of: dict[int, int] = {}
+        of_shard: defaultdict[int, set[int]] = defaultdict(set)
         for chosen in levels.values():
             for _, message_id, shard, key, _, _ in chosen:
                 if key is not None:
                     counts[key] += limit // len(chosen) + 1
-                    keys[key], shard_of[key] = max(keys.get(key, 0), message_id), shard
+                    keys[key] = max(keys.get(key, 0), message_id)
+                    of_shard[shard].add(key)
                     shards[shard] = max(shards.get(shard, 0), message_id)
         # If the sink was resharded since this worker started, a shard may have no cursor and no watermark.
         cursors, watermarks = dict(enumerate(self._turns.ordinary.cursors)), self._turns.view.watermarks.after
@@ -110,8 +111,7 @@ class Overtaking:
             "uptos": Ids(shards.values()),
             "cursors": Ids([cursors.get(shard, 0) for shard in shards]),
             "watermarks": Ids([watermarks[shard] if shard in cursors else 0 for shard in shards]),
-            "keys": Ids(keys),
-            "key_shards": Ids(shard_of.values()),
+            "keys": [str(of_shard[shard]) for shard in shards],  # A set of numbers reads as an array.
             "key_uptos": json.dumps(keys),
             "counts": json.dumps(counts),
             "most": limit + MOST_OF_A_SHARD,

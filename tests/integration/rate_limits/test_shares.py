@@ -6,6 +6,8 @@ from itertools import cycle
 
 import pytest
 
+from relay.process.shutdown import Shutdown
+from relay.process.worker import Worker
 from sinks import memory
 
 FAIR = {"fair_by": "{header.tenant}"}
@@ -25,7 +27,7 @@ class Fleet:
     """Relays that all reach for the same tokens at once."""
 
     def __init__(self, paced, relays, **keys):
-        self.sink = paced(type="memory", rate="1/h", burst=1000, **keys)
+        self.sink = paced(**{"type": "memory", "rate": "1/h", "burst": 1000, **keys})
         self.sink.engines = [self.sink.engine() for _ in range(relays)]
         self.sink.pacer.allowance(1)
 
@@ -100,6 +102,29 @@ def test_an_urgent_message_does_not_wait_for_the_backlog_of_another_urgent_key(f
     sink.write(1, "'urgent of A'", "'A'", "'urgent'")
     sink.write(1, "'urgent of B'", "'B'", "'urgent'")
     assert sink.send(20, [20]) == {"normal": 19, "urgent of B": 1}
+
+
+@LONG
+def test_the_shares_hold_when_three_relays_wait_for_a_real_rate(fleet):
+    sink = fleet(3, order="key", rate="120/s", burst=120, **FAIR)
+    sink.write(5000, "'large'", "'large ' || n % 500", "'urgent'")
+    sink.write(3000, "'tenant ' || n % 150", "n % 150", "'urgent'")
+    for priority in ("'high'", "'normal'", "'low'"):
+        sink.write(2000, priority, f"{priority} || n % 500", priority)
+
+    def work(engine):
+        worker = Worker(engine, Shutdown())
+        while len(memory.delivered("main")) < 1800:
+            worker.round()
+
+    with ThreadPoolExecutor(3) as threads:
+        list(threads.map(work, sink.sink.engines))
+    sink.check_order()
+    sent = Counter(message.kind for message in memory.delivered("main"))
+    total, lower = sent.total(), [sent.pop(priority) for priority in ("high", "normal", "low")]
+    print("sent:", total, "lower priorities:", lower, "tenants:", min(sent.values()), "to", max(sent.values()))
+    assert lower == pytest.approx([total / 10] * 3, rel=0.2)
+    assert list(sent.values()) == pytest.approx([0.7 * total / 151] * 151, rel=0.2)
 
 
 @pytest.mark.parametrize("order", ["key", "none"])
