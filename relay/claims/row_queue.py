@@ -60,11 +60,12 @@ class RowQueue(Queue):
         """
         skip: list[int] = []
         for _ in range(CHOICES):
-            if not (chosen := self._turns.choose(limit, skip)):
+            choice = self._turns.choose(limit, skip)
+            if not (choice and (chosen := choice.messages)):
                 break
             if rows := self._claim_rows(limit, token, 0, Ctids([one.ctid for one in chosen])):
                 ids = {row.id for row in rows}
-                return rows, self._turns.claimed([one for one in chosen if one.id in ids], limit)
+                return rows, self._turns.claimed(choice, [one for one in chosen if one.id in ids])
             skip += [one.id for one in chosen]
         return [], None
 

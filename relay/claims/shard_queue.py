@@ -45,24 +45,26 @@ class ShardQueue(Queue):
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         token, limit = token or uuid4(), min(limit, self._sizer.limit)
         self._watermarks.advance(self._database)
-        for tried in range(0 if self._sizer.apart else CHOICES):
-            if not (chosen := self._turns.choose(limit, held=self._turns.held if tried else ())):
+        held: set[int] = set()
+        for _ in range(0 if self._sizer.apart else CHOICES):
+            choice = self._turns.choose(limit, held=held)
+            held = choice.view.held if choice else set()
+            if not (choice and choice.messages):
                 break
-            if claim := self._claim(partial(self._overtaking.read, chosen=chosen, limit=limit), token):
+            if claim := self._claim(partial(self._overtaking.read, choice=choice), token):
                 return claim
         was_used = self._turns.is_used
-        claim = self._claim(partial(self._read_oldest, limit=limit), token, watch=self._turns.is_watching)
+        claim = self._claim(partial(self._read_oldest, limit=limit, held=held), token, watch=self._turns.is_watching)
         if self._turns.is_used != was_used:
             return self.claim(limit, token)
         if claim is None:
             self._found_nothing()
         return claim
 
-    def _read_oldest(self, conn: psycopg.Connection[Any], limit: int) -> ShardRead | None:
+    def _read_oldest(self, conn: psycopg.Connection[Any], limit: int, held: set[int]) -> ShardRead | None:
         reading = self._reader.read(conn, limit, apart=self._sizer.apart)
         self._turns.oldest(reading.rows if reading else [], limit, more=bool(reading and reading.more))
-        held, self._turns.held = self._turns.held, set()
-        # A shard that has become free since the choice is left to the next choice.
+        # A shard that was `held` during the choice, and has become free, is left to the next choice.
         return None if reading and held and any(row.shard in held for row in reading.rows) else reading
 
     def _claim(

@@ -19,6 +19,7 @@ from typing import Any
 import psycopg
 
 from relay.claims.ctid import Ids
+from relay.claims.priority.choice import Choice
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
 from relay.claims.priority.turns import Turns
 from relay.claims.shard_reader import ShardRead, ShardReader
@@ -46,25 +47,26 @@ class Overtaking:
         self._reader = reader
         self._watermarks = watermarks
 
-    def read(self, conn: psycopg.Connection[Any], chosen: Sequence[Candidate], limit: int) -> ShardRead | None:
-        """Lock the free shards of the `chosen` messages, and read up to `limit` of the first messages of their keys.
-        Return None if there are none.
+    def read(self, conn: psycopg.Connection[Any], choice: Choice) -> ShardRead | None:
+        """Lock the free shards of the chosen messages, and read the first messages of their keys. Return None if there
+        are none. Shards that another worker has locked are added to `choice.view.held`.
         """
-        chosen = chosen if self._turns.is_exact else list(self._affordable(chosen))
+        chosen = choice.messages if self._turns.is_exact(choice) else list(self._affordable(choice))
         shards = list(dict.fromkeys([one.shard for one in chosen]))
         locked, locked_us = self._reader.lock(conn, shards)
-        self._turns.held.update(set(shards).difference(locked))
-        chosen = [one for one in chosen if one.shard not in self._turns.held]
+        choice.view.held.update(set(shards).difference(locked))
+        chosen = [one for one in chosen if one.shard not in choice.view.held]
         # The lock has shown whether this is still the server whose ids the cursors know.
-        if not chosen or self._watermarks.snapshot.generation != self._turns.view.watermarks.generation:
+        if not chosen or self._watermarks.snapshot.generation != choice.view.watermarks.generation:
             return None
         levels: defaultdict[int, list[Candidate]] = defaultdict(list)
         for one in chosen:
             levels[one.level].append(one)
-        chains, send_limits = self._read_keys(conn, levels, limit)
-        self._note_behind(levels, chains)
+        chains, send_limits = self._read_keys(conn, choice, levels)
+        for level, of_level in levels.items():
+            _note_behind(choice.memory.behind[level], of_level, chains)
         places = {level: _places(of_level, chains) for level, of_level in levels.items()}
-        wanted = list(islice(self._turns.shares.merge(places), limit))
+        wanted = list(islice(choice.shares.merge(places), choice.limit))
         found = {row.id: row for row in self._reader.read_ids(conn, [one[1:3] for one in wanted])} if wanted else {}
         # Nothing may pass a message that has changed since `read_keys`, or that did not fit.
         sent = list(takewhile(lambda one: one.id in found, wanted))
@@ -76,13 +78,13 @@ class Overtaking:
             row if row.send_limit == (upto := send_limits.get(row.id)) else row._replace(send_limit=upto)
             for row in rows
         ]
-        return ShardRead(rows, locked_us, None, {}, self._turns.claimed(sent, limit))
+        return ShardRead(rows, locked_us, None, {}, self._turns.claimed(choice, sent))
 
-    def _affordable(self, chosen: Sequence[Candidate]) -> Iterator[Candidate]:
-        """Yield those of the `chosen` messages that leave shards for the other workers, and that `MOST_ROWS` allows."""
-        cursors, uptos = self._turns.ordinary.cursors, dict[int, int]()
+    def _affordable(self, choice: Choice) -> Iterator[Candidate]:
+        """Yield those of the chosen messages that leave shards for the other workers, and that `MOST_ROWS` allows."""
+        cursors, uptos = choice.memory.ordinary.cursors, dict[int, int]()
         ids, most_shards = 0, max(len(cursors) // self._settings.workers, 1)
-        for one in chosen:
+        for one in choice.messages:
             read = uptos.get(one.shard) or (cursors[one.shard] if one.shard < len(cursors) else 0)
             further = 0 if one[-2:] == (NORMAL, NO_GROUP) else max(one.id - read, 0)
             # On average, a shard has one in `len(cursors)` ids.
@@ -91,7 +93,7 @@ class Overtaking:
                 yield one
 
     def _read_keys(
-        self, conn: psycopg.Connection[Any], levels: Mapping[int, Sequence[Candidate]], limit: int
+        self, conn: psycopg.Connection[Any], choice: Choice, levels: Mapping[int, Sequence[Candidate]]
     ) -> tuple[Chains, dict[int, int]]:
         """Return the first messages of the chosen keys, and `Row.send_limit` of those whose key is stuck."""
         counts, keys, shards = Counter[int](), dict[int, int](), dict[int, int]()
@@ -99,12 +101,12 @@ class Overtaking:
         for chosen in levels.values():
             for _, message_id, shard, key, _, _ in chosen:
                 if key is not None:
-                    counts[key] += limit // len(chosen) + 1
+                    counts[key] += choice.limit // len(chosen) + 1
                     keys[key] = max(keys.get(key, 0), message_id)
                     of_shard[shard].add(key)
                     shards[shard] = max(shards.get(shard, 0), message_id)
         # If the sink was resharded since this worker started, a shard may have no cursor and no watermark.
-        cursors, watermarks = dict(enumerate(self._turns.ordinary.cursors)), self._turns.view.watermarks.after
+        cursors, watermarks = dict(enumerate(choice.memory.ordinary.cursors)), choice.view.watermarks.after
         params = {
             "sink": self._settings.name,
             "shards": Ids(shards),
@@ -114,7 +116,7 @@ class Overtaking:
             "keys": [str(of_shard[shard]) for shard in shards],  # A set of numbers reads as an array.
             "key_uptos": json.dumps(keys),
             "counts": json.dumps(counts),
-            "most": limit + MOST_OF_A_SHARD,
+            "most": choice.limit + MOST_OF_A_SHARD,
         }
         found = conn.execute(statement("turns/read_keys"), params, binary=True).fetchall() if keys else []
         chains: dict[int, deque[int]] = {key: deque() for key in keys}
@@ -122,15 +124,14 @@ class Overtaking:
             chains[key].append(message_id)
         return chains, {message_id: upto for _, message_id, upto in found if upto is not None}
 
-    def _note_behind(self, levels: Mapping[int, Sequence[Candidate]], chains: Chains) -> None:
-        """Tell `Turns` which keys have at least two messages before their first chosen one of a level."""
-        for level, chosen in levels.items():
-            behind = self._turns.behind[level]
-            for key, first in {one.key_hash: one.id for one in reversed(chosen) if one.key_hash is not None}.items():
-                if len(chains[key]) < 2 or chains[key][1] >= first:
-                    behind.discard(key)
-                elif len(behind) < MOST_BEHIND:
-                    behind.add(key)
+
+def _note_behind(behind: set[int], chosen: Sequence[Candidate], chains: Chains) -> None:
+    """Keep in `behind` the keys that have at least two messages before their first `chosen` one."""
+    for key, first in {one.key_hash: one.id for one in reversed(chosen) if one.key_hash is not None}.items():
+        if len(chains[key]) < 2 or chains[key][1] >= first:
+            behind.discard(key)
+        elif len(behind) < MOST_BEHIND:
+            behind.add(key)
 
 
 def _places(chosen: Sequence[Candidate], chains: Chains) -> Iterator[Candidate]:

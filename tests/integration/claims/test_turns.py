@@ -98,6 +98,14 @@ def test_each_lower_priority_gets_a_tenth(backlog, order, limit, count):
     assert sink.batches(count, limit) == {"urgent": 7 * tenth, "high": tenth, "normal": tenth, "low": tenth}
 
 
+def test_what_is_left_of_an_even_split_among_tenants_does_not_go_to_a_lower_priority(backlog):
+    sink = backlog(**FAIR)
+    sink.write("low", 200, "low")
+    sink.write("tenant", 2000, tenants=43)
+    sent = sink.batches(6, 100)
+    assert sent["low"] == pytest.approx(sent.total() / 10, abs=2)
+
+
 def test_groups_of_one_message_leave_a_lower_priority_a_tenth(backlog):
     sink = backlog(**FAIR)
     sink.write("low", 1000, "low")
