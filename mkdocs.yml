@@ -38,6 +38,8 @@ nav:
   - Writing messages:
       - SQL: writing/sql.md
       - Python: writing/python.md
+      - Celery: writing/celery.md
+      - FastAPI and Flask: writing/fastapi-and-flask.md
       - Rails and Sidekiq: writing/rails.md
       - Other languages: writing/other-languages.md
       - Scheduling and deduplication: writing/scheduling.md

@@ -9,6 +9,7 @@ NAMES = (
     "start",
     "drain",
     "insert",
+    "delay",
     "horizon",
     "meltdown",
     "latency",

@@ -39,7 +39,7 @@ begin
     grant insert (adoption, source, job) on relay.shadow_jobs to relay_writer;
     grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.accept_debezium, relay.read_properties,
                               relay.shadow_job, relay.cancel, relay.reschedule, relay.publish_with_priority,
-                              relay.enqueue_with_priority
+                              relay.enqueue_with_priority, relay.cancel_task
        to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
@@ -61,7 +61,8 @@ begin
        to relay_worker;
     grant execute on function relay.lagging_sequences to relay_worker;
     grant execute on function relay.like_of, relay.matches, relay.unclaimed, relay.withdraw, relay.set_run_at, relay.cancel,
-                              relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority
+                              relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,
+                              relay.cancel_task
        to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
   end if;

@@ -181,6 +181,46 @@ $_$;
 
 COMMENT ON FUNCTION relay.cancel(dedupe_key text, sink text) IS 'Delete the waiting messages with a dedupe_key, in the caller''s transaction. False: too late, or there are none.';
 
+CREATE FUNCTION relay.cancel_task(message_id uuid) RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $_$
+#variable_conflict use_column
+declare
+  -- A chord would wait for ever for a member that no worker has seen.
+  v_live cursor for
+    select o.ctid as place, o.prior_tokens is not null as in_doubt from relay.outbox o
+     where o.message_id = $1 and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
+       and not o.headers @> '{"celery": {"in_chord": true}}'
+       for update;
+  v_places tid[] := '{}';
+begin
+  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+    return null;
+  end if;
+  for v_row in v_live loop
+    if v_row.in_doubt or relay.unclaimed(array[v_row.place], true) = '{}' then
+      raise no_data_found;
+    end if;
+    v_places := v_places || v_row.place;
+  end loop;
+  if v_places = '{}' or (select count(*) < max(o.copies) from relay.outbox o where o.ctid = any(v_places)) then
+    raise no_data_found;
+  end if;
+  perform relay.withdraw(v_places);
+  delete from relay.outbox where ctid = any(v_places);
+  return true;
+exception
+  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
+  when no_data_found then
+    return false;
+end
+$_$;
+
+COMMENT ON FUNCTION relay.cancel_task(message_id uuid) IS 'Delete the waiting messages of a Celery task, in the caller''s transaction. False: too late, or there are none. Null: this isolation level cannot see new claims.';
+
 CREATE TABLE relay.outbox (
     id bigint NOT NULL,
     sink text NOT NULL,
@@ -1365,7 +1405,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 30$$;
+    AS $$select 31$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2733,6 +2773,8 @@ CREATE INDEX outbox_ready ON relay.outbox USING btree (sink, shard, id) WHERE (r
 CREATE INDEX outbox_returned ON relay.outbox USING btree (sink, shard, id) WHERE ((run_at IS NULL) AND (due_at IS NOT NULL));
 
 CREATE INDEX outbox_scheduled ON relay.outbox USING btree (run_at) WHERE (run_at < 'infinity'::timestamp with time zone);
+
+CREATE INDEX outbox_tasks ON relay.outbox USING btree (message_id) WHERE (headers ? 'celery'::text);
 
 CREATE INDEX outbox_turns ON relay.outbox USING btree (sink COLLATE "C", COALESCE(priority, 'normal'::text) COLLATE "C", COALESCE(fair_group, 0), id) WHERE ((run_at IS NULL) AND ((priority <> 'normal'::text) OR (fair_group IS NOT NULL)));
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, Final
 
 import celery
 from celery.backends.rpc import RPCBackend
 from celery.utils import uuid
+from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
 from relay.celery import transactions
-from relay.celery.producer import OutboxProducer, if_broker_answers
+from relay.celery.producer import OutboxProducer
 from relay.celery.rows import BROKERS, JSON, JSON_ONLY
 from relay.errors import ConfigError, InvalidMessage
 
@@ -26,6 +26,8 @@ class Celery(celery.Celery):
     Its settings are `outbox_database`, `outbox_sink` and `outbox_enabled`. A task or a call takes the option `outbox`:
     False, True, or a mapping with `key`, `dedupe_key`, `on_duplicate`, `max_wait`, `priority`, `sink`, `max_attempts`.
     """
+
+    control_cls = "relay.celery.control:Control"
 
     def send_task(
         self,
@@ -49,8 +51,8 @@ class Celery(celery.Celery):
             if continues:
                 # The task's first message, or a later duplicate, may hold the key.
                 fields = {field: value for field, value in fields.items() if field not in _DEDUPLICATION}
-            given = partial(_value, args or (), kwargs or {})
-            producer = OutboxProducer(self, {field: given(value) for field, value in fields.items()}, alone=continues)
+            fields = {field: _value(option, args or (), kwargs or {}) for field, option in fields.items()}
+            producer = OutboxProducer(self, producer, fields, alone=continues)
             _keep_from_connecting(self.backend)
         return super().send_task(name, args, kwargs, countdown, eta, task_id, producer, connection, *more, **options)
 
@@ -64,7 +66,8 @@ class Celery(celery.Celery):
         Raises:
             InvalidMessage: an option is unknown.
         """
-        enabled, options = self.conf.get("outbox_enabled", True), {"sink": self.conf.get("outbox_sink")}
+        enabled = strtobool(self.conf.get("outbox_enabled", True))
+        options = {"sink": self.conf.get("outbox_sink") or None}
         for choice in getattr(task, "outbox", None), given:
             if isinstance(choice, Mapping) and choice.keys() <= {*_OPTIONS}:
                 enabled = True
@@ -124,7 +127,9 @@ class Celery(celery.Celery):
         if producer is None:
             return False
         ours = self.producer_pool.connections.connection
-        return not ours.alt and producer.connection.as_uri() != ours.as_uri()
+        # kombu renames this host when it connects to RabbitMQ.
+        uris = {one.as_uri().replace("localhost", "127.0.0.1") for one in (ours, producer.connection)}
+        return not ours.alt and len(uris) > 1
 
     def _continues_running_task(self, task_id: str, options: Mapping[str, Any]) -> bool:
         """Return whether this call is the `retry` or `replace` of the task that this worker runs.
@@ -137,7 +142,7 @@ class Celery(celery.Celery):
         return bool(task_id == running.request.id or (options.get("replaced_task_nesting") or 0) > depth)
 
 
-def _value(args: Any, kwargs: Any, option: Any) -> Any:
+def _value(option: Any, args: Any, kwargs: Any) -> Any:
     return option(*args, **kwargs) if callable(option) else option
 
 
@@ -174,7 +179,7 @@ def _keep_from_connecting(backend: Any) -> None:
         if not isinstance(producer, OutboxProducer):
             return original(producer, task_id)
         if isinstance(backend, RPCBackend):
-            if_broker_answers(backend.app, lambda real: original(real, task_id))
+            producer.if_broker_answers(lambda real: original(real, task_id))
         return None
 
     backend.on_task_call = on_task_call

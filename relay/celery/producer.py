@@ -15,10 +15,17 @@ log: Final = logging.getLogger("relay.celery")
 
 
 class OutboxProducer:
-    """The producer of one task. `fields` are its outbox options; with `alone` it joins no transaction."""
+    """The producer of one task.
 
-    def __init__(self, app: Any, fields: Mapping[str, Any], *, alone: bool) -> None:
+    Args:
+        given: the caller's own producer, or None. A group holds one of the pool, which may have no second.
+        fields: the task's outbox options.
+        alone: True if the task joins no transaction.
+    """
+
+    def __init__(self, app: Any, given: Any, fields: Mapping[str, Any], *, alone: bool) -> None:
         self._app = app
+        self._given = given
         self._fields = fields
         self._alone = alone
         self._written = False
@@ -28,7 +35,7 @@ class OutboxProducer:
     def publish(self, body: Any, **options: Any) -> None:
         """Take the arguments of `kombu.Producer.publish`: first those of the task, then those of its event."""
         if self._written:
-            if_broker_answers(self._app, lambda real: real.publish(body, **{**options, "retry": False}))
+            self.if_broker_answers(lambda real: real.publish(body, **{**options, "retry": False}))
             return
         rows = rows_of(self._app, self.connection, body, options, self._fields)
         try:
@@ -38,20 +45,18 @@ class OutboxProducer:
             if self._fields.keys() - {"sink", "priority", "max_attempts"} and not self._alone:
                 raise
             log.warning("task %s goes straight to the broker: %s", rows[0].kind, error)
-            with self._app.producer_or_acquire() as real:
+            with self._app.producer_or_acquire(self._given) as real:
                 real.publish(body, **options)
         self._written = True
 
     def revive(self, connection: object) -> None:
         """Do nothing. Celery calls this before it publishes a callback again."""
 
-
-def if_broker_answers(app: Any, work: Callable[[Any], object]) -> None:
-    """Call `work` with one of kombu's producers, unless the broker refuses the first attempt to connect."""
-    connection = app.producer_pool.connections.connection
-    try:
-        with app.producer_or_acquire() as real:
-            real.connection.ensure_connection(max_retries=0)
-            work(real)
-    except (OperationalError, *connection.connection_errors, *connection.channel_errors) as error:
-        log.warning("a task's event or reply queue was skipped: the broker is unavailable (%s)", type(error).__name__)
+    def if_broker_answers(self, work: Callable[[Any], object]) -> None:
+        """Call `work` with one of kombu's producers, unless the first attempt to reach the broker fails."""
+        try:
+            with self._app.producer_or_acquire(self._given) as real:
+                real.connection.ensure_connection(max_retries=0)
+                work(real)
+        except (OperationalError, *self.connection.connection_errors, *self.connection.channel_errors) as error:
+            log.warning("skipped a task's event or reply queue: the broker is unavailable (%s)", type(error).__name__)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from bisect import bisect
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 from uuid import NAMESPACE_URL, UUID, uuid5
@@ -17,6 +17,9 @@ from kombu.transport.virtual.exchange import STANDARD_EXCHANGE_TYPES
 from kombu.utils.json import dumps
 
 from relay.errors import InvalidMessage
+from relay.statements import statement
+from relay.write import calls
+from relay.write.connections import Call, run_sync
 from relay.write.messages import Event, Row, row_of
 
 JSON: Final = "application/json"
@@ -83,6 +86,8 @@ def rows_of(app: Any, connection: Any, body: Any, options: Mapping[str, Any], fi
         queues = [*declared, *app.amqp.queues.values()] if exchange else []
         addresses = list(_redis_addresses(connection.transport_options, queues, exchange, routing_key, priority))
     shared: dict[str, Any] = {"client": 1, "headers": dumps(headers), "properties": dumps(properties)}
+    if body[2].get("chord"):
+        shared["in_chord"] = True
     if options.get("compression"):
         shared["compression"] = get_encoder(options["compression"])[1]
     if isinstance(wait := fields.get("max_wait"), int | float):  # A signature in a chain cannot carry a timedelta.
@@ -97,6 +102,16 @@ def rows_of(app: Any, connection: Any, body: Any, options: Mapping[str, Any], fi
         dedupe_key = f"{row.dedupe_key} {queue}" if rows and row.dedupe_key else row.dedupe_key
         rows.append(row._replace(message_id=str(message_id), has_own_id=True, dedupe_key=dedupe_key, **_content(text)))
     return rows
+
+
+def insert(conn: Any, rows: Sequence[Row], *, require_transaction: bool = True) -> None:
+    """Write the rows of tasks on a synchronous connection or session."""
+    match rows:
+        case [Row(body=None, dedupe_key=None, priority=None) as row]:
+            call = Call(statement("celery/insert_task"), row._asdict(), returns_rows=False)
+            run_sync(conn, [call], require_transaction=require_transaction)
+        case _:
+            calls.write(conn, rows, list, require_transaction=require_transaction)
 
 
 def _eta(headers: Mapping[str, Any]) -> datetime | None:

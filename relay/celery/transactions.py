@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 from collections.abc import Callable, Sequence
@@ -12,8 +13,8 @@ from inspect import iscoroutinefunction
 from typing import Any, Final, TypeVar
 
 from relay.celery import waiting
+from relay.celery.rows import insert
 from relay.errors import ConfigError, DatabaseUnavailable, UsageError
-from relay.write import calls
 from relay.write.connections import resolve
 from relay.write.messages import Row
 
@@ -82,7 +83,7 @@ def database_of(app: Any) -> Any:
         return database
     raise ConfigError(
         [
-            "outbox_database: expected a URL or an Engine of SQLAlchemy with a synchronous driver, or with Django an "
+            "outbox_database: expected a URL or a synchronous Engine of SQLAlchemy, or with Django an "
             "alias. Tasks outside a transaction are written there"
         ]
     )
@@ -106,7 +107,7 @@ def write(app: Any, rows: Sequence[Row], *, alone: bool) -> None:
     elif tasks := waiting.tasks_of(conn):
         tasks.add(rows, partial(_write_at_once, app))
     else:
-        calls.write(conn, rows, list, require_transaction=True)
+        insert(conn, rows)
 
 
 def in_transaction(app: Any) -> Any:
@@ -136,9 +137,12 @@ def at_once(app: Any, work: Callable[[Any], T]) -> T:
     try:
         if _is_alias(database):
             return _on_django(database, work)
-        if not isinstance(database, str) and not hasattr(database, "pool"):
+        if hasattr(database, "execute") and not hasattr(database, "pool"):
             return work(database)  # A test's connection, which the test rolls back.
-        with _engine(database).begin() as conn:
+        engine = _engine(database)
+        if engine.dialect.is_async:
+            return _in_thread(lambda: asyncio.run(_on_async_engine(engine, work)))
+        with engine.begin() as conn:
             return work(conn)
     except Exception as error:
         if not _is_outage(error):
@@ -148,7 +152,7 @@ def at_once(app: Any, work: Callable[[Any], T]) -> T:
 
 
 def _write_at_once(app: Any, rows: Sequence[Row]) -> None:
-    at_once(app, lambda conn: calls.write(conn, rows, list, require_transaction=False))
+    at_once(app, lambda conn: insert(conn, rows, require_transaction=False))
 
 
 def _on_django(alias: str, work: Callable[[Any], T]) -> T:
@@ -168,8 +172,18 @@ def _on_django(alias: str, work: Callable[[Any], T]) -> T:
             conn.close()
             return work(conn)
     # Django has one connection for each thread.
+    return _in_thread(lambda: _on_new_connection(alias, work))
+
+
+def _in_thread(work: Callable[[], T]) -> T:
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(_on_new_connection, alias, work).result()
+        return thread.submit(work).result()
+
+
+async def _on_async_engine(engine: Any, work: Callable[[Any], T]) -> T:
+    async with engine.begin() as conn:
+        result: T = await conn.run_sync(work)
+        return result
 
 
 def _on_new_connection(alias: str, work: Callable[[Any], T]) -> T:
@@ -183,9 +197,15 @@ def _on_new_connection(alias: str, work: Callable[[Any], T]) -> T:
 
 @cache
 def _engine(database: Any) -> Any:
-    from sqlalchemy import create_engine
+    """Return the engine for a URL, or the given one."""
+    from sqlalchemy import Engine, NullPool, create_engine, make_url
 
-    engine = create_engine(database, pool_pre_ping=True) if isinstance(database, str) else database
+    if not isinstance(database, Engine) and make_url(database).get_dialect().is_async:
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        # A connection belongs to one event loop, and each call has its own.
+        return create_async_engine(database, poolclass=NullPool)
+    engine = database if isinstance(database, Engine) else create_engine(database, pool_pre_ping=True)
     if hasattr(os, "register_at_fork"):
         # A prefork worker's children must not share their parent's sockets.
         os.register_at_fork(after_in_child=partial(engine.dispose, close=False))
@@ -203,7 +223,7 @@ def _is_alias(database: Any) -> bool:
 
 
 def _is_outage(error: Exception) -> bool:
-    return any(cls.__name__ in ("OperationalError", "InterfaceError") for cls in type(error).__mro__)
+    return any(cls.__name__ in ("OperationalError", "InterfaceError", "OSError") for cls in type(error).__mro__)
 
 
 def _library(conn: Any) -> str | None:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from relay.write import calls
+from relay.celery.rows import insert
 from relay.write.messages import Row
 
 log: Final = logging.getLogger("relay.celery")
@@ -82,6 +82,11 @@ class SessionTasks:
         self._changed = self._changed or bool(session.deleted) or any(map(session.is_modified, session.dirty))
         self._tasks += [(row, transaction, write_at_once) for row in rows]
 
+    def remove(self, message_id: str) -> bool:
+        """Drop a task; return False if it does not wait here."""
+        before, self._tasks = self._tasks, [task for task in self._tasks if task[0].message_id != message_id]
+        return len(before) > len(self._tasks)
+
     def _after_begin(self, session: Any, transaction: Any, connection: Any) -> None:
         from sqlalchemy import event
 
@@ -102,7 +107,7 @@ class SessionTasks:
         if savepoint is None or savepoint is earlier:
             session.flush()  # Its listeners may add tasks.
             if self._tasks:
-                calls.write(session, [row for row, _, _ in self._tasks], list, require_transaction=True)
+                insert(session, [row for row, _, _ in self._tasks])
                 self._tasks = []
 
     def _after_commit(self, session: Any) -> None:
@@ -119,7 +124,7 @@ class SessionTasks:
         tasks, changed = self._tasks, self._changed
         self._tasks, self._changed, self._ended = [], False, True
         if tasks and changed:
-            log.warning("%d tasks were dropped with their session's uncommitted changes", len(tasks))
+            log.warning("a session was closed with uncommitted changes, so its tasks are dropped: %d", len(tasks))
             return
         for row, _, write_at_once in tasks:
             write_at_once([row])
@@ -148,11 +153,16 @@ class ConnectionTasks:
     def add(self, rows: Sequence[Row], write_at_once: WriteAtOnce) -> None:
         self._rows += rows
 
+    def remove(self, message_id: str) -> bool:
+        """Drop a task; return False if it does not wait here."""
+        before, self._rows = self._rows, [row for row in self._rows if row.message_id != message_id]
+        return len(before) > len(self._rows)
+
     def _write(self, connection: Any, *_: object) -> None:
         rows, self._rows = self._rows, []
         try:
             if rows:
-                calls.write(connection, rows, list, require_transaction=True)
+                insert(connection, rows)
         except BaseException:
             # SQLAlchemy takes the transaction for ended now, and would not roll it back.
             connection.invalidate()

@@ -31,6 +31,8 @@ class _Level:
 def paths_under(root: str, paths: Iterable[str]) -> Suffixes:
     """Return the rest of each dotted mask path that applies inside `root` (`payload` or `headers`), for `masked`. Empty
     if nothing there is masked."""
+    # The headers of a Celery task quote its arguments in a text, where no path reaches.
+    paths = [*given, "headers.celery.headers"] if (given := list(paths)) else []
     # "card.**" also stands for "card" itself, which may be a string.
     return _step(frozenset(tuple(re.sub(r"(\.\*\*)+$", "", path).casefold().split(".")) for path in paths), root)
 

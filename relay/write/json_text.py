@@ -172,7 +172,8 @@ def _check_below(value: Any, keys: list[Any]) -> None:
             keys.pop()
     elif value is not None and not isinstance(value, int):
         known = "text, number, true, false, null, array, object"
-        raise InvalidMessage(f": expected what JSON knows ({known}), got {type(value).__name__}")
+        remedy = "convert it, or call relay.set_json_default(str) once"
+        raise InvalidMessage(f": expected what JSON knows ({known}), got {type(value).__name__}: {remedy}")
 
 
 def _lone_surrogate(text: str) -> str | None:

@@ -42,6 +42,8 @@ class ClientHeader(BaseModel):
     routing_key: str = ""
     """The routing key for `exchange`. Without an exchange, the sink's own template chooses the queue."""
     compression: str | None = None
+    in_chord: bool = False
+    """True for a member of a chord's header, which `relay.cancel_task` leaves to the workers."""
     prefix: str | None = None
     """Redis: the application's `global_keyprefix`."""
     list_suffix: str = Field(default="", pattern=r"^([^\r\n]{0,8}[0-9])?$")

@@ -30,7 +30,11 @@ PUBLIC_MAY_CALL = {
     "timestamp with time zone,text,interval)",
 }
 WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
-WRITERS_MAY_CALL = {"relay.cancel(text,text)", "relay.reschedule(text,timestamp with time zone,text)"}
+WRITERS_MAY_CALL = {
+    "relay.cancel(text,text)",
+    "relay.cancel_task(uuid)",
+    "relay.reschedule(text,timestamp with time zone,text)",
+}
 """These run as the owner."""
 CONSUMERS_MAY_CALL = {"relay.first_delivery(text,text)", "relay.first_delivery(text,text,interval)"}
 WRITERS_COLUMNS = {

@@ -17,6 +17,7 @@ def add(*args, **kwargs):
 def _disconnect(app):
     if isinstance(app.backend, RedisBackend):
         app.backend.result_consumer.stop()
+        app.backend.result_consumer._pubsub = None  # A result that is collected later would connect to unsubscribe.
         app.backend.client.connection_pool.disconnect()
 
 
@@ -30,7 +31,9 @@ def engine(relay_database_url):
 @pytest.fixture
 def new_app(engine):
     """Makes applications with the task `add`. By default their broker is in memory, and must stay empty."""
+    pools.reset()  # They are shared by all applications of a process.
     with ExitStack() as stack:
+        stack.callback(pools.set_limit, 10)
         stack.callback(pools.reset)
 
         def new(app_class=Celery, **settings):

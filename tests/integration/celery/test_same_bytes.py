@@ -125,6 +125,7 @@ def deliver(outbox, **sink):
     assert outbox.is_empty(), done.stderr
 
 
+@pytest.mark.one_case
 @SIZES
 @pytest.mark.parametrize(
     "transport",
@@ -158,7 +159,9 @@ def test_on_rabbitmq(send_all, outbox, rabbitmq, calls):
             for queue, deliveries in taken.items()
         }
 
-    settings = {"broker_url": rabbitmq.url(), "broker_transport_options": {"confirm_publish": True}}
+    # Groups pass a producer of the pool. kombu has renamed the host of those that have connected.
+    url = rabbitmq.url().replace("127.0.0.1", "localhost")
+    settings = {"broker_url": url, "broker_transport_options": {"confirm_publish": True}}
     send_all(celery.Celery, calls, name, **settings)
     theirs = take()
     assert all(theirs.values())

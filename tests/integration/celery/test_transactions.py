@@ -123,7 +123,10 @@ def test_sqlalchemy(add, engine, written, kind):
 
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
 @pytest.mark.parametrize("kind", ["session", "connection"])
-def test_asyncio(add, engine, written, kind, driver):
+def test_asyncio(new_app, engine, written, kind, driver):
+    url = engine.url.set(drivername=f"postgresql+{driver}")
+    add = new_app(outbox_database=url if driver == "asyncpg" else engine).add
+
     async def request(engine, number):
         async with AsyncSession(engine) if kind == "session" else engine.connect() as conn, bind(conn):
             with suppress(Undo):
@@ -142,7 +145,7 @@ def test_asyncio(add, engine, written, kind, driver):
         add.delay(number + 10)
 
     async def main():
-        asynchronous = create_async_engine(engine.url.set(drivername=f"postgresql+{driver}"), poolclass=sa.NullPool)
+        asynchronous = create_async_engine(url, poolclass=sa.NullPool)
         await asyncio.gather(*(request(asynchronous, number) for number in range(4)))
 
     asyncio.run(main())

@@ -73,7 +73,7 @@ def test_what_a_neighbour_would_refuse_is_refused_by_name(value: Any, fault: str
 
 
 def test_what_json_does_not_know_is_named_without_its_content() -> None:
-    with pytest.raises(InvalidMessage, match=r"args\[1\]\.price: expected what JSON knows .* got Decimal$") as caught:
+    with pytest.raises(InvalidMessage, match=r"args\[1\]\.price: .* got Decimal.*set_json_default") as caught:
         json_text([1, {"price": Decimal("123.45")}], "args")
     assert "123" not in str(caught.value)
     assert isinstance(caught.value, ValueError)
