@@ -7,9 +7,9 @@ import sys
 from django.apps import AppConfig
 from django.core.checks import Tags, register
 from django.db.backends.signals import connection_created
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
-from relay.django import checks, databases_in_tests
+from relay.django import checks, databases_in_tests, schema
 
 
 class RelayConfig(AppConfig):
@@ -21,6 +21,7 @@ class RelayConfig(AppConfig):
         register(checks.check_settings, "relay")
         register(checks.check_databases, "relay", Tags.database)
         register(checks.check_at_runserver, "relay")
+        pre_migrate.connect(schema.upgrade_early, sender=self)
         post_migrate.connect(databases_in_tests.prepare, sender=self)
         connection_created.connect(databases_in_tests.extend_flush)
         if "celery" in sys.modules:  # A worker has imported Celery before it sets Django up.

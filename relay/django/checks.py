@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 from django.apps import apps
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db.migrations.recorder import MigrationRecorder
-from django.utils.module_loading import autodiscover_modules
 
 from relay.database.migrations import missing, unfinished
 from relay.django import project
@@ -72,11 +73,8 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
     if not has_routes:
         yield "W003", "The database has no routes, so messages wait in the outbox.", "relay apply"
     elif kinds := [kind for (kind,) in run(statement("django/unrouted_kinds"), {"tasks": _routed_tasks(connection)})]:
-        yield (
-            "W003",
-            f"These kinds have no route, so their messages wait: {', '.join(map(repr, kinds))}.",
-            "relay apply",
-        )
+        names = ", ".join(map(repr, kinds))
+        yield "W003", f"Messages of these kinds wait until you add a route for them: {names}.", "relay apply"
     if project.config_file() and project.can_load_configuration():
         from relay.admin.apply_plan import difference
 
@@ -91,8 +89,11 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
 
 def _routed_tasks(connection: Any) -> list[str]:
     """Return the kinds of the tasks in the apps' modules `tasks` that need a route in this database."""
-    autodiscover_modules("tasks")
-    modules = filter(None, (sys.modules.get(f"{app.name}.tasks") for app in apps.get_app_configs()))
+    modules = []
+    for config in apps.get_app_configs():
+        # Most apps have no such module, and that of another may need a queue library which this project does not use.
+        with suppress(Exception):
+            modules.append(import_module(f"{config.name}.tasks"))
     kinds = [
         task.module_path
         for module in modules

@@ -1,1 +1,1 @@
-"""The app has no models. Django sends `post_migrate` only for apps that have this module."""
+"""The app has no models. Django sends `pre_migrate` and `post_migrate` only for apps that have this module."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Sequence
 from typing import Any, Final
 
-from django.db import OperationalError, transaction
+from django.db import OperationalError, connections, transaction
 
 from relay.database import concurrent
 from relay.database.migrations import missing, script
+from relay.django.project import has_outbox
 from relay.errors import ActionRequired
 from relay.statements import statement
 from relay.write.migrate import migrate
@@ -57,6 +59,16 @@ def upgrade(connection: Any) -> None:
             time.sleep(PAUSE_S)
     with connection.wrap_database_errors:
         concurrent.finish(connection.connection, _notice)
+
+
+def upgrade_early(using: str, plan: Sequence[tuple[Any, bool]], **_: Any) -> None:
+    """Receive `pre_migrate`. If the app's migrations are due with those of other apps, upgrade before them all.
+
+    A data migration may enqueue a task, and names no dependency on this app.
+    """
+    due = {migration.app_label for migration, backwards in plan if not backwards}
+    if due > {"relay"} and has_outbox(connections[using]):
+        upgrade(connections[using])
 
 
 def _notice(text: str) -> None:

@@ -88,11 +88,13 @@ def run_task(message: Message) -> None:
 
 
 def _is_django_task(message: Message) -> bool:
-    return MARKER in message.headers.get("celery", {}).get("headers", {})
+    headers = message.headers.get("celery", {}).get("headers")
+    return isinstance(headers, dict) and MARKER in headers
 
 
 def _is_celery_task(message: Message) -> bool:
-    return "protocol" in message.headers.get("celery", {})
+    """Return whether the message is a whole task, as `relay.celery` or an adoption of Celery's table writes it."""
+    return not {"client", "protocol"}.isdisjoint(message.headers.get("celery", {}))
 
 
 def _content(message: Message) -> Any:

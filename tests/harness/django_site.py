@@ -27,19 +27,21 @@ every_django = pytest.mark.parametrize(
 
 
 @cache
-def _with_django_6(folder):
+def _with_django_6(folder, tasks_db):
     installation = Installation(folder, find_python(DJANGO_6_PYTHON))
-    packages = ["django>=6", "django-tasks-db", "celery", "pytest-django", "pytest-xdist"]
+    packages = ["django>=6", tasks_db, "celery", "pytest-django", "pytest-xdist"]
     installation.install("--editable", f"{ROOT}[redis]", *packages)
     return installation.bin / "python"
 
 
 @pytest.fixture
 def python(request, tmp_path_factory):
-    """The interpreter of the tests or, for `@every_django`, also one with Django 6 and without the backport."""
-    if getattr(request, "param", None) == "6":
-        return _with_django_6(tmp_path_factory.getbasetemp() / "django-6")
-    return Path(sys.executable)
+    """The interpreter of the tests, or one with Django 6. Only django-tasks-db 0.12 brings the backport there."""
+    name = getattr(request, "param", "installed")
+    if name == "installed":
+        return Path(sys.executable)
+    tasks_db = {"6": "django-tasks-db>=0.13", "6-with-backport": "django-tasks-db==0.12.*"}[name]
+    return _with_django_6(tmp_path_factory.getbasetemp() / f"django-{name}", tasks_db)
 
 
 def database_settings(url):

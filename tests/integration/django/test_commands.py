@@ -1,6 +1,7 @@
 """`manage.py migrate`, `manage.py relay` and the system checks."""
 
 import json
+import os
 import re
 
 import psycopg
@@ -14,6 +15,22 @@ from tests.servers.postgres import new_database
 
 SINK = '[sinks.tasks]\ntype = "memory"\n'
 WRITE = "insert into relay.outbox (kind, payload) values ('order.paid', '1')"
+CELERY_TASKS = """
+from relay.celery import Celery
+
+app = Celery(broker="redis://127.0.0.1:1")
+for name, outbox in {"routed": True, "forgotten": True, "direct": False, "addressed": {"sink": "tasks"}}.items():
+    @app.task(name=name, outbox=outbox)
+    def nothing():
+        pass
+"""
+DATA_MIGRATION = """
+from django.db import migrations
+from shop.tasks import fail
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunPython(lambda *_: fail.enqueue())]
+"""
 
 
 @pytest.fixture
@@ -51,7 +68,7 @@ def install_older(site, version):
 
 
 @every_django
-def test_checks_lead_from_an_empty_database_to_a_running_relay(empty):
+def test_checks_name_what_a_new_project_lacks(empty):
     empty.configure(SINK + routes("shop.tasks.describe"))
     assert "manage.py migrate" in warnings(empty)["W002"]
     migrated = empty.manage("migrate")
@@ -64,9 +81,25 @@ def test_checks_lead_from_an_empty_database_to_a_running_relay(empty):
     found = warnings(empty)
     assert found.keys() == {"W003", "W004", "W006"}
     assert re.findall(r"'([\w.]+)'", found["W003"]) == ["order.paid", "shop.tasks.fail", "shop.tasks.wait"]
-    with empty.start(PROJECT / "manage.py", "relay", "run"):
-        empty.manage("relay", "apply", "--yes")
-        wait_until(lambda: warnings(empty) == {}, timeout=60)
+
+
+@pytest.mark.long
+def test_checks_pass_beside_a_running_relay(site):
+    site.configure(SINK + routes("*"))
+    site.manage("relay", "apply")
+    with site.start(PROJECT / "manage.py", "relay", "run"):
+        wait_until(lambda: warnings(site) == {}, timeout=60)
+
+
+@pytest.mark.long
+def test_check_names_the_celery_tasks_that_need_a_route(site):
+    (folder := site.folder / "billing").mkdir()
+    (folder / "tasks.py").write_text(CELERY_TASKS)
+    site.settings["INSTALLED_APPS"] = ["billing", "relay.django"]
+    site.variables["PYTHONPATH"] = os.pathsep.join(map(str, [PROJECT, site.folder]))
+    site.configure(SINK + routes("routed"))
+    site.manage("relay", "apply")
+    assert re.findall(r"'([\w.]+)'", warnings(site)["W003"]) == ["forgotten"]
 
 
 @every_django
@@ -91,6 +124,18 @@ def test_upgrade_stalls_no_writer(empty):
             report.commit()
             assert upgrade.process.wait(60) == 0, upgrade.tail()
     assert is_current(empty.url)
+
+
+@pytest.mark.long
+def test_data_migration_of_an_earlier_app_can_enqueue(empty):
+    (folder := empty.folder / "accounts" / "migrations").mkdir(parents=True)
+    (folder / "__init__.py").touch()
+    (folder / "0001_initial.py").write_text(DATA_MIGRATION)
+    empty.settings["INSTALLED_APPS"] = ["accounts", "relay.django"]
+    empty.variables["PYTHONPATH"] = os.pathsep.join(map(str, [PROJECT, empty.folder]))
+    assert re.search(r"Applying accounts.*Applying relay", empty.manage("migrate").stdout, re.DOTALL)
+    with psycopg.connect(empty.url) as conn:
+        assert conn.execute("select kind from relay.outbox").fetchall() == [("shop.tasks.fail",)]
 
 
 @pytest.mark.long
@@ -133,6 +178,7 @@ def test_role_that_only_writes_gets_no_warning(site):
     assert "relay_worker" in site.manage("relay", "sinks", code=1).stderr
 
 
+@pytest.mark.long
 def test_command_takes_the_database_from_alias_variable_or_settings(site, postgres):
     def exit_code_is(code, *arguments):
         """Only the database "other" lacks the schema."""
