@@ -39,6 +39,7 @@ nav:
       - SQL: writing/sql.md
       - Python: writing/python.md
       - Celery: writing/celery.md
+      - Django: writing/django.md
       - FastAPI and Flask: writing/fastapi-and-flask.md
       - Rails and Sidekiq: writing/rails.md
       - Other languages: writing/other-languages.md
@@ -101,6 +102,7 @@ nav:
           - Solid Queue: migrating/libraries/solid_queue.md
           - BullMQ: migrating/libraries/bullmq.md
           - Celery: migrating/libraries/celery.md
+          - django-tasks-db: migrating/libraries/django_tasks_db.md
           - Graphile Worker: migrating/libraries/graphile_worker.md
           - Oban: migrating/libraries/oban.md
           - pg-boss: migrating/libraries/pgboss.md

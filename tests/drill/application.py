@@ -67,6 +67,8 @@ class Application:
         """The same jobs under Sidekiq (those of Delayed Job), or under Celery on Redis."""
         if self.library == "celery":
             return self._start([*self.program, "celery", "work"], "celery", journal, DATABASE_URL=redis_url)
+        if self.library == "django_tasks_db":
+            return self._start([*self.program, self.library, "consume"], "celery", journal, REDIS_URL=redis_url)
         *chroot, _, script = self.program
         return self._start([*chroot, "sidekiq", "-c", "2", "-r", script], "sidekiq", journal, REDIS_URL=redis_url)
 

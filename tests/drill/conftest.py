@@ -80,7 +80,7 @@ def to_sidekiq(proxied_redis: Redis) -> Broker:
 def to_workers(proxied_redis: Redis, application: Application) -> Iterator[Broker]:
     """Real Celery or real Sidekiq: a job has arrived when it has run."""
     url, client, proxy = proxied_redis
-    sink = {"type": "celery" if application.library == "celery" else "sidekiq", "url": proxy.url(url)}
+    sink = {"type": "sidekiq" if application.library == "delayed_job" else "celery", "url": proxy.url(url)}
     with closing(Journal(math.inf)) as journal, application.consumer(url, journal):
         yield Broker(sink, proxy, lambda: [] if client.exists("celery", "queue:default") else list(journal.ended))
 

@@ -73,6 +73,12 @@ NATIVES = {
         """,
         prepare=FETCHED,
     ),
+    "django_tasks_db": Native(
+        "django_tasks_program",
+        "django_tasks_database_dbtaskresult",
+        """worker_ids = '["first", "second"]'""",
+        "update django_tasks_database_dbtaskresult j set status = 'READY' where status = 'RUNNING'",
+    ),
     "graphile_worker": Native(
         "node.js",
         "graphile_worker._private_jobs",

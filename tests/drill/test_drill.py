@@ -31,6 +31,7 @@ PAIRS = [
     ("pgqueuer", "stream"),
     ("delayed_job", "workers"),
     ("celery", "workers"),
+    ("django_tasks_db", "workers"),
     ("procrastinate", "kafka"),
     ("graphile_worker", "sqs"),
     ("pgboss", "sqs"),

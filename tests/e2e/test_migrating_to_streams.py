@@ -87,7 +87,7 @@ def follow(page: str, outbox: Outbox, folder: Path, redis_url: str) -> None:
             assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize("name", [*TABLES, "celery", "table"])
+@pytest.mark.parametrize("name", [*TABLES, "celery", "django_tasks_db", "table"])
 def test_page_has_a_way_back_and_the_privileges_of_its_library(name: str) -> None:
     text = (PAGES / f"{name}.md").read_text()
     commands = re.findall(r"^\$ relay (.*)$", text, re.MULTILINE)

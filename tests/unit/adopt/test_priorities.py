@@ -26,6 +26,7 @@ def levels(name, numbers, **options):
         ("good_job", 10, 0, -10, {"smaller_number_is_higher_priority": False}),
         ("que", 0, 100, 101, {}),
         ("pgboss", 1, 0, -1, {}),
+        ("django_tasks_db", 1, 0, -1, {}),
         ("pgqueuer", 1, 0, -1, {}),
         ("procrastinate", 1, 0, -1, {}),
         ("table", -1, 0, 1, {**TABLE, "order": ["rank", "id"]}),

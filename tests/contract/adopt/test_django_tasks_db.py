@@ -1,0 +1,128 @@
+"""django-tasks-db: its own migrations, backend, models and clean-up, in a process of their own."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+
+from relay.adopt.cutover.rollback import restore
+from relay.adopt.libraries.django_tasks_db import DjangoTasksDb
+from relay.adopt.table_checks import problems
+from relay.adopt.transfer import MoveMode, move
+from tests.contract.adopt.stand_in import Described, places
+from tests.harness.django_site import Site
+from tests.servers.base import wait_until
+from tests.servers.postgres import DEFAULT_VERSION, new_database
+
+TABLE = "django_tasks_database_dbtaskresult"
+SETTINGS = {
+    "INSTALLED_APPS": ["django_tasks_db", "shop"],
+    "TASKS": {"default": {"BACKEND": "django_tasks_db.DatabaseBackend", "QUEUES": []}},
+}
+
+
+def name_of(url):
+    return url.rpartition("/")[2]
+
+
+@pytest.fixture(scope="module")
+def library_process(postgres_server, relay_template, tmp_path_factory):
+    """A function that calls `shop/native.py` on a database, and the URL of a template with the library's table."""
+    server, lock = postgres_server(DEFAULT_VERSION), threading.Lock()
+    env = {**os.environ, **Site(server, tmp_path_factory.mktemp("site"), settings=SETTINGS).environment()}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with (
+        new_database(server, relay_template(server)) as template,
+        subprocess.Popen([sys.executable, "-m", "shop.native"], env=env, **pipes) as process,
+    ):
+
+        def call(*request):
+            with lock:
+                print(json.dumps(request), file=process.stdin, flush=True)
+                return json.loads(process.stdout.readline())
+
+        call(name_of(template), "migrate")
+        yield call, template
+
+
+class Tasks(Described):
+    __test__ = False
+    library = DjangoTasksDb
+    kinds = ("shop.tasks.wait", "shop.tasks.fail")
+    volatile = frozenset({"id", "enqueued_at", "started_at", "finished_at", "worker_ids"})
+
+    @pytest.fixture
+    def url(self, library_process, postgres_server):
+        self.call, template = library_process
+        with new_database(postgres_server(DEFAULT_VERSION), name_of(template)) as url:
+            yield url
+
+    def create(self, url):
+        """The template has the table."""
+
+    def add(self, conn, count=1, *, kind=None, queue=None, attempts=0, due_in=None):
+        return self.call(conn.info.dbname, "add", count, kind or self.kinds[0], queue, attempts, due_in)
+
+    def poison(self, conn):
+        (task_id,) = self.add(conn)
+        conn.execute(f"update {TABLE} set args_kwargs = '[]' where id = %s", [task_id])
+        return task_id
+
+    def claim(self, conn):
+        return self.call(conn.info.dbname, "claim")
+
+    def complete(self, conn, native_id):
+        self.call(conn.info.dbname, "complete", native_id)
+
+    def rows(self, conn, native_id):
+        with conn.cursor(row_factory=dict_row) as cursor:
+            return cursor.execute(f"select * from {TABLE} where id = %s", [native_id]).fetchall()
+
+
+def test_library_is_known_and_its_tasks_move_and_come_back(library_process, postgres_server):
+    tasks = Tasks()
+    tasks.call, template = library_process
+    with new_database(postgres_server(DEFAULT_VERSION), name_of(template)) as url:
+        tasks.check_briefly(url)
+
+
+@pytest.mark.long
+class TestDjangoTasksDb(Tasks):
+    __test__ = True
+
+    def test_tasks_move_in_the_order_of_its_worker(self, url, conn):
+        ids = [*self.add(conn, 3), *self.add(conn, due_in=-60)]
+        conn.execute(f"update {TABLE} set priority = 5 where id = %s", [ids[2]])
+        # Without USE_TZ, "now" is midnight in the project's time zone.
+        conn.execute(f"update {TABLE} set run_after = '9999-01-01 00:00-12' where id = %s", [ids[0]])
+        with self.mover(url) as mover:
+            self.move_all(mover)
+        assert self.ids(conn) == [ids[2], ids[3], ids[1], ids[0]]
+        assert {one.due_in for one in self.moved(conn)} == {None}
+
+    def test_table_of_an_earlier_version_is_refused(self, conn):
+        conn.execute(f"alter table {TABLE} alter status type varchar(9)")
+        problem, _ = problems(conn, self.adoption().at)
+        assert f"{TABLE}.status" in problem
+
+    def test_rollback_beside_its_clean_up(self, url, conn):
+        """The command runs in the library's process, so this waits for any session that the relay blocks."""
+        ids, adoption = self.add(conn), self.adoption()
+        blocked = "select from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+        with ThreadPoolExecutor(1) as pool, psycopg.connect(url) as relay:
+            assert problems(relay, adoption.at) == []
+            assert move(relay, adoption, 10, (), MoveMode(may_return=True)).moved == 1
+            relay.commit()
+            assert restore(relay, adoption.at, places(conn)) == 1
+            pruned = pool.submit(self.call, conn.info.dbname, "prune")
+            wait_until(lambda: conn.execute(blocked).fetchall())
+        pruned.result()
+        assert [self.claim(conn)] == ids

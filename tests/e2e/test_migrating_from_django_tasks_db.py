@@ -1,0 +1,30 @@
+"""The page of django-tasks-db, followed as it stands: tasks from its table run in a real Celery worker."""
+
+import pytest
+
+from tests.contract.adopt.test_django_tasks_db import SETTINGS, TABLE
+from tests.e2e import test_migrating_to_streams as pages
+from tests.harness.django_site import python, site  # noqa: F401
+from tests.integration.django.test_tasks import ENQUEUE, expected_notes, in_order
+from tests.servers.base import wait_until
+
+role = pages.role
+pytestmark = pytest.mark.long
+
+
+@pytest.mark.parametrize("python", ["installed", "6", "6-with-backport"], indirect=True)
+def test_tasks_run_unchanged(site, outbox, role, redis_url, tmp_path):  # noqa: F811
+    site.settings = {**SETTINGS, "INSTALLED_APPS": [*SETTINGS["INSTALLED_APPS"], "relay.django"]}
+    site.manage("migrate")
+    task_id = site.run("-c", ENQUEUE).stdout.strip()
+    pages.follow("django_tasks_db", outbox, tmp_path, redis_url)
+    with (
+        site.celery_worker(redis_url, "--concurrency=1", "--queues=celery,mail"),
+        outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")),
+    ):
+        wait_until(lambda: len(site.notes()) == 4, timeout=90)
+        outbox.wait_until_empty()
+        verified = outbox.run_relay("verify", "jobs")
+    assert in_order(site.notes()) == expected_notes(task_id)
+    assert verified.returncode == 0, verified.stdout + verified.stderr
+    assert outbox.sql(f"select args_kwargs ->> 'args' from {TABLE} where status <> 'SUCCESSFUL'") == [('["later"]',)]
