@@ -29,6 +29,11 @@ described in one admin request, which auto-creates none: a thousand missing topi
 """
 MAX_CACHED: Final = 10_000
 _PRODUCERS_ONLY: Final = frozenset({"transactional.id", "transaction.timeout.ms", "enable.idempotence"})
+REPLICAS: Final = 3
+_OTHER_REPLICAS: Final = frozenset(
+    {"INVALID_REPLICATION_FACTOR", "POLICY_VIOLATION", "INVALID_CONFIG", "INVALID_REQUEST"}
+)
+"""The errors after which a topic may still be created with the cluster's default replication factor."""
 _NO_ANSWER: Final = frozenset({"_TIMED_OUT", "_TRANSPORT", "_ALL_BROKERS_DOWN", "_DESTROY"})
 _NO_LEADER: Final = frozenset({"NOT_LEADER_FOR_PARTITION", "LEADER_NOT_AVAILABLE", "UNKNOWN_TOPIC_OR_PART"})
 _LEADER_CHANGING: Final = _NO_LEADER | {"UNKNOWN_LEADER_EPOCH", "FENCED_LEADER_EPOCH"}
@@ -92,16 +97,23 @@ class Admin:
         return found
 
     def create(self, name: str, partitions: int, options: Mapping[str, str], deadline: Deadline) -> None:
-        """Create a topic with the settings `options` and the cluster's default replication factor. If it exists, do
-        nothing. Raises `SinkUnavailable` on failure.
+        """Create a topic with the settings `options`. If it exists, do nothing. Raises `SinkUnavailable` on failure.
+
+        It gets `REPLICAS` replicas, because Kafka's default is one, even in a cluster. If Kafka refuses that, as with
+        fewer brokers or by a policy, it gets the cluster's default.
         """
-        topic = NewTopic(name, num_partitions=partitions, replication_factor=-1, config=dict(options))
-        try:
-            await_result(self._admin().create_topics([topic])[name], deadline)
-        except KafkaException as error:
-            if error_of(error).name() != "TOPIC_ALREADY_EXISTS":
-                reason = f"topic {name} is missing and cannot be created: {describe(error_of(error))}"
-                raise SinkUnavailable(reason, unknown=False) from error
+        for replicas in (REPLICAS, -1):
+            topic = NewTopic(name, num_partitions=partitions, replication_factor=replicas, config=dict(options))
+            try:
+                await_result(self._admin().create_topics([topic])[name], deadline)
+                return
+            except KafkaException as error:
+                code = error_of(error).name()
+                if code == "TOPIC_ALREADY_EXISTS":
+                    return
+                if replicas == -1 or code not in _OTHER_REPLICAS:
+                    reason = f"topic {name} is missing and cannot be created: {describe(error_of(error))}"
+                    raise SinkUnavailable(reason, unknown=False) from error
 
     def options(self, name: str, seconds: float = 2.0) -> dict[str, str] | None:
         """Return a topic's settings by name; None if they cannot be read within `seconds`, or DescribeConfigs is
