@@ -185,6 +185,7 @@ class NatsConnection(Connection[Publication]):
             try:
                 answer = await self._ask(first.destination, first.body, first.barrier_headers(), transfer.answers_end)
             except Refused:
+                transfer.suspects_server = True
                 return False
             if errors.code_of(answer) == errors.WRONG_LAST_ID:
                 continue
@@ -259,6 +260,8 @@ class NatsConnection(Connection[Publication]):
         if answer is None:
             transfer.answered(one, Defer(errors.DENIED, one.destination))
         elif found := errors.read_acknowledgement(answer, one.destination):
+            if isinstance(found[0], Defer) and found[0].reason == errors.NO_STREAM:
+                transfer.suspects_server = True
             if found[0] is errors.IN_PROCESS:
                 del transfer.in_flight[one.position]
                 self._in_process.setdefault(str(errors.read_json(answer).get("stream")), []).append(one)

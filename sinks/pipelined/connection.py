@@ -55,6 +55,8 @@ class Transfer:
         self.outcomes = BatchOutcomes(batch.messages, ordered=ordered)
         self.in_flight: dict[int, Encoded] = {}
         """The messages that were published and are not answered, by position."""
+        self.suspects_server = False
+        """True if a message failed as it would on a server that is cut off from its cluster."""
         self._batch = batch
         self._begun = False
 
@@ -88,6 +90,7 @@ class Transfer:
 
     def defer_unanswered(self, reason: str) -> None:
         """Make the destinations of the messages in flight unavailable."""
+        self.suspects_server = True
         for message in self.give_up():
             self.outcomes[message.position] = Defer(reason, message.destination)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import time
 from abc import abstractmethod
+from collections import deque
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
@@ -48,6 +49,10 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             raise BadClient(dict.fromkeys(config.client, "no client options: this type has its own keys instead"))
         config.options.tls_context()
         self._link: tuple[LoopThread, ConnectionT] | None = None
+        self._connected_at = 0.0
+        addresses = config.options.location.addresses
+        self._addresses = deque(random.sample(addresses, len(addresses)))
+        """The servers in the order in which they are tried. The one that was tried last is at the end."""
 
     @abstractmethod
     def new_connection(self, address: Address) -> ConnectionT:
@@ -87,6 +92,8 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             if not any(isinstance(outcome, Delivered | Reject) for outcome in outcomes):
                 raise SinkUnavailable(error.reason, unknown=bool(in_doubt)) from None
             return outcomes.complete(Defer(error.reason))
+        if transfer.suspects_server:
+            self._leave_server()
         return outcomes.complete(NO_TIME)
 
     def call(self, work: Callable[[ConnectionT], Coroutine[Any, Any, T]], end: float | None = None) -> T:
@@ -114,14 +121,23 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         if link is not None:
             link[0].close(link[1].close)
 
+    def _leave_server(self) -> None:
+        """Close the connection, so that the next one goes to another server. One that is cut off from its cluster still
+        answers pings, for as long as the partition lasts.
+
+        A young connection is kept, or a missing stream would cost a connection for each batch.
+        """
+        if len(self._addresses) > 1 and time.monotonic() - self._connected_at >= self.config.send_timeout / 2:
+            self.close()
+
     def _connected(self) -> tuple[LoopThread, ConnectionT]:
         if self._link is not None and self._link[1].failure is None:
             return self._link
         self.close()
-        addresses = self.config.options.location.addresses
-        seconds = self.config.send_timeout / 2 / len(addresses)
+        seconds = self.config.send_timeout / 2 / len(self._addresses)
         reasons = []
-        for address in random.sample(addresses, len(addresses)):
+        for address in list(self._addresses):
+            self._addresses.rotate(-1)
             try:
                 connection = self.new_connection(address)
             except ValueError as error:  # A file of credentials has changed since the constructor checked it.
@@ -129,7 +145,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
             loop = LoopThread(f"connection {self.config.name}")
             try:
                 loop.run(connection.open(), seconds)
-                self._link = loop, connection
+                self._link, self._connected_at = (loop, connection), time.monotonic()
                 return self._link
             except TimeoutError:
                 reasons.append(f"{address}: no answer within {seconds:.2g} s")

@@ -381,6 +381,15 @@ def test_a_relay_takes_a_new_password_without_a_restart(running, write, tmp_path
         assert len(server.read(stream)) == 2
 
 
+def test_the_next_server_is_tried_when_one_has_no_way_to_the_stream(nats, sink, stream):
+    with run_nats() as alone:
+        url = f"{nats.url()},{LOCALHOST}:{alone.port}"
+        one = partial(sink, url=url, send_timeout=2)
+        messages = [message(1)]
+        stranded = next(each for each in (one() for _ in range(50)) if each.send(batch(messages)) != [DELIVERED])
+        wait_until(lambda: stranded.send(batch(messages)) == [DELIVERED], interval=0.1)
+
+
 @pytest.fixture(scope="module", params=["2.10", pytest.param("newest", marks=pytest.mark.long)])
 def cluster(request):
     with run_nats_cluster(request.param) as nodes:
