@@ -8,7 +8,7 @@ import signal
 import tempfile
 import warnings
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import uuid4
@@ -46,6 +46,32 @@ class Delivery(NamedTuple):
     body: bytes
 
 
+def environment(prefix: Path, folder: Path) -> dict[str, str]:
+    """Return the variables of a node that is installed at `prefix`, and has all its files in `folder`."""
+    return {
+        "PATH": f"{prefix}/bin:{os.environ['PATH']}",
+        "HOME": str(folder),
+        "LC_ALL": "C.UTF-8",
+        "ERL_CRASH_DUMP_SECONDS": "0",
+        "ERL_FLAGS": CHEAP,
+        "RABBITMQ_CONFIG_FILE": str(folder / "rabbitmq.conf"),
+        "RABBITMQ_ENABLED_PLUGINS_FILE": str(folder / "enabled_plugins"),
+        "RABBITMQ_MNESIA_BASE": str(folder / "data"),
+        "RABBITMQ_LOG_BASE": str(folder),
+        "RABBITMQ_LOGS": "-",
+        "RABBITMQ_SCHEDULER_BIND_TYPE": "u",
+    }
+
+
+@contextmanager
+def channel_at(url: str) -> Iterator[BlockingChannel]:
+    # Its successor cannot simply read a queue, and the sink uses neither.
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        connection = pika.BlockingConnection(pika.URLParameters(url))
+    with connection:
+        yield connection.channel()
+
+
 class RabbitMq:
     """A node that can be killed and started again with what it has stored. Its TLS port asks for a certificate."""
 
@@ -69,22 +95,11 @@ load_definitions = {folder}/definitions.json
 max_message_size = {MAX_MESSAGE_SIZE}
 {settings}
 """)
-        self._env = {
-            "PATH": f"{self._prefix}/bin:{os.environ['PATH']}",
-            "HOME": str(folder),
-            "LC_ALL": "C.UTF-8",
+        self._env = environment(self._prefix, folder) | {
             "ERL_EPMD_ADDRESS": LOCALHOST,
             "ERL_EPMD_PORT": str(mapper_port),
-            "ERL_CRASH_DUMP_SECONDS": "0",
-            "ERL_FLAGS": CHEAP,
             "RABBITMQ_NODENAME": "rabbit@localhost",
             "RABBITMQ_DIST_PORT": str(free_port()),
-            "RABBITMQ_CONFIG_FILE": str(folder / "rabbitmq.conf"),
-            "RABBITMQ_ENABLED_PLUGINS_FILE": str(folder / "enabled_plugins"),
-            "RABBITMQ_MNESIA_BASE": str(folder / "data"),
-            "RABBITMQ_LOG_BASE": str(folder),
-            "RABBITMQ_LOGS": "-",
-            "RABBITMQ_SCHEDULER_BIND_TYPE": "u",
         }
         # Erlang would otherwise start one as a daemon.
         stack.enter_context(
@@ -109,13 +124,8 @@ max_message_size = {MAX_MESSAGE_SIZE}
         """Run `rabbitmqctl`, which takes about a second."""
         run_quietly(self._prefix / "lib/rabbitmq/sbin/rabbitmqctl", *arguments, **self._env)
 
-    @contextmanager
-    def channel(self) -> Iterator[BlockingChannel]:
-        # Its successor cannot simply read a queue, and the sink uses neither.
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-            connection = pika.BlockingConnection(pika.URLParameters(self.url()))
-        with connection:
-            yield connection.channel()
+    def channel(self) -> AbstractContextManager[BlockingChannel]:
+        return channel_at(self.url())
 
     def new_queue(self, name: str | None = None, kind: str = "classic", **arguments: Any) -> str:
         """Declare a durable queue. `max_length=1` gives it the argument `x-max-length`."""
