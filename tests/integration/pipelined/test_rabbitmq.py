@@ -11,6 +11,7 @@ import psycopg
 import pytest
 from cloudevents.core.bindings.rabbitmq import RabbitMQMessage, from_rabbitmq_event
 
+from relay.claims.circuit import PROBE_MESSAGES
 from sinks.base import DELIVERED, Defer, Reject, SinkUnavailable, read_headers
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
@@ -23,6 +24,13 @@ from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.celery_worker import celery_worker_on_rabbitmq
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.rabbitmq import IN_URL, MAX_MESSAGE_SIZE, PASSWORD, run_rabbitmq
+
+COUNT_CLAIMS = """
+create table claims_made ();
+create function count_claim() returns trigger language plpgsql
+    as 'begin insert into public.claims_made default values; return null; end';
+create trigger count_claim after insert on relay.claims for each row execute function count_claim()
+"""
 
 
 @pytest.fixture
@@ -123,6 +131,28 @@ def test_a_message_that_would_fit_does_not_overtake_one_that_a_full_queue_refuse
     messages = [message(number, kind=kind, key="a") for number, kind in enumerate([small, small, large])]
     assert sink(ordered=True).send(batch(messages)) == [DELIVERED, Defer(errors.NACKED, small), AFTER_FAILURE]
     assert rabbitmq.take(large) == []
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("routing_key", ["orders", "{kind}"])
+def test_a_full_queue_costs_its_neighbours_few_copies(rabbitmq, running, write, relay_database_url, routing_key):
+    """Every message that the full queue refuses leaves a copy in the healthy one."""
+    exchange = uuid4().hex
+    full, healthy = rabbitmq.new_queue(max_length=10, overflow="reject-publish"), rabbitmq.new_queue()
+    for queue in (full, healthy):
+        rabbitmq.bind(queue, exchange, "orders")
+    with psycopg.connect(relay_database_url, autocommit=True) as conn, rabbitmq.channel() as channel:
+        conn.execute(COUNT_CLAIMS)
+        with running(type="rabbitmq", url=rabbitmq.url(), exchange=exchange, routing_key=routing_key):
+            write(*["orders"] * 300)
+            # A slow consumer makes room for one message at a time, so that each probe is partly accepted.
+            for _ in range(12):
+                wait_until(lambda: channel.queue_declare(full, passive=True).method.message_count == 10, timeout=90)
+                channel.basic_get(full, auto_ack=True)
+        (probes,) = conn.execute("select count(*) - 1 from claims_made").fetchone()
+    copies = numbers(rabbitmq.take(healthy))
+    assert set(copies) == set(range(1, 301))
+    assert len(copies) - 300 <= PROBE_MESSAGES + 4 * probes
 
 
 def test_a_full_quorum_queue_loses_nothing(rabbitmq, sink):
