@@ -207,7 +207,7 @@ def test_messages_between_refused_ones_are_found(relay, order, way):
     one.deliver(good, within_s=900)
 
 
-@pytest.mark.one_case
+@pytest.mark.long
 @ORDERS
 @pytest.mark.parametrize("way", ["sink, stops", "destination"])
 def test_refused_messages_among_good_ones_cost_no_pauses(relay, order, way):

@@ -114,6 +114,18 @@ def test_webhooks_that_are_refused_stop_no_others(relay_database_url, tmp_path, 
 
 
 @pytest.mark.long
+def test_an_outage_of_one_key_is_not_logged_as_over(relay_database_url, tmp_path, receiver):
+    receiver.answer = lambda request: 502
+    with (
+        running(relay_database_url, tmp_path, url=receiver.url, order="key") as (_, log),
+        psycopg.connect(relay_database_url, autocommit=True) as conn,
+    ):
+        conn.execute("insert into relay.outbox (kind, key, payload) select 'a', 'k', '{}' from generate_series(1, 3)")
+        wait_until(lambda: len(receiver.requests) >= 8, timeout=60)
+    assert [sum(code in line for line in log) for code in ("sink_unavailable", "sink_recovered")] == [1, 0]
+
+
+@pytest.mark.long
 def test_an_urgent_webhook_passes_the_backlog_of_a_slow_receiver(relay_database_url, tmp_path, receiver):
     receiver.answer = lambda request: receiver.ended.wait(1) or 204
     with (
