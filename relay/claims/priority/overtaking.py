@@ -85,10 +85,12 @@ class Overtaking:
         cursors, uptos = choice.memory.ordinary.cursors, dict[int, int]()
         ids, most_shards = 0, max(len(cursors) // self._settings.workers, 1)
         for one in choice.messages:
-            read = uptos.get(one.shard) or (cursors[one.shard] if one.shard < len(cursors) else 0)
+            cursor = cursors[one.shard] if one.shard < len(cursors) else 0
+            read = uptos.get(one.shard, cursor)
             further = 0 if one[-2:] == (NORMAL, NO_GROUP) else max(one.id - read, 0)
-            # On average, a shard has one in `len(cursors)` ids.
-            if (one.shard in uptos or len(uptos) < most_shards) and (not further or ids <= MOST_ROWS * len(cursors)):
+            # On average, a shard has one in `len(cursors)` ids. One that is read far anyway may be read a bit further.
+            is_cheap = ids <= MOST_ROWS * len(cursors) or 10 * further <= read - cursor
+            if is_cheap and (one.shard in uptos or len(uptos) < most_shards):
                 ids, uptos[one.shard] = ids + further, max(read, one.id)
                 yield one
 

@@ -8,7 +8,7 @@ from statistics import median
 import pytest
 
 from relay.claims import scan_floor, start_hint, watermarks
-from relay.claims.priority import groups, ordinary_rows, turns
+from relay.claims.priority import groups, ordinary_rows, overtaking, turns
 from relay.database.connection import Database
 from relay.process.worker import new_queue
 from sinks.base import DELIVERED, Retry
@@ -285,6 +285,18 @@ def test_a_tenant_whose_shard_another_worker_held_gets_its_turn_afterwards(backl
     other.release(held, unknown=False, reason=None)
     sent += sink.batches(4, 3)
     assert min(sent[tenant] for tenant in "abcd") >= 5
+
+
+def test_at_full_speed_a_claim_reads_few_deep_shards_and_takes_all_their_urgent_messages(backlog, monkeypatch):
+    monkeypatch.setattr(overtaking, "MOST_ROWS", 100)
+    sink = backlog(order="key", shards=4)
+    sink.write("ordinary", 2000)
+    sink.write("urgent", 80, "urgent")
+    for _ in range(4):
+        claim = sink.queue.claim(200)
+        assert len({row.shard for row in claim.rows if row.kind == "urgent"}) == 1
+        sink.queue.settle(claim, sink.queue.decide(claim, [DELIVERED] * len(claim.messages)))
+    assert sink.sink.count(where="kind = 'urgent'") == 0
 
 
 def test_at_full_speed_a_claim_leaves_shards_for_the_other_workers(backlog):
