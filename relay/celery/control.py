@@ -44,7 +44,9 @@ class Control(control.Control):
             if cancelled is None:
                 conn, cancelled = None, transactions.at_once(self.app, partial(_cancel_on, message_id))
         except (ConfigError, transactions.Unreachable) as error:
-            log.warning("task %s is not cancelled in the outbox: %s", task_id, error)
+            log.warning(
+                "task %s is not cancelled in the outbox: %s", task_id, error, extra={"code": "task_not_cancelled"}
+            )
             return False
         if cancelled:
             getattr(conn, "on_commit", lambda mark: mark())(partial(self._mark, task_id))
@@ -55,7 +57,8 @@ class Control(control.Control):
         try:
             self.app.backend.mark_as_revoked(task_id, reason="revoked")
         except Exception as error:  # noqa: BLE001 - each backend has errors of its own, and the task is cancelled
-            log.warning("task %s is cancelled, but its state was not stored (%s)", task_id, type(error).__name__)
+            text = "task %s is cancelled, but its state was not stored (%s)"
+            log.warning(text, task_id, type(error).__name__, extra={"code": "task_state_not_stored"})
 
 
 def _cancel_on(message_id: str, conn: Any) -> bool | None:

@@ -44,7 +44,9 @@ class OutboxProducer:
             # Only the outbox can keep the promises of the options.
             if self._fields.keys() - {"sink", "priority", "max_attempts"} and not self._alone:
                 raise
-            log.warning("task %s goes straight to the broker: %s", rows[0].kind, error)
+            log.warning(
+                "task %s goes straight to the broker: %s", rows[0].kind, error, extra={"code": "task_sent_directly"}
+            )
             with self._app.producer_or_acquire(self._given) as real:
                 real.publish(body, **options)
         self._written = True
@@ -59,4 +61,5 @@ class OutboxProducer:
                 real.connection.ensure_connection(max_retries=0)
                 work(real)
         except (OperationalError, *self.connection.connection_errors, *self.connection.channel_errors) as error:
-            log.warning("skipped a task's event or reply queue: the broker is unavailable (%s)", type(error).__name__)
+            text = "skipped a task's event or reply queue: the broker is unavailable (%s)"
+            log.warning(text, type(error).__name__, extra={"code": "task_event_skipped"})

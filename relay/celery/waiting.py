@@ -124,7 +124,8 @@ class SessionTasks:
         tasks, changed = self._tasks, self._changed
         self._tasks, self._changed, self._ended = [], False, True
         if tasks and changed:
-            log.warning("a session was closed with uncommitted changes, so its tasks are dropped: %d", len(tasks))
+            text = "a session was closed with uncommitted changes, so its tasks are dropped: %d"
+            log.warning(text, len(tasks), extra={"code": "tasks_dropped"})
             return
         for row, _, write_at_once in tasks:
             write_at_once([row])
