@@ -28,7 +28,7 @@ nothing by it.
 """
 AFTER: Final = {3: "migrate/after_0003", 8: "migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
-LAST_LOCKING: Final = 25
+LAST_LOCKING: Final = 28
 """The last version that changes several tables which relays use. An upgrade that includes it locks them first."""
 LAST_SCANNING: Final = 24
 """The last version that reads the whole outbox inside the migration's transaction, while writers wait."""

@@ -25,6 +25,7 @@ from relay.database.migrations import (
 from relay.errors import DatabaseUnavailable, SchemaMismatch
 from relay.statements import folder
 from tests.command import Command
+from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 
@@ -98,6 +99,13 @@ def test_no_new_migration_scans_a_table_under_its_locks(conn, database_url, rows
     with closing(Database(database_url, timeout=800)) as database:
         schema.migrate(database)
         schema.check_version(database)
+
+
+def test_an_upgrade_is_in_no_deadlock_with_a_busy_writer(conn, database_url):
+    """A writer locks the outbox, and its triggers then read other tables. An upgrade must lock in the same order."""
+    fill_schema(conn, LAST_SCANNING + 1, 10)
+    with observed_writer(database_url), closing(Database(database_url)) as database:
+        assert schema.migrate(database) == FILES[LAST_SCANNING + 1 :]
 
 
 def test_the_released_migrations_scan_what_the_upgrade_page_says(conn):
