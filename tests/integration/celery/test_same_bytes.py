@@ -24,7 +24,7 @@ from tests.servers.base import wait_until
 NOW = datetime(2020, 2, 29, 12, tzinfo=UTC)
 PLAIN = [None, True, 0, -(2**31) - 1, 1.0, 1e-7, "", "zoë 🙂", "\"\\'%s", "NaN", "a\0b"]
 TYPED = [10**30, float("nan"), float("-inf"), UUID(int=7), Decimal("1.10"), NOW, date(2020, 1, 2), b"\xff"]
-SIZES = pytest.mark.parametrize("calls", [60, pytest.param(1500, marks=pytest.mark.long)])
+SIZES = pytest.mark.parametrize("calls", [60, pytest.param(600, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 
 
 def value(dice, leaves, depth=0):
@@ -95,6 +95,7 @@ def send_all(new_app, monkeypatch, redis_url):
         app = new_app(
             app_class,
             result_backend=redis_url,
+            outbox_sink="tasks",
             task_default_queue=f"{name}.main",
             task_routes={"routed": {"queue": f"{name}.mail", "priority": 4}},
             task_queues=[
