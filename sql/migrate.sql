@@ -137,6 +137,10 @@ begin
 end
 $lock$
 
+-- name: lock_outbox
+-- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
+lock table relay.outbox in access exclusive mode
+
 -- name: lock_tables
 -- The locks of a change to several tables, taken so that running relays let it through. A claim locks the outbox before
 -- relay.claims and a settle the other way round, so whoever waits for one of them soon blocks a relay that holds the other.

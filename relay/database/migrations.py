@@ -28,8 +28,10 @@ nothing by it.
 """
 AFTER: Final = {3: "migrate/after_0003", 8: "migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
-LAST_LOCKING: Final = 28
-"""The last version that changes several tables which relays use. An upgrade that includes it locks them first."""
+LAST_LOCKING: Final = 25
+"""The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
+blocks relays. An upgrade that includes it locks them all first. Any other upgrade locks only the outbox first.
+"""
 LAST_SCANNING: Final = 24
 """The last version that reads the whole outbox inside the migration's transaction, while writers wait."""
 BLOCKING_WARNING: Final = (
@@ -192,9 +194,10 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     concurrent steps.
     """
     is_upgrade = bool(files) and files[0].version > 1
-    parts = {"end_autovacuum": statement("migrate/end_autovacuum")} if is_upgrade else {}
-    if is_upgrade and files[0].version <= LAST_LOCKING:
-        parts |= {name: statement(f"migrate/{name}") for name in ("lock_tables", "lock_sinks")}
+    parts: dict[str, str] = {}
+    if is_upgrade:
+        locks = ("lock_tables", "lock_sinks") if files[0].version <= LAST_LOCKING else ("lock_outbox",)
+        parts = {name: statement(f"migrate/{name}") for name in ("end_autovacuum", *locks)}
     for file in files:
         if is_upgrade and file.version in BEFORE:
             parts[f"before_v{file.version}"] = statement(BEFORE[file.version])
