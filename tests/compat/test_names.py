@@ -35,6 +35,8 @@ CHANGED_BY_20 = [
     # Both forms work, which griffe cannot see. tests/unit/test_deprecations.py calls them.
     r"^sinks.base.Batch.(lost|stopping|__init__): .*(ATTRIBUTE|lost|stopping)$",
     r"^sinks.base.Sink.hand_over_s: ",
+    # Their direct base classes changed. They are still a RelayError, usable as tuples, and a SinkContract.
+    r"\.(SchemaMismatch|Event|Job|FencedSinkContract): Base class was removed",
     # A test of the contract suite has another name.
     r"Contract.test_lost_claim_still_gets_an_answer: ",
 ]

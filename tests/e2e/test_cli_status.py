@@ -121,7 +121,14 @@ def test_relays_are_listed_with_what_they_serve(relay: Command, conn: Connection
     assert one.pop("seen_seconds") < 60
     conn.execute("update relay.relays set seen_at = now() + interval '1 hour'")  # However long the commands take.
     waits = {"orders": "its order ended"}
-    assert one == {"worker": "h:1:a", "host": "h", "version": "1.2", "sinks": ["emails"], "waits": waits}
+    assert one == {
+        "worker": "h:1:a",
+        "host": "h",
+        "version": "1.2",
+        "sinks": ["emails"],
+        "waits": waits,
+        "schema_version": None,
+    }
     assert relay("status") == Facts("h:1:a, 1.2 ... 2h ... serves emails ... not orders: its order ended")
     assert relay.json("status")["sinks"]["emails"]["circuit"] == "closed"
     assert relay.json("status")["sinks"]["orders"]["circuit"] == "unknown"

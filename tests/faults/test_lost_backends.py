@@ -49,7 +49,7 @@ def admin(pair):
 def url(request, pair, stack):
     if request.param == "direct":
         return pair.primary
-    return stack.enter_context(run_pgbouncer("1.24", pair.primary, pool_size=20))[0]
+    return stack.enter_context(run_pgbouncer("1.26", pair.primary, pool_size=20))[0]
 
 
 def failure(database, sql=WRITE):
