@@ -14,7 +14,7 @@ from uuid import uuid4
 import psycopg
 import pytest
 
-from relay.database.migrations import migrations
+from relay import migrate
 from sinks import memory
 from sinks.base import Message, Reject
 from tests.command import Command
@@ -32,11 +32,7 @@ def database(server: str, encoding: str) -> Iterator[str]:
     url = with_database(server, name)
     try:
         with psycopg.connect(url) as conn:
-            for migration in migrations():
-                conn.execute(migration.text.encode("ascii", errors="replace"))
-                conn.execute(
-                    "insert into relay.migrations (version, name) values (%s, %s)", [migration.version, migration.name]
-                )
+            migrate(conn)
         yield url
     finally:
         with psycopg.connect(server, autocommit=True) as conn:
