@@ -9,7 +9,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from relay.database.migrations import migrations, script
+from relay.database.migrations import migrations, steps
 from tests.command import Command
 from tests.servers.postgres import every_postgres
 
@@ -71,7 +71,9 @@ def test_an_upgrade_removes_content_and_later_tables_get_none(database_url, owne
     url = owner if by == "owner" else database_url
     relay = Command(url, tmp_path)
     with psycopg.connect(url, autocommit=True) as conn, psycopg.connect(database_url, autocommit=True) as admin:
-        conn.execute(script(migrations()[:25], concurrently=True).encode())
+        with conn.transaction():
+            for text in steps(migrations()[:25]).values():
+                conn.execute(text.encode())
         conn.execute(FILL)
         assert {("outbox", "key"), ("dead", "body"), ("history_batches", "headers")} <= copies(admin)
         relay("migrate")
