@@ -21,7 +21,7 @@ SECONDS ?= 60
 HOURS ?= 8
 INPUTS ?= 1000000
 # Most tests wait for servers most of the time. Each process has servers of its own. In the order of their names the long files come first.
-AT_ONCE ?= --numprocesses 4 --dist loadfile --no-loadscope-reorder
+AT_ONCE ?= --numprocesses 6 --dist loadfile --no-loadscope-reorder
 # The slowest tests are printed, and the times of all are kept.
 DURATIONS := --durations 20 --junit-xml build/tests.xml
 # Tests start thousands of processes, and each would compile the sources again.
@@ -39,7 +39,7 @@ endif
 help:
 	@echo 'make demo              the main job on embedded servers, in under a minute'
 	@echo 'make test-fast         after each change: what needs only Python wheels, in three minutes'
-	@echo 'make test              what CI runs: check, and every feature against its real server, in fifteen minutes'
+	@echo 'make test              what CI runs: check, and every feature against its real server, in 15 to 20 minutes'
 	@echo 'make test-long         all tests: also drills, other versions, the image and coverage'
 	@echo 'make check             format, lint, types, layers, and the links of the manual'
 	@echo 'make docs              the searchable manual, in build/site'
