@@ -23,6 +23,8 @@ MAX_FAILED_LOGINS: Final = 5
 LOGIN_PERIOD_S: Final = 60.0
 """One address may fail `MAX_FAILED_LOGINS` times for one user name within this many seconds."""
 PROXY_SECRET: Final = "X-Relay-Proxy-Secret"  # noqa: S105  (the name of a header)
+HEALTH_PATHS: Final = ("/healthz", "/livez", "/readyz")
+"""The paths of a relay's health checks. The dashboard answers them too, without asking the database."""
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
@@ -171,7 +173,8 @@ class PathPrefix:
 
 class Guard:
     """ASGI middleware that answers 400 unless the `Host` header is one of `hosts`, and adds the security `HEADERS` and
-    `Cache-Control` to every response."""
+    `Cache-Control` to every response. It answers the `HEALTH_PATHS` itself, for any host: a load balancer sends the
+    address of its target."""
 
     def __init__(self, app: ASGIApp, hosts: tuple[str, ...]) -> None:
         self._app, self._hosts = app, hosts
@@ -186,4 +189,6 @@ class Guard:
 
         known = _without_port(Headers(scope=scope).get("host", "").lower()) in self._hosts
         app = self._app if known else PlainTextResponse("Unknown host name: add it to dashboard.hosts.\n", 400)
+        if scope["path"] in HEALTH_PATHS:
+            app = PlainTextResponse("ok\n")
         await app(scope, receive, restricted)
