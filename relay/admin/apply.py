@@ -5,6 +5,7 @@ Only the difference is written, so applying the same file again changes nothing 
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, LiteralString, NamedTuple
 
@@ -24,6 +25,7 @@ from relay.terminal import counted
 BATCH_MESSAGES = 1000
 SCAN_PAGES = 500
 """Table pages (4 MB) that one statement searches for scheduled messages without a route."""
+DRAIN_POLL_S = 0.5
 ISOLATE_TIMEOUT_S = 5.0
 """Seconds that a batch may spend finding the messages that an open transaction blocks, so as to route the others.
 
@@ -88,6 +90,39 @@ def apply(
     # Check without locks first: counting may be slow, and a refusal should not make writers wait.
     check_no_stranded_messages(database.query, changes)
     return retry_for_locks(lambda: _apply(database, settings, may_remove, keep_history), database, on_notice)
+
+
+def remove_drained(
+    database: Database, settings: Settings, seconds: float, *, keep_history: bool, on_notice: NoticeCallback
+) -> Difference:
+    """Remove the sinks that `settings` lacks and that relays empty within `seconds`. Return the changes.
+
+    An `apply` must have removed their routes. A sink stays if it has messages, or with `keep_history` a history.
+    """
+
+    def messages(sink: str) -> tuple[Any, ...]:
+        return database.query(statement("apply/sink_messages"), {"sink": sink})[0]
+
+    changes = difference(database.query, settings)
+    leaving = {old.name for old, new in changes.sinks if old and not new}
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline and any(messages(sink)[0] for sink in leaving):
+        time.sleep(DRAIN_POLL_S)
+    # A history that was empty has the messages that were delivered meanwhile.
+    kept = {loss.sink for loss in history_losses(database, changes) if keep_history and loss.kept != 0}
+    for sink in sorted(leaving):
+        live, dead = messages(sink)
+        if live or dead:
+            kept.add(sink)
+            on_notice(
+                f'Warning: sink "{sink}" stays, without routes: it has {counted(live, "live message")} and '
+                f"{counted(dead, 'dead message')}. To deliver them, put the sink back into the file"
+            )
+    try:
+        return apply(database, settings, on_notice=on_notice, may_remove=changes.removed, keep_history=kept)
+    except ActionRequired:
+        on_notice(f"Warning: writers still name one of these sinks, so they stay: {', '.join(sorted(leaving))}")
+        return Difference([], [], changes.wanted, [])
 
 
 def reroute(database: Database) -> Iterator[int]:

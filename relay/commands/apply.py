@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from relay.commands import Globals
 from relay.commands.connection import database_of
-from relay.commands.options import reason
+from relay.commands.options import duration, reason
 from relay.commands.output import confirm, print_json, print_notice
 from relay.terminal import counted
 
@@ -25,9 +26,17 @@ if TYPE_CHECKING:
 @click.option("--dry-run", is_flag=True, help="Show the difference and change nothing.")
 @click.option("--yes", is_flag=True, help="Remove sinks and routes, and shorten histories, without asking.")
 @click.option("--keep-history", is_flag=True, help="Apply all but what would delete delivered messages earlier.")
+@click.option(
+    "--drain",
+    type=duration,
+    metavar="DURATION",
+    # The Helm chart uses the variable, because the image of an earlier release ignores it and would refuse the option.
+    envvar="OUTBOX_RELAY_APPLY_DRAIN",
+    help="Remove a sink's routes first, and wait this long for it to empty. If it has messages then, it stays.",
+)
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
-def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, as_json: bool) -> None:
+def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain: float | None, as_json: bool) -> None:
     """Write the configured sinks and routes into the database, then route the messages that had no route.
 
     Sinks and routes that are not in the configuration are removed, after a confirmation. So is a history that gets
@@ -55,15 +64,24 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, as_jso
         losses = [loss for loss in losses if loss.sink not in kept]
         if dry_run:
             _show(changes, as_json, losses, dry_run=True, repaired=restore.find_problems(database))
-        work.check_no_stranded_messages(database.query, changes)
+        draining = [old.name for old, new in changes.sinks if old and not new and drain is not None]
+        first = difference(database.query, settings, keep_history=kept + draining) if draining else changes
+        work.check_no_stranded_messages(database.query, first)
         if dry_run:
             return
         if not yes:
             _ask(changes, losses)
         # First: with a sequence that is behind, the audit row of the changes would be refused.
         repaired = restore.repair(database, on_notice=print_notice)
-        changes = work.apply(database, settings, on_notice=print_notice, may_remove=changes.removed, keep_history=kept)
+        changes = work.apply(
+            database, settings, on_notice=print_notice, may_remove=changes.removed, keep_history=kept + draining
+        )
         rerouted = sum(work.reroute(database))
+        if draining:
+            last = work.remove_drained(
+                database, settings, drain or 0, keep_history=keep_history, on_notice=print_notice
+            )
+            changes = replace(changes, sinks=changes.sinks + last.sinks)
         unrouted = work.unrouted(database)
     _show(changes, as_json, losses, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
 
