@@ -92,6 +92,7 @@ nav:
       - Overview: migrating/overview.md
       - Tutorial: migrating/tutorial.md
       - Cut-over and rollback: migrating/cutover.md
+      - Ramp: migrating/ramp.md
       - Verify: migrating/verify.md
       - Libraries:
           - Your own table: migrating/libraries/table.md

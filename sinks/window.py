@@ -1,12 +1,14 @@
 """An optional part of the contract: how much a broker holds that its consumers have not taken yet.
 
 A sink that is `Measured` can have a `window`. About once a second one relay calls `load`, on an object that sends
-nothing and was not opened. After a failure that object is closed, and then asked again.
+nothing and was not opened. After a failure that object is closed, and then asked again. The ramp of a
+cut-over calls `load` too, and asks a sink that `KeepsFailures` which jobs have failed.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from typing import ClassVar, NamedTuple
 
 
@@ -62,4 +64,27 @@ class Measured(ABC):
 
         Raises:
             SinkUnavailable: the broker did not answer, or refused.
+        """
+
+
+class FailedJob(NamedTuple):
+    """A job that a consumer ran without success: its message's kind, and the class of the error, never its text."""
+
+    kind: str
+    error: str
+
+
+class KeepsFailures(ABC):
+    """A mixin for a sink whose consumers keep their failed jobs in the broker."""
+
+    def keeps_failures(self) -> bool:
+        """Return False if, with this sink's options, the consumers drop failed jobs. Connects to nothing."""
+        return True
+
+    @abstractmethod
+    def failed_jobs(self, since: float) -> Iterator[FailedJob]:
+        """Yield the jobs that first failed at or after `since`, in seconds since 1970, and have not succeeded since.
+
+        Raises:
+            SinkUnavailable: the broker did not answer, refused, or has too many failed jobs to read.
         """

@@ -15,6 +15,7 @@ from relay.terminal import counted
 if TYPE_CHECKING:
     from relay.adopt.skipped import Skipped
     from relay.config.adoptions import AdoptionSettings
+    from relay.config.settings import SinkSettings
     from relay.database.connection import Database
 
 STATEMENT_TIMEOUT_S = 3600.0
@@ -44,6 +45,17 @@ def adoption_of(options: Globals, name: str) -> Iterator[tuple[Database, Adoptio
             # This adapts the library to the installed version. Each step reports problems with the tables itself.
             table_checks.problems(conn, adoption.at)
         yield database, adoption, adoption.sink
+
+
+def sink_settings(options: Globals, name: str) -> SinkSettings:
+    """Return the settings of the sink `name`, with its class and secrets.
+
+    Raises `ConfigError` if this sink is invalid. Other invalid sinks do not matter.
+    """
+    settings = options.usable()
+    if name in settings.broken:
+        raise ConfigError(settings.broken[name])
+    return settings.sinks[name]
 
 
 def utc(time: datetime) -> str:

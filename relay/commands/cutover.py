@@ -11,18 +11,21 @@ from relay.commands.adoptions import adoption_of, skipped_line, utc
 from relay.commands.connection import database_of
 from relay.commands.options import Percent, reason
 from relay.commands.output import age, confirm, print_json, print_notice, print_result
+from relay.commands.ramp import ramp
 from relay.errors import CheckFailed, RelayError, UsageError
 from relay.terminal import counted, one_line, print_table, progress
 
 if TYPE_CHECKING:
     from relay.adopt.cutover.status import CutoverStatus, Leaks
     from relay.config.adoptions import AdoptionSettings
-    from relay.database.connection import Database
 
 
 @click.group()
 def cutover() -> None:
     """Move an adopted queue to its sink by share, and back."""
+
+
+cutover.add_command(ramp)
 
 
 @cutover.command()
@@ -36,9 +39,10 @@ def start(options: Globals, name: str, as_json: bool) -> None:
     It first moves a few jobs and puts them back, in a transaction that it rolls back, and names missing grants.
     """
     from relay.adopt.cutover import steps
+    from relay.adopt.cutover.status import log_counts
 
     with adoption_of(options, name) as (database, adoption, _):
-        _log_counts(database, adoption, steps.start(database, adoption))
+        log_counts(database, adoption, steps.start(database, adoption), print_notice)
     text = f'the cut-over "{name}" has started: native workers run every job. Next: relay cutover set {name} 10'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)
 
@@ -247,27 +251,14 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
 
 def _change(options: Globals, name: str, share: int, step: str, done: str, as_json: bool) -> None:
     from relay.adopt.cutover import head_start, steps
+    from relay.adopt.cutover.status import log_counts
 
     with adoption_of(options, name) as (database, adoption, _):
         line = steps.set_share(database, name, share, step=step)
         print_result(done, {"adoption": name, "share": share}, as_json=as_json)
         if share:
             head_start.turn_on(database, adoption, print_notice)
-        _log_counts(database, adoption, line)
-
-
-def _log_counts(database: Database, adoption: AdoptionSettings, line: int) -> None:
-    from relay.adopt.cutover import steps
-    from relay.adopt.cutover.status import baseline, log_details, read_status
-
-    try:
-        # The smallest sample: only the counts are needed, and examining jobs would delay the command.
-        current = read_status(database, adoption, sample=1)
-        steps.add_details(database, line, {**log_details(current), "before": baseline(database, current, adoption)})
-        for warning in current.warnings:
-            click.echo(one_line(f"warning: {warning}"), err=True)
-    except RelayError as error:
-        click.echo(one_line(f"the step is done, but its job counts could not be logged: {error}"), err=True)
+        log_counts(database, adoption, line, print_notice)
 
 
 def _print_leaks(found: Leaks) -> None:
@@ -314,6 +305,11 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
         click.echo(one_line(skipped_line(one)))
     for warning in current.warnings:
         click.echo(one_line(f"warning: {warning}"))
+    if current.ramp:
+        click.echo(one_line(f"{current.ramp.summary()} (plan: {current.ramp.progress.plan.text()})"))
+        if current.ramp.state != "overridden":
+            checks = [(check.result, check.name, check.found) for check in current.ramp.progress.checks]
+            print_table(("", "CHECK", "FOUND"), checks)
     gates = [("holds" if gate.holds else "fails", gate.name, gate.found) for gate in current.gates]
     if gates:
         print_table(("", "GATE", "FOUND"), gates)

@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 import click
 
 from relay.commands import Globals
-from relay.commands.adoptions import adoption_of, utc
+from relay.commands.adoptions import adoption_of, sink_settings, utc
 from relay.commands.options import duration, moment, single_option
 from relay.commands.output import print_json
-from relay.errors import CheckFailed, ConfigError
+from relay.errors import CheckFailed
 from relay.terminal import print_table
-
-if TYPE_CHECKING:
-    from relay.config.settings import SinkSettings
 
 
 @click.command()
@@ -55,7 +51,7 @@ def verify(
     with adoption_of(options, name) as (database, _, sink):
         first, last = resolve_time(database, since), resolve_time(database, until)
         report = work.verify(
-            database, name, _sink_settings(options, sink), since=first, until=last, max_age=max_age, limit=limit
+            database, name, sink_settings(options, sink), since=first, until=last, max_age=max_age, limit=limit
         )
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
@@ -71,14 +67,3 @@ def verify(
             report.counts["missing"]
         )
         raise CheckFailed(f'the jobs of "{name}" and sink "{sink}" differ{hint}')
-
-
-def _sink_settings(options: Globals, name: str) -> SinkSettings:
-    """Return the settings of the sink `name`, with its class and secrets.
-
-    Raises `ConfigError` if this sink is invalid. Other invalid sinks do not matter.
-    """
-    settings = options.usable()
-    if name in settings.broken:
-        raise ConfigError(settings.broken[name])
-    return settings.sinks[name]

@@ -164,11 +164,13 @@ class Snapshot(BaseModel):
     oldest_hold_seconds: float | None = None
     rewound_at: float | None = None
     """When a relay last found that the database had gone back in time; 0 if none has, None if that was not read."""
+    ramps: list[tuple[str, str, str]] = []
+    """For the last ramp of each running cut-over: the adoption, the state, and the checks that made it step back."""
     tables: list[TableStats] = []
     server: ServerStats | None = None
     problems: dict[str, str] = {}
     """Parts that could not be read, with the reason: `counts`, `oldest` (estimates stand in for these),
-    `estimates`, `tallies`, `destinations`, `holds`, `rewinds`, `tables`, `wal`, `server`."""
+    `estimates`, `tallies`, `destinations`, `holds`, `rewinds`, `ramps`, `tables`, `wal`, `server`."""
     seconds: float = 0.0
     """The duration of the collection."""
 

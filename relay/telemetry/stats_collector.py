@@ -220,6 +220,7 @@ class SnapshotBuilder:
             holds=holds,
             oldest_hold_seconds=oldest_hold_seconds,
             rewound_at=rewound_at,
+            ramps=self._part("ramps", self._ramps) or [],
             tables=[TableStats(*row) for row in self._rows("tables") or ()],
             server=self._part("server", self._server),
             problems=self._problems,
@@ -359,6 +360,10 @@ class SnapshotBuilder:
     def _destinations(self) -> list[Unavailable]:
         found = count_waiting(self._database, messages=MAX_ROWS)
         return [one._replace(name=one.name[:MAX_TEXT_LENGTH], reason=one.reason[:MAX_TEXT_LENGTH]) for one in found]
+
+    def _ramps(self) -> list[tuple[str, str, str]]:
+        found = self._query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
+        return [(name, state, checks) for name, _, state, _, checks in found]
 
     def _server(self) -> ServerStats:
         before = self._previous.snapshot.server if self._previous else None

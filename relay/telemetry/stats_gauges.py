@@ -28,6 +28,7 @@ METRICS: Final = {
     "relay_sink_unavailable_destinations": ("Destinations of the sink that are unavailable.", "sink"),
     "relay_holds": ("Holds that are in force.",),
     "relay_oldest_hold_seconds": ("Age of the oldest hold that is in force.",),
+    "relay_ramp_state": ("1 for the state of the last ramp of a cut-over.", "adoption", "state", "checks"),
     "relay_destination_waiting_messages": ("Messages that wait for an unavailable destination.", "sink", "destination"),
     "relay_destination_waiting_capped": ("1 while more messages may wait than were counted.", "sink", "destination"),
     "relay_destination_unavailable_seconds": (
@@ -105,6 +106,8 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
         yield "relay_destination_waiting_messages", (one.sink, one.name), one.waiting
         yield "relay_destination_waiting_capped", (one.sink, one.name), one.waiting >= snapshot.destination_limit
         yield "relay_destination_unavailable_seconds", (one.sink, one.name), one.seconds
+    for ramp in snapshot.ramps:
+        yield "relay_ramp_state", ramp, 1
     for table in snapshot.tables:
         yield "relay_table_live_tuples", (table.name,), table.live_rows
         yield "relay_table_dead_tuples", (table.name,), table.dead_rows

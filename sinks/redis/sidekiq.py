@@ -5,21 +5,24 @@ from __future__ import annotations
 import json
 import math
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from functools import cache
 from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from sinks.base import SHADOW, Batch, Message, SinkConfig
+from sinks.base import SHADOW, Batch, Message, SinkConfig, SinkUnavailable
 from sinks.redis.connection import bulk
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
-from sinks.window import Load, Wanted
+from sinks.window import FailedJob, KeepsFailures, Load, Wanted
 from sinks.wire import DUE_AT, destination_of, due_at, replay_of
+
+FAILED_PAGE, MAX_FAILED = 500, 10_000
+"""The number of failed jobs that one request reads, and the most that are read from one set."""
 
 
 def _check_queue(queue: Template) -> Template:
@@ -55,7 +58,7 @@ class SidekiqOptions(RedisOptions):
     it."""
 
 
-class SidekiqSink(JobSink[SidekiqOptions]):
+class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures):
     """A sink that pushes each message as a Sidekiq job to Redis. The kind is the job's class."""
 
     Options = SidekiqOptions
@@ -97,7 +100,7 @@ class SidekiqSink(JobSink[SidekiqOptions]):
         }
         keys = [self._key(f"queue:{name.decode(errors='replace')}") for name in queues]
         lengths = {key: self._read("LLEN", key) for key in keys}
-        times = [_enqueued_at(self._read("LINDEX", key, -1)) for key in keys if wanted.age and lengths[key]]
+        times = [_time(self._read("LINDEX", key, -1), "enqueued_at") for key in keys if wanted.age and lengths[key]]
         return Load(sum(lengths.values()) + overdue, min(filter(None, times), default=None))
 
     def _overdue(self, queues: Collection[str]) -> int:
@@ -115,6 +118,23 @@ class SidekiqSink(JobSink[SidekiqOptions]):
             total, sample = self._read_beside(("ZCOUNT", *due), ("ZRANGEBYSCORE", *due, "LIMIT", 0, SAMPLE_JOBS))
             overdue += scaled([*map(is_measured, sample or ())], total or 0)
         return overdue
+
+    def keeps_failures(self) -> bool:
+        return self.config.options.retry is not False
+
+    def failed_jobs(self, since: float) -> Iterator[FailedJob]:
+        if not self._open:
+            self.open()
+        # A score is the time of the next try, or of the death. Neither is before the first failure.
+        for key in map(self._key, ("retry", "dead")):
+            total = self._read("ZCOUNT", key, repr(since), "+inf")
+            for offset in range(0, min(total, MAX_FAILED), FAILED_PAGE):
+                for job in self._read("ZRANGEBYSCORE", key, repr(since), "+inf", "LIMIT", offset, FAILED_PAGE):
+                    if (_time(job, "failed_at") or 0) >= since:
+                        kind = _field(job, "wrapped") or _field(job, "class")
+                        yield FailedJob(str(kind), str(_field(job, "error_class"))[:100])
+            if total > MAX_FAILED:
+                raise SinkUnavailable(f"Sidekiq's set {key} has more than {MAX_FAILED:,} jobs to read", unknown=False)
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
@@ -160,11 +180,10 @@ def _field(job: bytes | None, name: str) -> Any:
         return None
 
 
-def _enqueued_at(job: bytes | None) -> float | None:
-    """Return a job's `enqueued_at` in seconds since 1970 (Sidekiq 8 writes milliseconds); None if it has no valid
-    one."""
+def _time(job: bytes | None, name: str) -> float | None:
+    """Return a job's time `name` in seconds since 1970 (Sidekiq 8 writes milliseconds); None if it is not valid."""
     try:
-        at = _field(job, "enqueued_at")
+        at = _field(job, name)
         seconds = at / 1000 if isinstance(at, int) else float(at)
     except (ValueError, TypeError, OverflowError):
         return None

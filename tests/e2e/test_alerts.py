@@ -45,6 +45,7 @@ SCRIPTS: dict[str, dict[str, Any]] = {
     "forgotten": {},
     "hung": {"hang": True},
 }
+RAMP = "insert into relay.cutover_log (adoption, step, share, details) values (%s, 'ramp', 1, %s)"
 REFUSE = """
 create function public.refuse() returns trigger language plpgsql as $$ begin raise 'not today'; end $$;
 create trigger refuse before delete on relay.outbox for each row when (old.sink = 'refused') execute function refuse()
@@ -139,6 +140,19 @@ def _trouble_the_sinks(outbox: Outbox) -> list[tuple[str, dict[str, str]]]:
         outbox.insert(2, kind=kind, key="a")
     outbox.insert(sink="mistyped")
     outbox.sql("insert into relay.holds (kind, reason, since) values ('none', 'forgotten', now() - interval '30 days')")
+    for name, state in (("sick", "stepped_back"), ("left", "running")):
+        ramp = {
+            "state": state,
+            "checked_at": 0,
+            "plan": {"interval": 10},
+            "checks": [{"name": "dead", "result": "fails"}],
+        }
+        outbox.sql("insert into relay.cutovers (adoption, share, ledger) values (%s, 1, gen_random_uuid())", name)
+        outbox.sql(RAMP, name, json.dumps({"ramp": ramp}))
+    ramps = [
+        ("RelayRampSteppedBack", {"adoption": "sick", "checks": "dead"}),
+        ("RelayRampUnattended", {"adoption": "left"}),
+    ]
     by_sink = {
         "RelaySinkUnavailable": "down",
         "RelayDestinationUnavailable": "denied",
@@ -152,7 +166,7 @@ def _trouble_the_sinks(outbox: Outbox) -> list[tuple[str, dict[str, str]]]:
         "RelayWindowBlind": "blind",
     }
     without = [("RelayMessagesWithoutSink", {"sink": sink}) for sink in ("unrouted", "(unknown)")]
-    return [*((name, {"sink": sink}) for name, sink in by_sink.items()), *without, ("RelayHoldOld", {})]
+    return [*((name, {"sink": sink}) for name, sink in by_sink.items()), *without, *ramps, ("RelayHoldOld", {})]
 
 
 def _hang_and_kill_a_relay(scene: Scene) -> None:

@@ -9,8 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.cutover import head_start
 from relay.adopt.cutover.gates import Gate, check_gates
+from relay.adopt.cutover.ramp.state import Ramp, read_ramp
 from relay.adopt.cutover.shadow import missing_grants
-from relay.adopt.cutover.steps import CutoverState, not_started, read_state, running_state
+from relay.adopt.cutover.steps import CutoverState, add_details, not_started, read_state, running_state
 from relay.adopt.inventory import KindCount, read_overview
 from relay.adopt.library import Library
 from relay.adopt.skipped import SAMPLE, Skipped
@@ -19,7 +20,10 @@ from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
+from relay.database.locks import NoticeCallback
+from relay.errors import RelayError
 from relay.statements import statement
+from relay.terminal import one_line
 
 STEPS: Final = 10
 """The number of log entries that the status shows."""
@@ -108,11 +112,14 @@ class CutoverStatus:
     skipped: list[Skipped]
     measured_share: int | None
     """Of the jobs that left the source table since the share changed, the percentage relays took; None: unknown."""
+    ramp: Ramp | None = None
 
     def next_step(self, name: str) -> str | None:
-        """Return the command that usually comes next for the cut-over `name`, or None if it is finished."""
+        """Return the command that usually comes next for the cut-over `name`, or None if it is finished or ramps."""
         if self.state.finished_at is not None:
             return None
+        if self.ramp and self.ramp.is_active:
+            return f"relay cutover ramp {name}" if self.ramp.state == "unattended" else None
         if self.state.shadow:
             return f"relay verify {name}, then relay cutover shadow {name} --off"
         if self.state.share < 100:
@@ -130,6 +137,7 @@ class CutoverStatus:
             "warnings": self.warnings,
             "skipped": [asdict(one) for one in self.skipped],
             "measured_share": self.measured_share,
+            "ramp": self.ramp and self.ramp.document(),
             "log": [step._asdict() for step in self.log],
         }
 
@@ -162,7 +170,8 @@ def read_status(
     warnings += unknown
     native = _sum(counts)
     measured = _measured_share(database, adoption, native) if state.share and state.finished_at is None else None
-    return CutoverStatus(state, native, count_messages(database, adoption), gates, log, warnings, skipped, measured)
+    ours, ramp = count_messages(database, adoption), read_ramp(database, adoption.name)
+    return CutoverStatus(state, native, ours, gates, log, warnings, skipped, measured, ramp)
 
 
 def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
@@ -203,6 +212,18 @@ def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCount
 def log_details(current: CutoverStatus) -> dict[str, Any]:
     """Return the job and message counts that are stored with a step in `relay.cutover_log`."""
     return {"native": current.native._asdict(), "relay": current.relay._asdict()}
+
+
+def log_counts(database: Database, adoption: AdoptionSettings, line: int, on_notice: NoticeCallback) -> None:
+    """Add the counts of both sides to the log row `line` of a change of share. `on_notice` gets warnings and errors."""
+    try:
+        # The smallest sample: only the counts are needed, and examining jobs would delay the command.
+        current = read_status(database, adoption, sample=1)
+        add_details(database, line, {**log_details(current), "before": baseline(database, current, adoption)})
+        for warning in current.warnings:
+            on_notice(one_line(f"warning: {warning}"))
+    except RelayError as error:
+        on_notice(one_line(f"the step is done, but its job counts could not be logged: {error}"))
 
 
 def find_leaks(database: Database, adoption: AdoptionSettings) -> Leaks:

@@ -133,12 +133,19 @@ def set_share(database: Database, adoption: str, share: int, *, step: str) -> in
         ActionRequired: the cut-over is not running, or `share` is above 0 while shadow copies are on.
     """
     with running(database, adoption) as (conn, state):
-        if share and state.shadow:
-            raise ActionRequired(
-                f"jobs cannot move while shadow copies are sent; first run: relay cutover shadow {adoption} --off"
-            )
-        conn.execute(statement("adopt/cutover/steps/set_share"), {"adoption": adoption, "share": share})
-        return log(conn, adoption, step, {})
+        return write_share(conn, adoption, state, share, step, {})
+
+
+def write_share(
+    conn: psycopg.Connection[Any], adoption: str, state: CutoverState, share: int, step: str, details: Mapping[str, Any]
+) -> int:
+    """Do the work of `set_share` inside `running`, which gives `conn` and `state`. `details` go into the log row."""
+    if share and state.shadow:
+        raise ActionRequired(
+            f"jobs cannot move while shadow copies are sent; first run: relay cutover shadow {adoption} --off"
+        )
+    conn.execute(statement("adopt/cutover/steps/set_share"), {"adoption": adoption, "share": share})
+    return log(conn, adoption, step, details)
 
 
 def roll_back(

@@ -153,6 +153,24 @@ groups:
           summary: "The window of sink {{ $labels.sink }} has no signal and limits nothing."
           runbook: relay docs operations/runbooks.md#relaywindowblind
 
+  - name: relay-cutovers
+    rules:
+      - alert: RelayRampSteppedBack
+        expr: max by (job, adoption, checks) (last_over_time(relay_ramp_state{state="stepped_back"}[1m])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The ramp of {{ $labels.adoption }} stepped back, because of these checks: {{ $labels.checks }}."
+          runbook: relay docs operations/runbooks.md#relayrampsteppedback
+
+      - alert: RelayRampUnattended
+        expr: max by (job, adoption) (last_over_time(relay_ramp_state{state="unattended"}[1m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No command drives the ramp of {{ $labels.adoption }}, so it can neither go on nor step back."
+          runbook: relay docs operations/runbooks.md#relayrampunattended
+
   - name: relay-database
     rules:
       - alert: RelayDatabaseRewound

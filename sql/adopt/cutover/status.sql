@@ -28,7 +28,7 @@ select case when s.resharding then 'the sink is halted by a rollback or a reshar
 -- Since the last change of share: the jobs that relays moved, the inserts into the native table, and the jobs that waited there then.
 with changed as (
   select l.at, l.details from relay.cutover_log l
-   where l.adoption = %(adoption)s and l.step in ('start', 'set', 'pause', 'rollback')
+   where l.adoption = %(adoption)s and (l.step in ('start', 'set', 'pause', 'rollback') or l.details ? 'ramp')
    order by l.id desc limit 1
 )
 select (select coalesce(sum(cardinality(m.native_ids)), 0)::bigint from relay.moves m

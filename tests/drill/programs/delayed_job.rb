@@ -12,6 +12,14 @@ class Report < ActiveJob::Base
   end
 end
 
+# It raises in Sidekiq, for as long as Redis has the key "broken".
+class Fragile < Report
+  def perform(name)
+    raise KeyError if defined?(Sidekiq) && Sidekiq.redis { |redis| redis.call("GET", "broken") }
+    super
+  end
+end
+
 # As with the plug-in delayed_cron_job, a row that has a `cron` is the schedule: after its run it gets its next time.
 module Recurring
   def destroy

@@ -1,0 +1,124 @@
+"""`relay cutover ramp`."""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from relay.commands import Globals
+from relay.commands.adoptions import adoption_of, sink_settings
+from relay.commands.options import Percent, Word, duration, reason, single_option
+from relay.commands.output import print_notice, print_result
+from relay.errors import ActionRequired, CheckFailed, UsageError
+from relay.terminal import cut, one_line
+
+if TYPE_CHECKING:
+    from relay.adopt.cutover.ramp.state import Plan, Ramp, Step
+
+
+def _positive(text: str) -> float:
+    if not (seconds := duration(text)):
+        raise click.BadParameter(f'expected a duration above 0, got "{cut(text, 100)}"')
+    return seconds
+
+
+def _percentage(text: str) -> float:
+    if not re.fullmatch(r"(100|\d{1,2}(\.\d+)?) ?%?", text := text.strip()):
+        raise click.BadParameter(f'expected a percentage such as 0.5%, got "{cut(text, 100)}"')
+    return float(text.rstrip(" %"))
+
+
+@click.command()
+@click.argument("name")
+@click.argument("steps", nargs=-1)
+@single_option(
+    "--time", type=duration, metavar="TIME", help="Healthy time at each step that has none of its own (10m)."
+)
+@single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Jobs that each step must deliver (20).")
+@single_option("--max-age", type=_positive, metavar="TIME", help="Longest wait in the outbox, and in the broker (1m).")
+@single_option(
+    "--max-depth",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Most messages in the broker (the window's depth, or 1000).",
+)
+@single_option("--max-failed", type=_percentage, metavar="PERCENT", help="Jobs of a step that may fail in Sidekiq (0).")
+@click.option("--queue", "queues", multiple=True, metavar="NAME", help="A queue to measure. Default: as for a window.")
+@click.option(
+    "--without", multiple=True, type=Word(["consumers", "failures", "verified"]), help="Leave this check out."
+)
+@single_option("--interval", type=_positive, metavar="TIME", help="The time between two checks (10s).")
+@click.option("--restart", is_flag=True, help="Begin a new ramp from the current share, in place of the last one.")
+@reason()
+@click.option("--json", "as_json", is_flag=True, help="Log in JSON, and print one JSON document at the end.")
+@click.pass_obj
+def ramp(
+    options: Globals, name: str, steps: tuple[str, ...], time: float | None, restart: bool, as_json: bool, **limits: Any
+) -> None:
+    """Raise the share by STEPS while the new side is healthy, and otherwise step back to the last good share.
+
+    STEPS are shares, each with an optional time: 1,10,50,100 (the default), or 1:10m,10:1h,100:2h. If the command is
+    killed, run it again: it goes on. It never finishes the cut-over.
+
+    Exit code 3 if a check fails, and 1 if an operator takes over by set, pause or rollback.
+    """
+    from relay.adopt.cutover.ramp.driver import Driver
+    from relay.adopt.cutover.ramp.state import Plan, read_ramp
+
+    with adoption_of(options, name) as (database, adoption, sink):
+        found = read_ramp(database, name)
+        plan = make_plan(found.progress.plan if found else Plan(), " ".join(steps), time, limits)
+        if found and not restart and plan != found.progress.plan:
+            raise UsageError(f"expected the last plan and limits, or --restart, as {one_line(found.summary())}")
+        if found is None or restart or found.is_active:
+            options.start_logging(options.base().log)
+            with closing(Driver(database, adoption, sink_settings(options, sink), plan, print_notice)) as driver:
+                if found is None or restart:
+                    driver.begin()
+                else:
+                    driver.give_head_start()
+                found = driver.follow()
+    _report(found, as_json)
+
+
+def make_plan(last: Plan, steps: str, seconds: float | None, limits: dict[str, Any]) -> Plan:
+    """Return the plan `last`, changed by the arguments that were given. Raises `UsageError` if `steps` is wrong."""
+    from relay.adopt.cutover.ramp.state import Plan
+
+    given = {key: value for key, value in limits.items() if value not in (None, ())}
+    if steps or seconds is not None:
+        given["steps"] = _parse_steps(steps or ",".join(str(step.share) for step in last.steps), seconds)
+    return Plan.model_validate({**last.model_dump(), **given})
+
+
+def _parse_steps(text: str, seconds: float | None) -> list[Step]:
+    from relay.adopt.cutover.ramp.state import Step
+
+    steps: list[Step] = []
+    wrong = f'expected rising shares from 1 to 100, such as 1,10,50,100 or 1:10m,100:1h, got "{cut(text, 100)}"'
+    # A space separates steps only before a share, as a time may have one: "10:1h 30m 50".
+    for part in re.split(r"\s*[,;]\s*|(?<![:=\s])\s+(?=\d+\s*(?:[%:=,;]|\s\d|$))", text.strip().rstrip(",; ")):
+        share, *own = re.split("[:=]", part, maxsplit=1)
+        try:
+            step = Step(share=Percent().convert(share.replace(" %", "%"), None, None))
+            time = duration(own[0]) if own else seconds
+        except click.BadParameter as error:
+            raise UsageError(f"{wrong}: {error.message}") from None
+        if step.share <= (steps[-1].share if steps else 0):
+            raise UsageError(wrong)
+        steps.append(step if time is None else Step(share=step.share, seconds=time))
+    return steps
+
+
+def _report(ended: Ramp, as_json: bool) -> None:
+    name, summary = ended.adoption, one_line(ended.summary())
+    if as_json or ended.state == "done":
+        unchecked = ended.progress.findings("off")
+        text = summary + (f". Not checked: {unchecked}" if unchecked else "") + f". Next: relay cutover status {name}"
+        print_result(text, {"adoption": name, **ended.document()}, as_json=as_json)
+    if ended.state != "done":
+        error = CheckFailed if ended.state == "stepped_back" else ActionRequired
+        raise error(f"{summary}. To ramp again, run: relay cutover ramp {name} --restart")
