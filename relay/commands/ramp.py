@@ -56,7 +56,14 @@ def _percentage(text: str) -> float:
 @click.option("--json", "as_json", is_flag=True, help="Log in JSON, and print one JSON document at the end.")
 @click.pass_obj
 def ramp(
-    options: Globals, name: str, steps: tuple[str, ...], time: float | None, restart: bool, as_json: bool, **limits: Any
+    options: Globals,
+    /,
+    name: str,
+    steps: tuple[str, ...],
+    time: float | None,
+    restart: bool,
+    as_json: bool,
+    **limits: Any,
 ) -> None:
     """Raise the share by STEPS while the new side is healthy, and otherwise step back to the last good share.
 
