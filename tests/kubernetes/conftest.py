@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 from uuid import uuid4
@@ -13,9 +14,12 @@ import pytest
 from psycopg.sql import SQL, Identifier, Literal
 
 from tests.kubernetes.helm import EVERYTHING, Helm
+from tests.kubernetes.node import Node
+from tests.kubernetes.pods import Processes
 from tests.servers.base import LOCALHOST
 from tests.servers.kubernetes import Cluster, run_cluster
 from tests.servers.postgres import PostgresCluster, new_cluster
+from tests.servers.redis import RedisServer, run_redis
 
 PASSWORD = "p@ss/w:rd %41 $(POD_IP) ${HOME}"
 """With what a URL, Kubernetes and the relay's configuration would each take for syntax."""
@@ -92,3 +96,16 @@ def namespace(cluster: Cluster, guarded_postgres: PostgresCluster) -> Namespace:
     labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
     cluster("POST", "/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
     return Namespace(name, cluster, guarded_postgres)
+
+
+@pytest.fixture
+def redis() -> Iterator[RedisServer]:
+    with run_redis() as server:
+        yield server
+
+
+@pytest.fixture
+def node(namespace: Namespace, redis: RedisServer, tmp_path: Path) -> Iterator[Node]:
+    node = Node(namespace.cluster, namespace.name, Processes(), tmp_path)
+    with node.running():
+        yield node

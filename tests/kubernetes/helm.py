@@ -16,6 +16,7 @@ from tests.servers.kubernetes import helm_program
 ROOT = Path(__file__).parents[2]
 CHART = ROOT / "deploy" / "helm" / "outbox-relay"
 EVERYTHING = yaml.safe_load(Path(__file__).with_name("everything.yaml").read_text(encoding="utf-8"))
+USUAL = f"--values={Path(__file__).with_name('usual.yaml')}"
 
 
 @dataclass(frozen=True)
@@ -45,9 +46,9 @@ class Helm:
         assert done.returncode == 0, f"helm {' '.join(arguments)}:\n{done.stdout}{done.stderr}"
         return done.stdout
 
-    def render(self, values: Mapping[str, Any], *options: str) -> dict[tuple[str, str], Any]:
+    def render(self, values: Mapping[str, Any], *options: str, chart: Path = CHART) -> dict[tuple[str, str], Any]:
         """The objects of a release called `relay`, by kind and name."""
-        text = self("template", "relay", str(CHART), *options, values=values)
+        text = self("template", "relay", str(chart), *options, values=values)
         objects = [one for one in yaml.safe_load_all(text) if one]
         found = {(one["kind"], one["metadata"]["name"]): one for one in objects}
         assert len(found) == len(objects), "two objects have the same name"

@@ -18,7 +18,7 @@ LookUp = Callable[[str, str], Mapping[str, str]]
 
 @dataclass(frozen=True)
 class Container:
-    """The only container of a pod, with what its specification refers to."""
+    """The first container of a pod, with what its specification refers to."""
 
     pod: Mapping[str, Any]
     args: list[str]
@@ -37,10 +37,12 @@ def prepare(pod: Mapping[str, Any], look_up: LookUp, fields: Mapping[str, str], 
     Args:
         fields: the values of `fieldRef`, such as `status.podIP`.
     """
-    (container,) = pod["containers"]
-    assert not {"command", "envFrom", "lifecycle"} & {*container}
+    container = pod["containers"][0]
+    assert not {"command", "lifecycle"} & {*container}
     assert "initContainers" not in pod
     env: dict[str, str] = {}
+    for source in container.get("envFrom", ()):
+        env |= look_up("Secret", source["secretRef"]["name"])
     for variable in container["env"]:
         match variable:
             case {"valueFrom": {"fieldRef": {"fieldPath": path}}}:
@@ -52,6 +54,8 @@ def prepare(pod: Mapping[str, Any], look_up: LookUp, fields: Mapping[str, str], 
     for volume in pod["volumes"]:
         files, mode = _files(volume, look_up)
         (folder / volume["name"]).mkdir(parents=True)
+        if "emptyDir" in volume:
+            (folder / volume["name"]).chmod(0o777)
         for name, text in files.items():
             file = folder / volume["name"] / name
             file.write_text(text, encoding="utf-8")
@@ -113,6 +117,7 @@ class Containers:
         """As for `Processes`. Docker's client forwards SIGTERM, and ends with the container's exit code."""
         pod, own = container.pod["securityContext"], container.spec["securityContext"]
         assert pod["seccompProfile"] == {"type": "RuntimeDefault"}
+        modes = {one["mountPath"]: "ro" if one.get("readOnly") else "rw" for one in container.spec["volumeMounts"]}
         options = [
             f"--name={name}",
             "--network=host",
@@ -125,7 +130,7 @@ class Containers:
             f"--memory={container.spec['resources']['limits']['memory']}B",
             *(f"--cap-drop={capability}" for capability in own["capabilities"]["drop"]),
             *(f"--env={variable}={value}" for variable, value in container.env.items()),
-            *(f"--volume={here}:{inside}:ro" for inside, here in container.mounts.items()),
+            *(f"--volume={here}:{inside}:{modes[inside]}" for inside, here in container.mounts.items()),
         ]
         argv = [*self.docker.command, "run", *options, container.spec["image"], *container.args]
         return argv, {**os.environ, **self.docker.environment}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 import tomllib
 from copy import deepcopy
@@ -12,7 +13,7 @@ from importlib.resources import files
 import pytest
 import yaml
 
-from tests.kubernetes.helm import CHART, EVERYTHING, ROOT, Helm
+from tests.kubernetes.helm import CHART, EVERYTHING, ROOT, USUAL, Helm
 from tests.kubernetes.pods import Processes, prepare
 from tests.servers.prometheus import promtool
 
@@ -87,6 +88,10 @@ def test_the_image_has_every_extra_that_the_chart_can_turn_on() -> None:
         ("databases.2.connections", {"relay": {"url": "postgresql://relay@db"}}, "connections.owner is missing"),
         ("databases.2.dashboard.enabled", True, "connections.viewer is missing"),
         ("secrets", ["shop"], "the owner's credentials"),
+        ("envFrom", [{"secretRef": {"name": "shop"}}], "the owner's credentials"),
+        ("gitops", "argo", "gitops"),
+        ("hooks.annotations", {"argocd.argoproj.io/sync-wave": "1"}, "syncWave"),
+        ("extraObjects", ["kind: [Secret"], "extraObjects[0]"),
         ("config", "", "config is empty"),
         ("config", "relay.toml", "--set-file"),
         ("config", {"sinks": {}}, "config"),
@@ -270,3 +275,102 @@ def test_only_its_own_value_lets_a_hook_shorten_a_history(hooks, flags):
     args = {name.rpartition("-")[2]: pod["containers"][0]["args"] for name, pod in pods.items()}
     assert args["apply"][2:] == flags
     assert args["rollback"][2:] == ["--keep-history", "--yes"]
+
+
+@every_helm
+def test_lint_without_values_names_the_missing_one(helm: Helm) -> None:
+    done = helm.run("lint", str(CHART))
+    said = done.stdout + done.stderr
+    assert ("image.repository" in said, "pattern" in said) == (True, False)
+
+
+def test_a_native_sidecar_needs_a_kubernetes_that_has_them() -> None:
+    values = changed("initContainers", [{"name": "proxy", "image": "proxy", "restartPolicy": "Always"}])
+    assert "1.29" in Helm().run("template", str(CHART), "--kube-version=1.28.9-eks-1", values=values).stderr
+    Helm().render(values, "--kube-version=1.29.0-gke.1")
+
+
+def test_every_pod_can_write_to_tmp(everything) -> None:
+    """The compiler of Protobuf schemas needs that."""
+    for objects in (everything, Helm().render(changed("volumeMounts", []))):
+        for pod in [pod_of(one) for (kind, _), one in objects.items() if kind in ("Job", "Deployment")]:
+            (mount,) = [one for one in pod["containers"][0]["volumeMounts"] if one["mountPath"] == "/tmp"]
+            assert mount["name"] in [volume["name"] for volume in pod["volumes"] if "emptyDir" in volume]
+
+
+@every_helm
+def test_the_usual_values_reach_their_objects(helm: Helm) -> None:
+    objects = helm.render(EVERYTHING, USUAL)
+
+    def annotated(key: str) -> set[tuple[str, str]]:
+        return {name for name, one in objects.items() if key in one["metadata"]["annotations"]}
+
+    relays = ("relay-shop", "relay-billing", "relay-2024")
+    assert annotated("example.com/owner") == objects.keys()
+    assert {one["metadata"]["labels"]["cost-center"] for one in objects.values()} == {"42"}
+    assert annotated("reloader.stakater.com/auto") == {("Deployment", name) for name in relays}
+    assert annotated("prometheus.io/scrape") == {("Service", name) for name in relays}
+    assert annotated("example.com/dashboard") == {("Deployment", "relay-shop-dashboard")}
+    assert annotated("example.com/health") == {("Service", "relay-shop-dashboard")}
+    rollbacks = {("Job", f"{name}-rollback") for name in relays}
+    assert annotated("example.com/job") - annotated("argocd.argoproj.io/hook") == rollbacks
+
+    workloads = [("Deployment", "relay-shop"), ("Job", "relay-shop-apply"), ("Deployment", "relay-shop-dashboard")]
+    pods = [pod_of(objects[name]) for name in workloads]
+    assert [len(pod["containers"]) for pod in pods] == [2, 1, 2]
+    assert [next(iter(pod["containers"][0]["envFrom"][0])) for pod in pods] == ["secretRef"] * 2 + ["configMapRef"]
+    assert all(pod["hostAliases"] and pod["dnsConfig"] and pod["automountServiceAccountToken"] for pod in pods)
+    assert objects[workloads[0]]["spec"]["revisionHistoryLimit"] == 0
+    test_each_selector_finds_one_workload(objects)
+
+    assert objects["Secret", "relay-extra"]["stringData"] == {"template": "{{ .password }}"}
+    assert objects["ConfigMap", "sign-in"]["data"] == {"namespace": "apps"}
+    extra = [("Secret", "relay-extra"), ("ConfigMap", "sign-in"), ("ServiceAccount", "extra")]
+    assert [objects[name]["metadata"]["annotations"].get("helm.sh/hook-weight") for name in extra] == ["-1", "-5", None]
+
+
+def test_one_network_policy_covers_each_pod() -> None:
+    objects = Helm().render(EVERYTHING, USUAL, "--set=nameOverride=outbox")
+    policies = [one for (kind, _), one in objects.items() if kind == "NetworkPolicy"]
+    ports = {}
+    for (kind, name), one in objects.items():
+        if kind in ("Deployment", "Job"):
+            labels = one["spec"]["template"]["metadata"]["labels"]
+            component = labels["app.kubernetes.io/component"]
+            assert (name.startswith("relay-outbox-"), labels["app.kubernetes.io/name"]) == (True, "outbox")
+            (policy,) = [
+                policy
+                for policy in policies
+                if policy["spec"]["podSelector"]["matchLabels"].items() <= labels.items()
+                and component in policy["spec"]["podSelector"]["matchExpressions"][0]["values"]
+            ]
+            assert policy["spec"]["egress"] == [{}]
+            assert ("helm.sh/hook" in policy["metadata"]["annotations"]) == (kind == "Job")
+            ports[component] = [rule["ports"][0]["port"] for rule in policy["spec"].get("ingress", ())]
+    assert {component: open_ for component, open_ in ports.items() if open_} == {"relay": ["http"], "dashboard": [4180]}
+
+
+def test_under_argo_cd_nothing_is_a_helm_hook_and_apply_is_no_hook_at_all() -> None:
+    objects = Helm().render(EVERYTHING | {"gitops": "argocd", "syncWave": -4}, USUAL)
+    annotations = {name: one["metadata"]["annotations"] for name, one in objects.items()}
+    assert [name for name, own in annotations.items() if "helm.sh/hook" in own] == []
+    hooks = {name.rpartition("-")[2] for (_, name), own in annotations.items() if "argocd.argoproj.io/hook" in own}
+    assert hooks == {"check", "migrate"}
+    in_order = [
+        *(("Job", f"relay-shop-{job}") for job in ("check", "migrate", "apply")),
+        ("ConfigMap", "relay-shop"),
+    ]
+    assert [annotations[name]["argocd.argoproj.io/sync-wave"] for name in in_order] == ["-4", "-3", "-2", "-1"]
+    assert ("Job", "relay-shop-rollback") not in objects
+
+
+def test_the_defaults_of_version_1_0_render_the_same(everything, tmp_path) -> None:
+    """`helm upgrade --reuse-values` puts them in the place of today's."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    released = ["git", "-C", ROOT, "show", f"2e935e8:{(CHART / 'values.yaml').relative_to(ROOT)}"]
+    (chart / "values.yaml").write_bytes(subprocess.check_output(released))
+    objects = Helm().render(EVERYTHING, chart=chart)
+    for (kind, _), one in objects.items():
+        if kind == "Deployment":
+            one["spec"].setdefault("revisionHistoryLimit", 10)  # As the API server does.
+    assert objects == everything

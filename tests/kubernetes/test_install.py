@@ -9,19 +9,18 @@ from collections import defaultdict
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
 
 import pytest
 import requests
 
 from tests.kubernetes.conftest import PASSWORD, Namespace
-from tests.kubernetes.helm import CHART, EVERYTHING, Helm
+from tests.kubernetes.helm import CHART, EVERYTHING, USUAL, Helm
 from tests.kubernetes.node import Node, Pod
-from tests.kubernetes.pods import Containers, Processes
+from tests.kubernetes.pods import Containers
 from tests.servers.base import wait_until
 from tests.servers.docker import BUILD_S
 from tests.servers.proxy import FaultProxy
-from tests.servers.redis import RedisServer, run_redis
+from tests.servers.redis import RedisServer
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(600)]
 
@@ -61,19 +60,6 @@ def values_for(namespace: Namespace, redis_url: str, *databases: str) -> dict:
     }
 
 
-@pytest.fixture
-def redis() -> Iterator[RedisServer]:
-    with run_redis() as server:
-        yield server
-
-
-@pytest.fixture
-def node(namespace: Namespace, redis: RedisServer, tmp_path: Path) -> Iterator[Node]:
-    node = Node(namespace.cluster, namespace.name, Processes(), tmp_path)
-    with node.running():
-        yield node
-
-
 def helm_in(namespace: Namespace, major: int = 4) -> Helm:
     return Helm(major, namespace.name, namespace.cluster.kubeconfig)
 
@@ -102,11 +88,11 @@ def sinks_of(namespace: Namespace, database: str) -> list[str]:
 
 def test_the_api_server_accepts_every_object(namespace: Namespace) -> None:
     """With no unknown field, and no warning: neither of a deprecated API nor of the Pod Security Standard."""
-    objects = helm_in(namespace).render(EVERYTHING)
+    objects = helm_in(namespace).render(EVERYTHING, USUAL)
     for (kind, name), one in objects.items():
         if kind not in ("ServiceMonitor", "PrometheusRule", "ScaledObject"):
             group = "api/v1" if one["apiVersion"] == "v1" else f"apis/{one['apiVersion']}"
-            plural = "ingresses" if kind == "Ingress" else f"{kind.lower()}s"
+            plural = {"Ingress": "ingresses", "NetworkPolicy": "networkpolicies"}.get(kind, f"{kind.lower()}s")
             path = f"/{group}/namespaces/{namespace.name}/{plural}"
             answer = namespace.cluster.request("POST", path, one, dryRun="All", fieldValidation="Strict")
             assert answer.ok, answer.text

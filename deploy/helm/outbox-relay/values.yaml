@@ -12,8 +12,16 @@ imagePullSecrets: []
 
 # The prefix of all names. Default: the release's name, followed by "-outbox-relay" unless it contains "relay".
 fullnameOverride: ""
+# Stands for "outbox-relay" in names, and in the label app.kubernetes.io/name.
+nameOverride: ""
 
-# One Deployment for each entry. An entry may override config, env, secrets, replicas, resources, autoscaling and dashboard.
+# The tool that deploys the chart from git: "none", "argocd" or "flux". With one of them, a revert may remove sinks and routes.
+gitops: none
+# With Argo CD: the first of the chart's four sync waves. Secrets belong in an earlier wave, such as the default, 0.
+syncWave: 1
+
+# One Deployment for each entry. An entry may override config, env, envFrom, secrets, extraContainers, replicas,
+# resources, autoscaling and dashboard.
 databases: []
 #  - name: shop
 #    connections:
@@ -32,6 +40,13 @@ secrets: []
 env: {}
 #  OTEL_EXPORTER_OTLP_ENDPOINT: http://collector:4318
 #  REDIS_URL: { secretKeyRef: { name: redis, key: url } }
+# As in a container: Secrets and ConfigMaps whose keys all become variables of the relays and the hooks.
+envFrom: []
+# More containers in the relays' pods. Hooks do not get them, because a Job would never end.
+extraContainers: []
+# Of the relays' Deployment, and of the headless Service for their metrics.
+deploymentAnnotations: {}
+service: { annotations: {} }
 
 # Ignored with autoscaling.
 replicas: 2
@@ -66,10 +81,12 @@ hooks:
   check: true
   migrate: true
   apply: true
-  # Whether an upgrade may remove sinks and routes that config does not have (`relay apply --yes`).
+  # Whether an upgrade may remove sinks and routes that config does not have (`relay apply --yes`). With gitops it always may.
   allowRemovals: false
-  # With allowRemovals: whether it may also shorten or end a history, which deletes delivered messages.
+  # With allowRemovals or gitops: whether it may also shorten or end a history, which deletes delivered messages.
   allowHistoryLoss: false
+  # Seconds that a rollback, or an upgrade with gitops, waits for the relays to empty a sink that it removes.
+  drainSeconds: 30
   backoffLimit: 1
   activeDeadlineSeconds: 900
   resources:
@@ -77,6 +94,8 @@ hooks:
     limits: { memory: 512Mi }
   # Of the Jobs that connect as the owner.
   serviceAccount: { create: true, name: "", annotations: {} }
+  # Of the Jobs, and of the objects that exist only for them.
+  annotations: {}
   # For example, to keep a service mesh's sidecar out, which would never end.
   podAnnotations: {}
 
@@ -87,6 +106,12 @@ dashboard:
   # The dashboard gets these instead of the relays' secrets and variables.
   secrets: []
   env: {}
+  envFrom: []
+  # More containers in its pod, such as a sign-in proxy. To send browsers to one, make its port service.targetPort.
+  extraContainers: []
+  service: { type: ClusterIP, targetPort: http, annotations: {} }
+  deploymentAnnotations: {}
+  podAnnotations: {}
   # Host names that browsers use, besides that of the Ingress and localhost.
   hosts: []
   # Whether browsers use TLS. An Ingress with tlsSecret implies it.
@@ -134,6 +159,23 @@ autoscaling:
     metadata: {}
     authenticationRef: ""
 
+# NetworkPolicies for all pods of the release. The rules are those of Kubernetes.
+networkPolicy:
+  enabled: false
+  # By default, anybody may reach the ports that the chart's Services use, and no others.
+  # ingress: [{ from: [{ namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } } }] }]
+  # By default, the pods may reach everything. Your own rules must allow DNS, PostgreSQL and the brokers.
+  egress: [{}]
+
+# More objects of the release, each a map or a text. Helm renders them as templates.
+extraObjects: []
+
+# For every object. Pods get the labels too.
+commonLabels: {}
+commonAnnotations: {}
+# The number of old ReplicaSets that each Deployment keeps.
+revisionHistoryLimit: 10
+
 # Everything below applies to all pods: relays, hooks and dashboards.
 
 # The Pod Security Standard "restricted". On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
@@ -154,10 +196,18 @@ priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 affinity: {}
+runtimeClassName: ""
+schedulerName: ""
+dnsPolicy: ""
+dnsConfig: {}
+hostAliases: []
+# The relay needs no token, but a sidecar may, such as Vault's agent.
+automountServiceAccountToken: false
 # Only for the relays. Without a labelSelector, a constraint gets that of its Deployment.
 topologySpreadConstraints:
   - { maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway }
-# With `restartPolicy: Always`, an init container is a sidecar, such as a database proxy.
+# With `restartPolicy: Always`, an init container is a sidecar, such as a database proxy. That needs Kubernetes 1.29.
 initContainers: []
+# With a read-only root file system, /tmp is a volume of 64 MiB in memory, unless you mount your own there.
 volumes: []
 volumeMounts: []

@@ -1,6 +1,12 @@
+{{/*
+`helm upgrade --reuse-values` takes the defaults of the installed chart. So a template must work without any value that is
+newer than version 1.0.0.
+*/}}
+
 {{/* The prefix of all names. */}}
 {{- define "relay.fullname" -}}
-{{- .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-outbox-relay" .Release.Name) (contains "relay" .Release.Name)) -}}
+{{- $long := printf "%s-%s" .Release.Name (.Values.nameOverride | default "outbox-relay") }}
+{{- .Values.fullnameOverride | default (ternary .Release.Name $long (contains (.Values.nameOverride | default "relay") .Release.Name)) -}}
 {{- end }}
 
 {{/*
@@ -8,13 +14,11 @@ The databases as a JSON list. Each entry has the shared values with its own on t
 Fails on the mistakes that values.schema.json cannot express.
 */}}
 {{- define "relay.databases" -}}
-{{- $shared := pick .Values "config" "env" "secrets" "replicas" "resources" "autoscaling" "dashboard" }}
+{{- $shared := pick .Values "config" "env" "envFrom" "secrets" "extraContainers" "replicas" "resources" "autoscaling" "dashboard" }}
 {{- $all := list }}
 {{- $names := dict }}
 {{- $hosts := dict }}
-{{- if and .Values.prometheusRule.enabled (not .Values.serviceMonitor.enabled) }}
-  {{- fail "prometheusRule needs serviceMonitor.enabled: the rules select its labels" }}
-{{- end }}
+{{- with include "relay.sharedProblem" . }}{{ fail . }}{{ end }}
 {{- range $own := .Values.databases }}
   {{- $db := mergeOverwrite (deepCopy $shared) (deepCopy $own) }}
   {{- /* A variable is replaced whole: a merge of two sources would be neither. */}}
@@ -39,6 +43,26 @@ Fails on the mistakes that values.schema.json cannot express.
 {{- toJson $all }}
 {{- end }}
 
+{{/* The first mistake in the values that all databases share, or nothing. */}}
+{{- define "relay.sharedProblem" -}}
+{{- $values := .Values }}
+{{- $hasSidecar := false }}
+{{- range $values.initContainers }}{{ if .restartPolicy }}{{ $hasSidecar = true }}{{ end }}{{ end }}
+{{- $annotations := merge (dict) ($values.hooks.annotations | default dict) ($values.commonAnnotations | default dict) }}
+{{- $order := pick $annotations "argocd.argoproj.io/sync-wave" "helm.sh/hook-weight" "helm.sh/hook" }}
+{{- if not $values.image.repository -}}
+  image.repository is empty: build the Dockerfile, push the image to your registry, and name it here
+{{- else if not $values.databases -}}
+  databases is empty: it needs at least one entry with a name and connections
+{{- else if and $values.prometheusRule.enabled (not $values.serviceMonitor.enabled) -}}
+  prometheusRule needs serviceMonitor.enabled: the rules select its labels
+{{- else if and $hasSidecar (semverCompare "<1.29.0-0" .Capabilities.KubeVersion.Version) -}}
+  initContainers has a sidecar (restartPolicy), which needs Kubernetes 1.29, not {{ .Capabilities.KubeVersion.Version }}: use extraContainers, or give helm template the right --kube-version
+{{- else if $order -}}
+  hooks.annotations or commonAnnotations has {{ keys $order | sortAlpha | first }}, which would run all Jobs at once: for Argo CD, set gitops and syncWave
+{{- end }}
+{{- end }}
+
 {{/* The first mistake in the values of one database, or nothing. Takes root and db. */}}
 {{- define "relay.problem" -}}
 {{- $values := .root.Values }}
@@ -46,6 +70,10 @@ Fails on the mistakes that values.schema.json cannot express.
 {{- $scaling := $db.autoscaling }}
 {{- $dashboard := $db.dashboard }}
 {{- $owners := dig "owner" "secret" "" $db.connections }}
+{{- $whole := list }}
+{{- range concat ($db.envFrom | default list) ($dashboard.envFrom | default list) }}
+  {{- $whole = append $whole (dig "secretRef" "name" "" .) }}
+{{- end }}
 {{- if gt (len $db.fullname) 53 -}}
   the name {{ $db.fullname }} has more than 53 characters: set a shorter fullnameOverride
 {{- else if not (trim $db.config) -}}
@@ -56,6 +84,8 @@ Fails on the mistakes that values.schema.json cannot express.
   connections.owner is missing: hooks.migrate and hooks.apply need it
 {{- else if and $owners (has $owners (concat $db.secrets $dashboard.secrets)) -}}
   secrets has {{ $owners }}, which would give the owner's credentials to other pods than the hooks
+{{- else if and $owners (has $owners $whole) -}}
+  envFrom has {{ $owners }}, which would give the owner's credentials to other pods than the hooks
 {{- else if and $dashboard.enabled (not $db.connections.viewer) -}}
   connections.viewer is missing: the dashboard needs it
 {{- else if and $dashboard.enabled (not (trim $dashboard.config)) -}}
@@ -76,7 +106,7 @@ Fails on the mistakes that values.schema.json cannot express.
 
 {{/* The labels that select the pods of one component of a database. Takes root, db and component. */}}
 {{- define "relay.selector" -}}
-app.kubernetes.io/name: outbox-relay
+app.kubernetes.io/name: {{ .root.Values.nameOverride | default "outbox-relay" | quote }}
 app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .component }}
 {{- with .db }}
@@ -84,16 +114,26 @@ outbox-relay/database: {{ .name | quote }}
 {{- end }}
 {{- end }}
 
-{{/* The metadata of an object. Takes root, name and component; optionally db, labels and annotations. */}}
+{{/* A sync wave of Argo CD. Takes a list: the root, and the wave's distance from the chart's first. */}}
+{{- define "relay.wave" -}}
+{{- add (dig "syncWave" 1 (first .).Values.AsMap | int) (last .) -}}
+{{- end }}
+
+{{/* The metadata of an object. Takes root, name and component; optionally db, labels and annotations.
+Under Argo CD it is in the wave after the Jobs, unless the annotations name another. */}}
 {{- define "relay.metadata" -}}
 {{- $labels := include "relay.selector" . | fromYaml }}
 {{- $_ := set $labels "app.kubernetes.io/managed-by" .root.Release.Service }}
-{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace "+" "_") -}}
+{{- $_ := set $labels "helm.sh/chart" (printf "%s-%s" .root.Chart.Name .root.Chart.Version | replace "+" "_") }}
+{{- $wave := dict }}
+{{- if eq (toString .root.Values.gitops) "argocd" }}
+  {{- $wave = dict "argocd.argoproj.io/sync-wave" (include "relay.wave" (list .root 3)) }}
+{{- end -}}
 metadata:
   name: {{ .name | quote }}
   namespace: {{ .root.Release.Namespace | quote }}
-  labels: {{- merge $labels (.labels | default dict) | toYaml | nindent 4 }}
-  {{- with .annotations }}
+  labels: {{- merge $labels (.labels | default dict) (.root.Values.commonLabels | default dict) | toYaml | nindent 4 }}
+  {{- with merge (dict) (.annotations | default dict) $wave (.root.Values.commonAnnotations | default dict) }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 {{- end }}

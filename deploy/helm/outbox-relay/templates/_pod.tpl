@@ -26,12 +26,15 @@ The pod template of a relay, a hook or a dashboard. It takes:
   spec, annotations     the pod's own fields and annotations
   configMap, account    the names of its ConfigMap and its service account
   roles                 variable → key of db.connections. The pod gets the credentials of no other role.
-  secrets, env          as in the values
+  own                   the values with its secrets and envFrom
+  env, extraContainers  as in the values
 */}}
 {{- define "relay.pod" -}}
 {{- $values := .root.Values }}
 {{- $image := $values.image }}
 {{- $env := merge (dict "RELAY_CONFIG" "/etc/relay/relay.toml") .env }}
+{{- $needsTmp := $values.securityContext.readOnlyRootFilesystem }}
+{{- range $values.volumeMounts }}{{ if eq (clean .mountPath) "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end }}
 {{- $credentials := list }}
 {{- range $variable, $role := .roles }}
   {{- with $connection := get $.db.connections $role }}
@@ -43,7 +46,7 @@ The pod template of a relay, a hook or a dashboard. It takes:
   {{- end }}
 {{- end -}}
 metadata:
-  labels: {{- merge (include "relay.selector" . | fromYaml) $values.podLabels | toYaml | nindent 4 }}
+  labels: {{- merge (include "relay.selector" . | fromYaml) $values.podLabels ($values.commonLabels | default dict) | toYaml | nindent 4 }}
   {{- with merge (dict) .annotations $values.podAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -52,10 +55,11 @@ spec:
   {{- with .account }}
   serviceAccountName: {{ quote . }}
   {{- end }}
-  automountServiceAccountToken: false
+  automountServiceAccountToken: {{ $values.automountServiceAccountToken | default false }}
   enableServiceLinks: false
   securityContext: {{- toYaml $values.podSecurityContext | nindent 4 }}
-  {{- range $key := list "imagePullSecrets" "priorityClassName" "nodeSelector" "tolerations" "affinity" "initContainers" }}
+  {{- range $key := list "imagePullSecrets" "priorityClassName" "nodeSelector" "tolerations" "affinity" "initContainers"
+        "runtimeClassName" "schedulerName" "dnsPolicy" "dnsConfig" "hostAliases" }}
   {{- with get $values $key }}
   {{ $key }}: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -71,6 +75,9 @@ spec:
       {{- toYaml .container | nindent 6 }}
       terminationMessagePolicy: FallbackToLogsOnError
       securityContext: {{- toYaml $values.securityContext | nindent 8 }}
+      {{- with .own.envFrom }}
+      envFrom: {{- toYaml . | nindent 8 }}
+      {{- end }}
       env:
         {{- /* Those with a source come first: $(NAME) in a value sees only earlier variables. */}}
         {{- range $name, $value := $env }}
@@ -91,12 +98,18 @@ spec:
         {{- if $credentials }}
         - { name: credentials, mountPath: /run/relay, readOnly: true }
         {{- end }}
-        {{- range $index, $name := .secrets }}
+        {{- if $needsTmp }}
+        - { name: relay-tmp, mountPath: /tmp }
+        {{- end }}
+        {{- range $index, $name := .own.secrets }}
         - { name: secret-{{ $index }}, mountPath: {{ printf "/run/secrets/%s" $name | quote }}, readOnly: true }
         {{- end }}
         {{- with $values.volumeMounts }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
+    {{- with .extraContainers }}
+    {{- toYaml . | nindent 4 }}
+    {{- end }}
   volumes:
     - name: config
       configMap: { name: {{ quote .configMap }} }
@@ -107,7 +120,12 @@ spec:
         defaultMode: 288
         sources: {{- toYaml . | nindent 10 }}
     {{- end }}
-    {{- range $index, $name := .secrets }}
+    {{- /* Protobuf schemas are compiled in /tmp. A volume on disk would keep the cluster autoscaler from removing the node. */}}
+    {{- if $needsTmp }}
+    - name: relay-tmp
+      emptyDir: { medium: Memory, sizeLimit: 64Mi }
+    {{- end }}
+    {{- range $index, $name := .own.secrets }}
     - name: secret-{{ $index }}
       secret: { secretName: {{ quote $name }}, defaultMode: 288 }
     {{- end }}

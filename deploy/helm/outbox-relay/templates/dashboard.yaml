@@ -17,7 +17,7 @@
       "RELAY_DASHBOARD_HTTPS" (toJson $https)) $dashboard.env }}
 {{- if ne $path "/" }}{{ $_ := set $env "RELAY_DASHBOARD_PATH_PREFIX" $path }}{{ end }}
 
-{{- /* The dashboard refuses the pod's address as a host name. Its sign-in page needs no database. */}}
+{{- /* Not /healthz, which the image of version 1.0.0 lacks. The sign-in page needs no database either. */}}
 {{- $get := dict "path" "/login" "port" "http" "httpHeaders" (list (dict "name" "Host" "value" "localhost")) }}
 {{- $container := include "relay.probes" (dict "root" $ "live" $get "ready" $get) | fromYaml }}
 {{- $_ := set $container "args" (list "dashboard") }}
@@ -38,26 +38,30 @@ data: {{- dict "relay.toml" $config | toYaml | nindent 2 }}
 ---
 apiVersion: apps/v1
 kind: Deployment
-{{ include "relay.metadata" $object }}
+{{ include "relay.metadata" (merge (dict "annotations" $dashboard.deploymentAnnotations) $object) }}
 spec:
+  {{- if hasKey $.Values "revisionHistoryLimit" }}
+  revisionHistoryLimit: {{ int $.Values.revisionHistoryLimit }}
+  {{- end }}
   replicas: 1
   selector:
     matchLabels: {{- include "relay.selector" $object | nindent 6 }}
   template:
     {{- include "relay.pod" (dict "root" $ "db" $db "component" "dashboard"
           "container" $container "spec" (dict "terminationGracePeriodSeconds" 30)
-          "annotations" (dict "checksum/config" (sha256sum $config))
+          "annotations" (merge (dict "checksum/config" (sha256sum $config)) ($dashboard.podAnnotations | default dict))
           "configMap" $name "account" $account
           "roles" (dict "RELAY_DATABASE_URL" "viewer" "RELAY_DASHBOARD_OPERATOR_URL" "operator")
-          "secrets" $dashboard.secrets "env" $env) | nindent 4 }}
+          "own" $dashboard "env" $env "extraContainers" $dashboard.extraContainers) | nindent 4 }}
 ---
 apiVersion: v1
 kind: Service
-{{ include "relay.metadata" $object }}
+{{ include "relay.metadata" (merge (dict "annotations" ($dashboard.service).annotations) $object) }}
 spec:
+  type: {{ ($dashboard.service).type | default "ClusterIP" }}
   selector: {{- include "relay.selector" $object | nindent 4 }}
   ports:
-    - { name: http, port: 8090, targetPort: http }
+    - { name: http, port: 8090, targetPort: {{ ($dashboard.service).targetPort | default "http" | toJson }} }
 {{- if $ingress.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

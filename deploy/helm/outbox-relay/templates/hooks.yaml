@@ -1,28 +1,32 @@
 {{- /*
 Hooks run before the release's other objects exist or change, so they bring their own ConfigMap and service account.
-By their weights, every database is checked before the first is migrated.
+By their steps, every database is checked before the first is migrated.
 */}}
 {{- $hooks := .Values.hooks }}
-{{- $before := "pre-install,pre-upgrade" }}
-{{- $cleanUp := dict "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- $first := merge (dict "helm.sh/hook" (print $before ",pre-rollback") "helm.sh/hook-weight" "0") $cleanUp }}
+{{- $gitops := .Values.gitops | default "none" }}
+{{- $first := include "relay.hookAnnotations" (dict "root" $ "name" "" "step" 0) | fromYaml }}
+{{- /* A variable, not an option: the image of version 1.0.0 would refuse the option. */}}
+{{- $drain := dict "OUTBOX_RELAY_APPLY_DRAIN" (printf "%ds" (dig "drainSeconds" 30 $hooks | int)) }}
 
 {{- $jobs := list }}
 {{- if $hooks.check }}
   {{- /* It imports the functions of local sinks, so it must not have the owner's credentials. */}}
-  {{- $jobs = append $jobs (dict "name" "check" "when" $before "weight" "1" "role" "relay" "args" (list "config" "check")) }}
+  {{- $jobs = append $jobs (dict "name" "check" "step" 1 "role" "relay" "args" (list "config" "check")) }}
 {{- end }}
 {{- if $hooks.migrate }}
-  {{- $jobs = append $jobs (dict "name" "migrate" "when" $before "weight" "2" "role" "owner" "args" (list "migrate")) }}
+  {{- $jobs = append $jobs (dict "name" "migrate" "step" 2 "role" "owner" "args" (list "migrate")) }}
 {{- end }}
 {{- if $hooks.apply }}
   {{- $args := list "apply" (printf "--reason=Helm release %s" .Release.Name) }}
-  {{- if $hooks.allowRemovals }}
+  {{- /* A revert in git is an upgrade to earlier values, which cannot have allowed what it removes. */}}
+  {{- if or $hooks.allowRemovals (ne $gitops "none") }}
     {{- $args = concat $args (ternary (list "--yes") (list "--keep-history" "--yes") (default false $hooks.allowHistoryLoss)) }}
   {{- end }}
-  {{- $jobs = append $jobs (dict "name" "apply" "when" $before "weight" "3" "role" "owner" "args" $args) }}
+  {{- $jobs = append $jobs (dict "name" "apply" "step" 3 "role" "owner" "args" $args "env" (ternary dict $drain (eq $gitops "none"))) }}
+{{- end }}
+{{- if and $hooks.apply (ne $gitops "argocd") }}
   {{- /* A rollback takes no values, and must remove what the upgrade added. It leaves the schema and histories as they are. */}}
-  {{- $jobs = append $jobs (dict "name" "rollback" "when" "pre-rollback" "weight" "3" "role" "owner"
+  {{- $jobs = append $jobs (dict "name" "rollback" "step" 3 "role" "owner" "env" $drain
         "args" (list "apply" (printf "--reason=Rollback of Helm release %s" .Release.Name) "--keep-history" "--yes")) }}
 {{- end }}
 
@@ -35,6 +39,11 @@ apiVersion: v1
 kind: ServiceAccount
 {{ include "relay.metadata" (dict "root" $ "component" "hooks" "name" $accounts.owner
      "annotations" (merge (dict) $first $hooks.serviceAccount.annotations)) }}
+{{- end }}
+{{- if and $jobs (.Values.networkPolicy).enabled }}
+---
+{{ include "relay.networkPolicy" (dict "root" $ "component" "hooks" "name" (print (include "relay.fullname" $) "-hooks")
+     "annotations" $first "components" (list "check" "migrate" "apply" "rollback") "ingress" list) }}
 {{- end }}
 
 {{- range $db := include "relay.databases" . | fromJsonArray }}
@@ -49,19 +58,21 @@ data: {{- dict "relay.toml" $db.config | toYaml | nindent 2 }}
 {{- range $job := $jobs }}
 {{- $roles := dict "RELAY_DATABASE_URL" $job.role }}
 {{- if eq $job.role "relay" }}{{ $_ := set $roles "RELAY_DATABASE_LISTEN_URL" "listen" }}{{ end }}
+{{- /* Argo CD may sync only what has changed, so the Job must change with its configuration. */}}
+{{- $annotations := merge (dict "checksum/config" (sha256sum $db.config)) $hooks.podAnnotations }}
 ---
 apiVersion: batch/v1
 kind: Job
 {{ include "relay.metadata" (dict "root" $ "db" $db "component" $job.name "name" (print $db.fullname "-" $job.name)
-     "annotations" (merge (dict "helm.sh/hook" $job.when "helm.sh/hook-weight" $job.weight) $cleanUp)) }}
+     "annotations" (include "relay.hookAnnotations" (dict "root" $ "name" $job.name "step" $job.step) | fromYaml)) }}
 spec:
   backoffLimit: {{ int $hooks.backoffLimit }}
   activeDeadlineSeconds: {{ int $hooks.activeDeadlineSeconds }}
   template:
     {{- include "relay.pod" (dict "root" $ "db" $db "component" $job.name
           "container" (dict "args" $job.args "resources" $hooks.resources)
-          "spec" (dict "restartPolicy" "Never") "annotations" $hooks.podAnnotations
+          "spec" (dict "restartPolicy" "Never") "annotations" $annotations
           "configMap" $configMap "account" (get $accounts $job.role)
-          "roles" $roles "secrets" $db.secrets "env" $db.env) | nindent 4 }}
+          "roles" $roles "own" $db "env" (merge (dict) $db.env ($job.env | default dict))) | nindent 4 }}
 {{- end }}
 {{- end }}

@@ -34,8 +34,11 @@ data: {{- dict "relay.toml" $db.config | toYaml | nindent 2 }}
 ---
 apiVersion: apps/v1
 kind: Deployment
-{{ include "relay.metadata" $object }}
+{{ include "relay.metadata" (merge (dict "annotations" $.Values.deploymentAnnotations) $object) }}
 spec:
+  {{- if hasKey $.Values "revisionHistoryLimit" }}
+  revisionHistoryLimit: {{ int $.Values.revisionHistoryLimit }}
+  {{- end }}
   {{- if eq $db.autoscaling.mode "none" }}
   replicas: {{ int $db.replicas }}
   {{- end }}
@@ -52,11 +55,11 @@ spec:
           "container" $container "spec" $spec "annotations" (dict "checksum/config" (sha256sum $db.config))
           "configMap" $db.fullname "account" $account
           "roles" (dict "RELAY_DATABASE_URL" "relay" "RELAY_DATABASE_LISTEN_URL" "listen")
-          "secrets" $db.secrets "env" $db.env) | nindent 4 }}
+          "own" $db "env" $db.env "extraContainers" $db.extraContainers) | nindent 4 }}
 ---
 apiVersion: v1
 kind: Service
-{{ include "relay.metadata" $object }}
+{{ include "relay.metadata" (merge (dict "annotations" ($.Values.service).annotations) $object) }}
 spec:
   # Only for scrapers, which need every pod, and most of all one that is not ready.
   clusterIP: None
