@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from release.copies import semver, write_version
+from release.schema_script import schema_script
 from release.version import ROOT, current
 
 MODIFIED_AT: Final = 1_577_836_800
@@ -26,7 +27,7 @@ CHART: Final = "deploy/helm/outbox-relay"
 
 
 def build(root: Path, folder: Path) -> list[Path]:
-    """Replace the contents of `folder` by the wheel, the sdist, the gem, the chart and `SHA256SUMS`. Return them."""
+    """Replace the contents of `folder` by the wheel, the sdist, the gem, the chart, the SQL and `SHA256SUMS`."""
     version = current(root)
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -38,6 +39,7 @@ def build(root: Path, folder: Path) -> list[Path]:
         gem = folder / f"outbox_relay-{version}.gem"
         _run(source / "clients" / "ruby", "gem", "build", "--quiet", "outbox_relay.gemspec", "--output", gem)
         _pack_chart(source / CHART, folder / f"outbox-relay-{semver(version)}.tgz")
+    (folder / f"outbox-relay-{version}.sql").write_text(schema_script(version), encoding="utf-8")
     sums = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(folder.iterdir())]
     (folder / "SHA256SUMS").write_text("".join(sums), encoding="utf-8")
     return sorted(folder.iterdir())

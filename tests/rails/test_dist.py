@@ -27,9 +27,9 @@ def dist(tmp_path_factory):
 
 
 def test_the_checksums_fit_and_a_second_build_has_the_same(dist, tmp_path):
-    assert dist.keys() == {".whl", ".gz", ".gem", ".tgz", ""}
+    assert dist.keys() == {".whl", ".gz", ".gem", ".tgz", ".sql", ""}
     checked = subprocess.run(["sha256sum", "--check", dist[""]], cwd=dist[""].parent, capture_output=True, check=True)
-    assert checked.stdout.count(b": OK\n") == 4
+    assert checked.stdout.count(b": OK\n") == 5
     build(ROOT, tmp_path)
     assert (tmp_path / "SHA256SUMS").read_text() == dist[""].read_text()
 
