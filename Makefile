@@ -46,7 +46,7 @@ help:
 	@echo 'make format            put files into the form that check wants'
 	@echo 'make schema            write sql/schema.sql from the migrations'
 	@echo 'make release           the next patch version; VERSION=1.2.0 names another'
-	@echo 'make dist              wheel, sdist, gem, chart and their checksums, in dist/'
+	@echo 'make dist              wheel, sdist, gem, chart, SQL and their checksums, in dist/'
 	@echo 'make constraints       pin the dependencies of pyproject.toml; UPGRADE=1 takes the newest versions'
 	@echo 'make crash KILLS=200   relays killed at random points: counts lost, duplicates, out of order'
 	@echo 'make drill JOBS=10000  a cut-over of every library, beside its workers, with faults and a rollback'

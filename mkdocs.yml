@@ -42,6 +42,9 @@ nav:
       - Django: writing/django.md
       - FastAPI and Flask: writing/fastapi-and-flask.md
       - Rails and Sidekiq: writing/rails.md
+      - TypeScript: writing/typescript.md
+      - Go: writing/go.md
+      - Java: writing/java.md
       - Other languages: writing/other-languages.md
       - Scheduling and deduplication: writing/scheduling.md
       - Testing: writing/testing.md
@@ -76,6 +79,7 @@ nav:
       - Production: operations/deploy.md
       - Docker: operations/docker.md
       - Kubernetes: operations/kubernetes.md
+      - Argo CD and Flux: operations/gitops.md
       - Roles: operations/roles.md
       - Poolers: operations/poolers.md
       - Managed PostgreSQL: operations/managed-postgres.md
