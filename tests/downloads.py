@@ -9,7 +9,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from tests.compat import releases
-from tests.servers import debezium, elasticmq, kafka, kubernetes, postgres, rabbitmq, rails, sidekiq
+from tests.servers import debezium, elasticmq, java_formats, kafka, kubernetes, postgres, rabbitmq, rails, sidekiq
 from tests.servers import schema_registry as registry
 from tests.servers.base import ServerUnavailable, cache_dir
 from tests.servers.chromium import find_chromium
@@ -58,6 +58,7 @@ DOWNLOADS = {
         (registry.runner_jar,),
         (maven_jars, registry.DESERIALIZER),
     ],
+    "Avro and Protobuf for Java, from Maven, to compare encodings with": [(maven_jars, *java_formats.JARS)],
     "Debezium, from Maven, to compare records with": [(maven_jars, *debezium.JARS)],
     "PostgreSQL 14, from Maven, as the oldest supported version": [
         (maven_jars, postgres.maven_artifact(postgres.OLDEST_VERSION))

@@ -11,6 +11,7 @@ from sinks.kafka.access import AccessChecker
 from sinks.kafka.claim_log import CONFIG, NEW_PARTITIONS, wrong_options
 from sinks.kafka.client import Deadline
 from sinks.kafka.errors import describe, missing
+from sinks.kafka.schema_registry.options import WAITING_SUBJECT
 from sinks.kafka.topics import TopicInfo, is_denied
 from sinks.quantities import about_duration
 
@@ -78,14 +79,14 @@ SCHEMA: Final = _kind(
 )
 
 
-def schema_findings(encoder: RecordEncoder, topics: Sequence[str], deadline: Deadline) -> list[Finding]:
-    """Return a finding for each Schema Registry subject of these topics that has no usable schema, and `NOT_CHECKED` if
-    subjects depend on the messages.
+def schema_findings(encoder: RecordEncoder, destinations: Sequence[str], deadline: Deadline) -> list[Finding]:
+    """Return a finding for each Schema Registry subject of these destinations that has no usable schema, and
+    `NOT_CHECKED` if subjects depend on the messages.
     """
     findings = []
     # A shadow copy is encoded with the subject of its original topic.
-    for topic in dict.fromkeys(topic.removesuffix("-shadow") for topic in topics):
-        for subject, error in encoder.check(topic, deadline):
+    for destination in dict.fromkeys(one.removesuffix("-shadow") for one in destinations):
+        for subject, error in encoder.check(destination, deadline):
             if subject is None:
                 findings.append(NOT_CHECKED.found("schemas: their subjects depend on the messages"))
             elif error is not None:
@@ -112,10 +113,11 @@ class ClusterChecks:
         """Yield findings about each topic in `backlog.destinations`: existence, Write permission, leaders, replicas and
         retention. `stamps_written` is True if the sink has `timestamp = "written"`.
         """
-        if not backlog.destinations:
+        names = [name for name in backlog.destinations if not name.startswith(WAITING_SUBJECT)]
+        if not names:
             yield NOT_CHECKED.found("topics: their names depend on the messages, and no message is waiting")
             return
-        found = self._admin.describe(backlog.destinations, self._deadline)
+        found = self._admin.describe(names, self._deadline)
         absent = [name for name, topic in found.items() if not isinstance(topic, TopicInfo) and missing(topic)]
         if absent and not self._creates_topics():
             for name in absent:

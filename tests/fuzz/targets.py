@@ -37,7 +37,7 @@ from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
 from sinks.kafka.schema_registry.values import Mismatch
 from sinks.template import Template, TemplateError
 from tests.fuzz import examples
-from tests.unit.kafka.test_codecs import CONTEXT, HEADER, protobuf_codec, resolved
+from tests.unit.kafka.test_codecs import HEADER, protobuf_codec, resolved
 
 
 class Target(NamedTuple):
@@ -197,7 +197,7 @@ def _encoded(codec, data):
     if found := re.fullmatch(r"(\w+)=(.*)", text_of(data), re.DOTALL):
         data = json.dumps({found[1]: found[2]}).encode()
     try:
-        encoded = codec.encode(data, CONTEXT)
+        encoded = codec.encode(data)
     except (Mismatch, RecursionError) as error:
         str(error).encode()
         return None
@@ -224,7 +224,7 @@ def protobuf(data):
     codec = protobuf_codec()
     # How deep a message may be is a setting of the consumer: 100 levels by default, and three for each of a `Struct`.
     if (encoded := _encoded(codec, data)) is not None and data.count(b"{") + data.count(b"[") < 30:
-        json_format.MessageToDict(codec._message_class.FromString(encoded[1:]), descriptor_pool=codec._pool)
+        json_format.MessageToDict(codec._class.FromString(encoded[1:]), descriptor_pool=codec._pool)
 
 
 @cache

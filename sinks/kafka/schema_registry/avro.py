@@ -1,24 +1,28 @@
-"""Encodes plain JSON as Avro. A union's value is written as it is, without the wrapper of Avro's own JSON encoding."""
+"""Encodes plain JSON as Avro. A union's value needs the wrapper of Avro's own JSON encoding only if it is ambiguous."""
 
 from __future__ import annotations
 
-import json
+import copy
+import io
+import math
 from collections.abc import Iterator
-from typing import Any, Final, cast
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any, Final
 from uuid import UUID
 
-from confluent_kafka.schema_registry.avro import AvroSerializer
-from fastavro import parse_schema
+from fastavro import schemaless_writer
 
-from sinks.kafka.schema_registry import values
+from sinks.kafka.schema_registry import avro_schema, values
+from sinks.kafka.schema_registry.avro_schema import NAMED, Type, name_of, writer_name
 from sinks.kafka.schema_registry.registry import ResolvedSchema
-from sinks.kafka.schema_registry.values import INT32, INT64, Mismatch, wrong_type
+from sinks.kafka.schema_registry.values import INT32, INT64, Ambiguous, Mismatch, wrong_type
 
 _NANOS: Final = {"millis": 10**6, "micros": 10**3, "nanos": 1}
-_JSON_TYPES: Final = {"null": type(None), "boolean": bool, "array": list, "map": dict, "record": dict, "error": dict}
+_JSON_TYPES: Final = {"null": type(None), "boolean": bool, "array": list, "map": dict, "record": dict}
 
-Type = dict[str, Any]
-"""An Avro type other than a union, in its object form."""
+Branch = tuple[str, Any]
+"""A union's value as fastavro takes it: the `writer_name` of the branch, and the value."""
 
 
 class AvroCodec:
@@ -28,50 +32,78 @@ class AvroCodec:
 
     def __init__(self, resolved: ResolvedSchema, *, ignore_unknown: bool) -> None:
         self._ignore_unknown = ignore_unknown
-        self._named: dict[str, Any] = {}
-        for text in dict.fromkeys(reference.schema_str for reference in resolved.references.values()):
-            parse_schema(json.loads(str(text)), self._named)
-        self._root = parse_schema(json.loads(str(resolved.schema.schema_str)), self._named)
-        fields = self._root.get("fields", []) if isinstance(self._root, dict) else []
-        self.sole_field: str | None = fields[0]["name"] if len(fields) == 1 else None
-        # The serializer takes a bare primitive, such as `"string"`, only as text.
-        schema = resolved.schema if resolved.references else resolved.schema.schema_str
-        # The value travels in a list, because the serializer would turn a bare None into a tombstone.
-        self._serializer = AvroSerializer(
-            cast(Any, resolved), schema, lambda boxed, _: cast(Any, boxed)[0], resolved.serializer_options()
-        )
+        self._header = resolved.header
+        self._root = avro_schema.read(resolved)
+        self._writer_schema = avro_schema.writer_schema(self._root)
+        self.sole_field = _sole_field(self._root)
 
-    def encode(self, text: bytes, context: Any) -> bytes:
-        value = values.parse(text)
-        try:
-            # Strictly first, so that a union takes the branch that keeps all fields.
-            datum = _Conversion(self._named, ignore_unknown=False).convert(self._root, value)
-        except Mismatch:
-            if not self._ignore_unknown:
-                raise
-            datum = _Conversion(self._named, ignore_unknown=True).convert(self._root, value)
-        return cast(bytes, self._serializer([datum], context))
+    def named(self, name: str) -> AvroCodec:
+        """Return the codec in which one union has no other record than `name`. That union is the schema itself, or a
+        field of it. The name may also be that of the schema's own record.
+        """
+        root, fields = self._root, _fields(self._root)
+        if isinstance(root, dict) and root["type"] == "record" and values.is_called(root["name"], name):
+            return self
+        roots = list(_narrowed(root, name)) + [
+            {**root, "fields": [{**field, "type": union} if other is field else other for other in fields]}
+            for field in fields
+            for union in _narrowed(field["type"], name, keep_null=True)
+        ]
+        if len(roots) != 1:
+            raise values.no_such_record(name)
+        codec = copy.copy(self)
+        codec._root, codec.sole_field = roots[0], _sole_field(roots[0])
+        return codec
+
+    def encode(self, text: bytes) -> bytes:
+        datum = _Conversion(ignore_unknown=self._ignore_unknown).convert(self._root, values.parse(text))
+        stream = io.BytesIO()
+        schemaless_writer(stream, self._writer_schema, {"value": datum})
+        return self._header + stream.getvalue()
+
+
+def _fields(schema: Any) -> list[dict[str, Any]]:
+    return schema["fields"] if isinstance(schema, dict) and schema["type"] == "record" else []
+
+
+def _sole_field(schema: Any) -> str | None:
+    fields = _fields(schema[0] if isinstance(schema, list) and len(schema) == 1 else schema)
+    return fields[0]["name"] if len(fields) == 1 else None
+
+
+def _called(union: list[Type], name: str) -> list[Type]:
+    """Return the union's branch with this full name, or else all whose name ends so."""
+    exact = [branch for branch in union if name_of(branch) == name]
+    return exact or [branch for branch in union if values.is_called(name_of(branch), name)]
+
+
+def _narrowed(schema: Any, name: str, *, keep_null: bool = False) -> Iterator[list[Type]]:
+    """If `schema` is a union, yield a union of one branch for each of its branches that is called `name`."""
+    if isinstance(schema, list):
+        for branch in _called(schema, name):
+            yield [one for one in schema if one is branch or (keep_null and one["type"] == "null")]
 
 
 class _Conversion:
-    """Converts one parsed payload to the data that fastavro writes. `named` has the named types by full name."""
+    """Converts one parsed payload to the data that fastavro writes."""
 
-    def __init__(self, named: dict[str, Any], *, ignore_unknown: bool) -> None:
-        self._named = named
+    def __init__(self, *, ignore_unknown: bool) -> None:
         self._ignore_unknown = ignore_unknown
-        self._unions: dict[tuple[int, int], tuple[str, Any] | Mismatch] = {}
+        self._strict = _Conversion(ignore_unknown=False) if ignore_unknown else None
+        self._unions: dict[tuple[int, int], Branch | Mismatch] = {}
         """Cached results of `_union`, by `id()` of the union and of the JSON object or array. Without them, nested
         unions of records take exponential time.
         """
 
     def convert(self, schema: Any, value: Any) -> Any:
         if isinstance(schema, list):
-            return self._union(schema, value)
-        schema = self._resolve(schema)
+            if isinstance(result := self._union(schema, value), Mismatch):
+                raise result
+            return result
         if "logicalType" in schema and (converted := _logical(schema, value)) is not None:
             return converted
         match schema["type"]:
-            case "record" | "error":
+            case "record":
                 return self._record(schema, value)
             case "array":
                 if not isinstance(value, list):
@@ -84,9 +116,6 @@ class _Conversion:
             case _:
                 return _scalar(schema, value)
 
-    def _resolve(self, schema: str | Type) -> Type:
-        return (self._named.get(schema) or {"type": schema}) if isinstance(schema, str) else schema
-
     def _child(self, step: str | int, schema: Any, value: Any) -> Any:
         try:
             return self.convert(schema, value)
@@ -96,82 +125,146 @@ class _Conversion:
     def _record(self, schema: Type, value: Any) -> dict[str, Any]:
         if not isinstance(value, dict):
             raise wrong_type("an object", value)
-        record, used = {}, set()
+        record, used, ambiguous = {}, set(), None
         for field in schema["fields"]:
-            name = field["name"]
-            given = name if name in value else next((one for one in field.get("aliases", ()) if one in value), None)
-            if given is not None:
-                record[name] = self._child(name, field["type"], value[given])
-                used.add(given)
-            elif "default" in field:
-                record[name] = self._default(field["type"], field["default"])
-            elif isinstance(field["type"], list) and "null" in field["type"]:
-                record[name] = ("null", None)
-            else:
-                raise Mismatch("it is missing, and the schema has no default", name)
+            if (given := _key_of(field, value)) is None:
+                record[field["name"]] = _missing(field)
+                continue
+            used.add(given)
+            try:
+                record[field["name"]] = self._child(field["name"], field["type"], value[given])
+            except Ambiguous as error:
+                ambiguous = ambiguous or error  # It matters only if the rest fits this record.
         if len(used) < len(value) and not self._ignore_unknown:
             raise values.unknown_field(next(name for name in value if name not in used))
+        if ambiguous:
+            raise ambiguous
         return record
 
-    def _union(self, union: list[Any], value: Any) -> tuple[str, Any]:
-        """Convert a value by the first branch of the union that fits, and return fastavro's pair of branch name and
-        value. Raises `Mismatch` if none fits.
-        """
+    def _union(self, union: list[Type], value: Any) -> Branch | Mismatch:
+        if not isinstance(value, (dict, list)):
+            return self._choose(union, value)
         key = id(union), id(value)
-        result = self._unions.get(key) or self._first_fit(union, value)
-        if isinstance(value, (dict, list)):
-            self._unions[key] = result
-        if isinstance(result, Mismatch):
-            raise result
-        return result
+        if key not in self._unions:
+            # Strictly first, so that a union takes the branch that keeps all fields.
+            result = self._strict._union(union, value) if self._strict else None
+            self._unions[key] = self._choose(union, value) if result is None or type(result) is Mismatch else result
+        return self._unions[key]
 
-    def _first_fit(self, union: list[Any], value: Any) -> tuple[str, Any] | Mismatch:
+    def _choose(self, union: list[Type], value: Any) -> Branch | Mismatch:
+        """Convert a value by the one branch that it means, or return why there is none."""
+        fits: list[tuple[Type, Any, Any]] = []
         mismatches = []
-        for branch in self._candidates(union, value):
+        for branch, inner in _readings(union, value):
+            if fits and not isinstance(value, dict) and branch["type"] != fits[0][0]["type"]:
+                continue  # A number or a string is the same in each type. Only two enums or two fixed are rivals.
             try:
-                return _branch_name(branch), self.convert(branch, value)
+                fits.append((branch, inner, self.convert(branch, inner)))
+            except Ambiguous as ambiguous:
+                fits.append((branch, inner, ambiguous))
             except Mismatch as mismatch:
                 mismatches.append(mismatch)
-        if mismatches:
-            return max(mismatches, key=lambda mismatch: len(mismatch.path))
-        return wrong_type(" or ".join(_branch_name(self._resolve(branch)) for branch in union), value)
-
-    def _candidates(self, union: list[Any], value: Any) -> Iterator[Type]:
-        """Yield the union's branches that may hold a value of this JSON type, in the order in which to try them: that
-        of the schema, but with plain float, double, bytes and fixed last.
-        """
-        scalar = type(value) not in _JSON_TYPES.values()
-        for branch in sorted(map(self._resolve, union), key=_is_last_resort):
-            if _JSON_TYPES.get(branch["type"]) is (None if scalar else type(value)):
-                yield branch
-
-    def _default(self, schema: Any, value: Any) -> Any:
-        """Convert a field's default to what fastavro writes. A default is in Avro's own JSON form: bytes are Latin-1
-        text, and a logical type has the value of its underlying type.
-        """
-        if isinstance(schema, list):
-            # Avro 1.12 allows a default of any branch. Earlier versions demand the first.
-            branch = next(self._candidates(schema[:1], value), None) or next(self._candidates(schema, value))
-            return _branch_name(branch), self._default(branch, value)
-        schema = self._resolve(schema)
-        match schema["type"]:
-            case "bytes" | "fixed":
-                return value.encode("latin-1")
-            case "float" | "double":
-                return float(value)
-            case "array":
-                return [self._default(schema["items"], item) for item in value]
-            case "map":
-                return {key: self._default(schema["values"], item) for key, item in value.items()}
-            case "record" | "error":
-                given = ((field, value.get(field["name"], field.get("default"))) for field in schema["fields"])
-                return {field["name"]: self._default(field["type"], item) for field, item in given}
+        if len(fits) > 1 and isinstance(value, dict):
+            # The wrapper of a named type wins, or nothing could name that type beside a map.
+            fits = [fit for fit in fits if fit[1] is not value and fit[0]["type"] in NAMED] or fits
+            kept = [_kept(branch, value) if inner is value else set(value) for branch, inner, _ in fits]
+            fits = [fit for fit, keys in zip(fits, kept, strict=True) if not any(keys < other for other in kept)]
+        match fits:
+            case [(branch, _, datum)]:
+                return datum if isinstance(datum, Ambiguous) else (writer_name(branch), datum)
+            case [(first, _, _), (second, _, _), *_]:
+                both = f"{name_of(first)} and {name_of(second)}"
+                return Ambiguous(f'it fits both {both}: set record_name, or write {{"{name_of(second)}": …}}')
+            case _ if mismatches:
+                return max(mismatches, key=lambda mismatch: len(mismatch.path))
             case _:
-                return value
+                return wrong_type(" or ".join(map(name_of, union)), value)
 
 
-def _branch_name(schema: Type) -> str:
-    return str(schema["name"] if schema["type"] in {"record", "error", "enum", "fixed"} else schema["type"])
+def _readings(union: list[Type], value: Any) -> list[tuple[Type, Any]]:
+    """Return the branches that a value may mean, in the order to try them, each with the value that it would hold."""
+    plain = _candidates(union, value)
+    if isinstance(value, dict) and len(value) == 1:
+        ((name, inner),) = value.items()
+        if wrapped := _called(union, name):
+            return [(one, inner) for one in wrapped] + [(one, value) for one in plain if _kept(one, value)]
+    return [(one, value) for one in plain]
+
+
+def _candidates(union: list[Type], value: Any) -> list[Type]:
+    """Return the union's branches that may hold a value of this JSON type, in the order of the schema. Plain float,
+    double, bytes and fixed are last, and a float that would round the number is the very last.
+    """
+    wanted = type(value) if type(value) in _JSON_TYPES.values() else None
+    found = [branch for branch in union if _JSON_TYPES.get(branch["type"]) is wanted]
+    if len(found) > 1:
+        found.sort(key=lambda branch: (_is_last_resort(branch), branch["type"] == "float" and _is_rounded(value)))
+    return found
+
+
+def _is_rounded(value: Any) -> bool:
+    try:
+        return isinstance(value, (int, Decimal)) and not values.keeps_digits(value, values.floating(value, 32))
+    except Mismatch:
+        return True
+
+
+def _key_of(field: dict[str, Any], value: dict[str, Any]) -> str | None:
+    """Return the key under which a JSON object has a field: its name, or an alias."""
+    name: str = field["name"]
+    return name if name in value else next((one for one in field.get("aliases", ()) if one in value), None)
+
+
+def _kept(schema: Type, value: dict[str, Any]) -> set[str]:
+    """Return the keys of a JSON object that a record or a map has a place for."""
+    if schema["type"] == "map":
+        return set(value)
+    return {key for field in schema["fields"] if (key := _key_of(field, value)) is not None}
+
+
+def _missing(field: dict[str, Any]) -> Any:
+    """Return the value of a field that the payload leaves out. Raises `Mismatch` if it has none."""
+    schema, problem = field["type"], "the schema has no default"
+    if "default" in field:
+        try:
+            return _default(schema, field["default"])
+        except Mismatch:
+            problem = "its default in the schema is not of its type"
+    if any(branch["type"] == "null" for branch in (schema if isinstance(schema, list) else ())):
+        return "null", None
+    raise Mismatch(f"it is missing, and {problem}", field["name"])
+
+
+def _default(schema: Any, value: Any) -> Any:
+    """Convert a field's default to what fastavro writes. A default is in Avro's own JSON form: bytes are Latin-1 text,
+    and a logical type has the value of its underlying type. Raises `Mismatch`.
+    """
+    if isinstance(schema, list):
+        # Avro 1.12 allows a default of any branch. Earlier versions demand the first.
+        for branch in schema:
+            with suppress(Mismatch):
+                return writer_name(branch), _default(branch, value)
+        raise wrong_type("a value of the union", value)
+    match schema["type"], value:
+        case "bytes" | "fixed", str() if len(value) == schema.get("size", len(value)):
+            return value.encode("latin-1", "replace")
+        case "array", list():
+            return [_default(schema["items"], item) for item in value]
+        case "map", dict():
+            return {key: _default(schema["values"], item) for key, item in value.items()}
+        case "record", dict():
+            return {
+                one["name"]: _default(one["type"], value[one["name"]]) if one["name"] in value else _missing(one)
+                for one in schema["fields"]
+            }
+        case "bytes" | "fixed" | "array" | "map" | "record", _:
+            raise wrong_type(schema["type"], value)
+        case "float" | "double", _:
+            return _scalar(schema, values.unquoted(value))
+        case "int" | "long", Decimal() if value.adjusted() < 20 and value == int(value):
+            return _scalar(schema, int(value))
+        case _:
+            return _scalar(schema, value)
 
 
 def _is_last_resort(schema: Type) -> bool:
@@ -191,7 +284,7 @@ def _scalar(schema: Type, value: Any) -> Any:
         case "enum":
             if values.string(value) not in schema["symbols"]:
                 raise Mismatch(f"the string is no symbol of enum {schema['name']}")
-            return value
+            return f"_{schema['symbols'].index(value)}"
         case "bytes" | "fixed":
             data = values.binary(value)
             if kind == "fixed" and len(data) != schema["size"]:
@@ -207,13 +300,12 @@ def _logical(schema: Type, value: Any) -> int | bytes | str | None:
     """Convert a JSON value of an Avro logical type, such as a decimal or a timestamp, to the underlying type. Return
     None if there is no conversion for it, so that the caller treats it as the underlying type. Raises `Mismatch`.
     """
-    kind, logical = schema["type"], schema["logicalType"]
+    kind, logical = schema["type"], str(schema["logicalType"])
     if logical == "decimal" and kind in {"bytes", "fixed"}:
-        precision, scale = schema["precision"], schema.get("scale", 0)
-        number = values.unscaled(values.decimal_number(value), scale)
-        if abs(number) >= 10**precision:
-            raise Mismatch(f"the number has more than {precision - scale} digits before the point")
-        return values.twos_complement(number, schema["size"] if kind == "fixed" else None)
+        return _decimal(schema, value)
+    if logical == "big-decimal" and kind == "bytes" and type(values.unquoted(value)) in (int, Decimal):
+        digits, scale = values.scaled(value)
+        return values.varint(len(digits)) + digits + values.varint(scale)
     if logical == "uuid" and (kind == "string" or (kind == "fixed" and schema["size"] == 16)):
         try:
             parsed = UUID(values.string(value))
@@ -232,4 +324,24 @@ def _logical(schema: Type, value: Any) -> int | bytes | str | None:
         value, remainder = divmod(nanos, _NANOS[unit])
         if remainder:
             raise Mismatch(f"the time is more precise than {logical}: truncate it when you write it")
-    return values.integer(value, range(86_400 * 10**9 // _NANOS[unit]) if family == "time" else INT64)
+    number = values.integer(value, INT32 if kind == "int" else INT64)
+    # A consumer fails on a time beyond the day, unless it ignores the logical type for being on the wrong type.
+    is_time = (kind, logical) in {("int", "time-millis"), ("long", "time-micros")}
+    return values.integer(number, range(86_400 * 10**9 // _NANOS[unit])) if is_time else number
+
+
+def _decimal(schema: Type, value: Any) -> bytes | None:
+    """Return the bytes of a `decimal`. If the type is invalid, Avro takes it for plain bytes. Return None then, or
+    raise `Mismatch` if the value looks like a number, because `"1990"` is base64 too.
+    """
+    precision, scale, size = schema.get("precision"), schema.get("scale", 0), schema.get("size", 0)
+    most = math.floor(math.log10(2) * (8 * size - 1)) if schema["type"] == "fixed" else math.inf
+    if not (type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= most):
+        if type(values.unquoted(value)) in (int, Decimal):
+            raise Mismatch("the schema's decimal has no valid precision and scale, so consumers read it as plain bytes")
+        return None
+    number = values.unscaled(values.decimal_number(value), scale)
+    # A precision may be 2**31 - 1, to say that there is no limit.
+    if number and Decimal(number).adjusted() >= precision:
+        raise Mismatch(f"the number has more than {precision - scale} digits before the point")
+    return values.twos_complement(number, size if schema["type"] == "fixed" else None)

@@ -8,22 +8,20 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Final, Protocol
-
-from confluent_kafka.serialization import MessageField, SerializationContext
+from dataclasses import dataclass, field
+from typing import Final, Protocol
 
 from sinks.base import Defer, Message, Unsendable
 from sinks.kafka.client import Deadline, Record
 from sinks.kafka.schema_registry import values
 from sinks.kafka.schema_registry.avro import AvroCodec
 from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
-from sinks.kafka.schema_registry.options import RegistryOptions, subject_template
+from sinks.kafka.schema_registry.options import WAITING_SUBJECT, RegistryOptions, subject_template
 from sinks.kafka.schema_registry.protobuf import ProtobufCodec
 from sinks.kafka.schema_registry.registry import Registry, RegistryDown, ResolvedSchema, SchemaUnavailable, one_line
-from sinks.kafka.schema_registry.values import Mismatch
+from sinks.kafka.schema_registry.values import Ambiguous, Mismatch
 from sinks.template import Template
 
 REFRESH_S: Final = 60.0
@@ -43,8 +41,11 @@ class Codec(Protocol):
     sole_field: str | None
     """The name of the schema's only field; None unless it is a record with exactly one. A plain key is put into it."""
 
-    def encode(self, text: bytes, context: Any) -> bytes:
-        """Encode JSON `text` in Confluent's wire format. `context` is the serializer's `SerializationContext`.
+    def named(self, name: str) -> Codec:
+        """Return the codec for one of the schema's types, by a `record_name`. Raises `Mismatch` if it has none such."""
+
+    def encode(self, text: bytes) -> bytes:
+        """Encode JSON `text` in Confluent's wire format.
 
         Raises `Mismatch` if the JSON does not fit the schema, and `SchemaUnavailable` if the schema is at fault.
         """
@@ -56,21 +57,37 @@ class _Cached:
     schema_id: int | None
     version: int | None
     refresh_at: float
+    by_name: dict[str, Codec] = field(default_factory=dict)
+
+    def codec_for(self, name: str) -> Codec:
+        """Return the codec for a record name, which may be empty. Raises `Mismatch`."""
+        if name not in self.by_name:
+            self.by_name[name] = self.codec.named(name) if name else self.codec
+        return self.by_name[name]
 
 
 class _Subjects:
-    """The template `text` that names the registry subjects for either record keys or record values, as `field` says.
+    """The template `text` that names the registry subjects for either record keys or record values.
 
-    `version` is the version to use, or None for the latest. `topic` is the sink's topic template, and `sink` its name.
+    `version` is the version to use, or None for the latest. `names` is the option `record_name`. `topic` is the sink's
+    topic template, and `sink` its name.
     """
 
-    def __init__(self, text: str, version: int | None, field: MessageField, topic: Template, sink: str) -> None:
+    def __init__(
+        self, text: str, version: int | None, names: str | Mapping[str, str] | None, topic: Template, sink: str
+    ) -> None:
         self.template = subject_template(text, topic.text)
         self.template.check("schema_registry", sink, _is_subject, SUBJECT_NAMES)
         self.version = version
-        self.field = field
+        self._names = subject_template(names, topic.text) if isinstance(names, str) else names or {}
         self._text = text
         self._sink = sink
+
+    def record_name(self, message: Message) -> str:
+        """Return the name that a message gives its type; empty if it gives none. Raises `Unsendable`."""
+        if isinstance(self._names, Template):
+            return "".join(text for text, _ in self._names.pieces(message, self._sink))
+        return self._names.get(message.kind, "")
 
     def of_topic(self, topic: str) -> str | None:
         """Return the subject of all messages of a topic; None if it also depends on the message."""
@@ -89,10 +106,10 @@ class RecordEncoder:
         self._ignore_unknown = options.unknown_fields == "ignore"
         self._budget_s = REQUEST_SHARE * send_timeout
         self._registry = Registry(options, self._budget_s)
-        self._values = _Subjects(options.subject, options.version, MessageField.VALUE, topic, sink)
+        self._values = _Subjects(options.subject, options.version, options.record_name, topic, sink)
         self._keys = None
         if options.key_subject is not None:
-            self._keys = _Subjects(options.key_subject, None, MessageField.KEY, topic, sink)
+            self._keys = _Subjects(options.key_subject, None, options.key_record_name, topic, sink)
         self._cache: dict[tuple[str, int | None], _Cached] = {}
         self.begin_send()
 
@@ -131,15 +148,19 @@ class RecordEncoder:
         growth = len(value or b"") - len(record.value or b"") + len(key or b"") - len(record.key or b"")
         return record._replace(value=value, key=key, size=record.size + growth)
 
-    def check(self, topic: str, deadline: Deadline) -> Iterator[tuple[str | None, SchemaUnavailable | None]]:
-        """Fetch the schemas of a topic's value subject and key subject, if any. Yield each subject with its error, or
-        with None if it is usable. A subject that depends on the message is not fetched, and yields (None, None).
+    def check(self, destination: str, deadline: Deadline) -> Iterator[tuple[str | None, SchemaUnavailable | None]]:
+        """Fetch the schemas of a destination: a topic's value subject and key subject, or a subject for which messages
+        wait. Yield each subject with its error, or with None if it is usable. A subject that depends on the message is
+        not fetched, and yields (None, None).
         """
-        for subjects in filter(None, (self._values, self._keys)):
-            subject = subjects.of_topic(topic)
+        wanted = [(one.of_topic(destination), one.version) for one in (self._values, self._keys) if one]
+        if destination.startswith(WAITING_SUBJECT):
+            # It may be the subject of keys, to which `version` does not apply.
+            wanted = [(destination.removeprefix(WAITING_SUBJECT), None if self._keys else self._values.version)]
+        for subject, version in wanted:
             try:
                 if subject is not None:
-                    self._load(subject, subjects.version, deadline)
+                    self._load(subject, version, deadline)
             except SchemaUnavailable as error:
                 yield subject, error
             else:
@@ -149,25 +170,25 @@ class RecordEncoder:
         subject = subjects.template.render(message, self._sink)
         if not _is_subject(subject):
             raise subjects.template.refusal(subject, SUBJECT_NAMES)
-        name, context = (subject, subjects.version), SerializationContext(topic, subjects.field)
+        name, record_name, is_key = (subject, subjects.version), subjects.record_name(message), subjects is self._keys
         try:
             cached = self._cache.get(name)
             if cached is None or cached.refresh_at <= time.monotonic():
                 cached = self._refresh(name, accept_stale=True)
             if name not in self._fetched or self._fetched[name] is not None:
                 with suppress(Mismatch):
-                    return _apply(cached.codec, data, context)
+                    return _apply(cached.codec_for(record_name), data, is_key=is_key)
                 cached = self._refresh(name, accept_stale=False)
             try:
-                return _apply(cached.codec, data, context)
+                return _apply(cached.codec_for(record_name), data, is_key=is_key)
             except Mismatch as mismatch:
-                part = "key" if subjects is self._keys else "payload"
+                part = "key" if is_key else "payload"
                 raise Unsendable(f"the {part} does not fit version {cached.version} of {subject}: {mismatch}") from None
         except SchemaUnavailable as error:
             # A subject that only some messages of a topic use must not stop the topic's other messages.
             whole_topic = subjects.of_topic("topic") is not None and (name not in self._cache)
             reason = str(error) if subject in str(error) else f"subject {subject}: {error}"
-            return Defer(reason, topic if whole_topic else f"subject {subject}")
+            return Defer(reason, topic if whole_topic else WAITING_SUBJECT + subject)
 
     def _refresh(self, name: tuple[str, int | None], *, accept_stale: bool) -> _Cached:
         """Return the schema for `name`, a subject and version, fetching it unless this send already tried.
@@ -235,16 +256,20 @@ def _is_subject(name: str) -> bool:
     return len(name) <= MAX_SUBJECT_CHARACTERS and name.isprintable() and name not in {".", ".."}
 
 
-def _apply(codec: Codec, data: bytes, context: SerializationContext) -> bytes:
-    """Encode `data`, which is a JSON payload or, if `context` says so, a key. For a key, the first of `_key_readings`
+def _apply(codec: Codec, data: bytes, *, is_key: bool) -> bytes:
+    """Encode `data`, which is a JSON payload or, with `is_key`, a key. For a key, the first of `_key_readings`
     that fits the schema is used. Raises `Mismatch` if nothing fits, and `SchemaUnavailable` if the schema is at fault.
     """
-    *others, last = _key_readings(data, codec.sole_field) if context.field == MessageField.KEY else [data]
+    *others, last = _key_readings(data, codec.sole_field) if is_key else [data]
     try:
         for text in others:
-            with suppress(Mismatch):
-                return codec.encode(text, context)
-        return codec.encode(last, context)
+            try:
+                return codec.encode(text)
+            except Ambiguous:
+                raise
+            except Mismatch:
+                continue
+        return codec.encode(last)
     except (Mismatch, SchemaUnavailable):
         raise
     except RecursionError:

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from decimal import localcontext
+from functools import cache
 from itertools import pairwise
 from typing import Any, cast
+from urllib.parse import urldefrag, urljoin
 
-from confluent_kafka.schema_registry import Schema
-from confluent_kafka.schema_registry.json_schema import JSONSerializer
-from jsonschema import Draft7Validator, ValidationError
+from jsonschema import Draft7Validator, SchemaError, ValidationError
 from jsonschema.exceptions import best_match
 from jsonschema.validators import validator_for
-from referencing import Registry, Resource
-from referencing.exceptions import Unresolvable
-from referencing.jsonschema import DRAFT7
+from referencing import Registry, Resource, Specification
+from referencing.exceptions import NoSuchResource, Unresolvable
+from referencing.jsonschema import specification_with
 
-from sinks.kafka.schema_registry import values
+from sinks.kafka.schema_registry import patterns, values
 from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
 from sinks.kafka.schema_registry.values import Mismatch
 
@@ -31,30 +30,55 @@ class JsonSchemaCodec:
     def __init__(self, resolved: ResolvedSchema) -> None:
         schema = values.parse(str(resolved.schema.schema_str))
         validator = validator_for(schema, default=Draft7Validator)
-        validator.check_schema(schema)
-        # The serializer's own validator would download any URL that a `$ref` names. This one knows only the registry's.
-        known: Registry[Any] = Registry()
-        for name, reference in resolved.references.items():
-            resource = Resource.from_contents(values.parse(str(reference.schema_str)), default_specification=DRAFT7)
-            known = known.with_resource(name, resource)
-        self._validator = validator(schema, registry=known)
-        options = {**resolved.serializer_options(), "validate": False}
-        self._serializer = JSONSerializer(Schema("{}", "JSON"), cast(Any, resolved), conf=options, json_encode=bytes)
+        try:
+            validator.check_schema(schema, format_checker=patterns.FORMAT_CHECKER)
+        except SchemaError as error:
+            raise SchemaUnavailable(f"the schema is invalid at {error.json_path}: {error.message}"[:300]) from None
+        draft = specification_with(validator.ID_OF(validator.META_SCHEMA))
+        self._validator = validator(schema, registry=_references(resolved, draft.create_resource(schema), draft))
+        self._header = resolved.header
 
-    def encode(self, text: bytes, context: Any) -> bytes:
+    def named(self, name: str) -> JsonSchemaCodec:
+        """Return this codec: the bytes of a JSON record do not say which of the schema's types it is."""
+        return self
+
+    def encode(self, text: bytes) -> bytes:
         value = values.parse(text)
         try:
-            with localcontext(prec=2 * values.MAX_DIGITS):  # for `multipleOf`
+            with patterns.as_ecmascript(), localcontext(prec=2 * values.MAX_DIGITS):  # for `multipleOf`
                 error = best_match(self._validator.iter_errors(value))
         except Unresolvable as unresolvable:
             raise SchemaUnavailable(f"the schema's $ref {unresolvable.ref} is not among its references") from None
-        except re.error as invalid:
-            raise SchemaUnavailable(f"the schema has a pattern that Python cannot compile: {invalid}") from None
         except ArithmeticError:
             raise Mismatch("a number has too many digits to be validated") from None
         if error is not None:
             raise _mismatch(error)
-        return cast(bytes, self._serializer(text, context))
+        return self._header + text
+
+
+def _references(resolved: ResolvedSchema, root: Resource[Any], draft: Specification[Any]) -> Registry[Any]:
+    """Return what a `$ref` may name: the schema's registered references, and nothing that must be downloaded.
+
+    A reference's name is the text of a `$ref`, so it is relative to the address of the document that uses it.
+    """
+    by_name = {
+        urldefrag(name).url: Resource.from_contents(values.parse(str(one.schema_str)), default_specification=draft)
+        for name, one in resolved.references.items()
+    }
+    base = root.id() or ""
+    addresses = [*by_name, *(one.id() or "" for one in by_name.values())]
+    bases = dict.fromkeys([base, *addresses, *(urljoin(base, one) for one in addresses)])
+
+    @cache
+    def retrieve(uri: str) -> Resource[Any]:
+        for one in bases:
+            for name, resource in by_name.items():
+                if urljoin(one, name) == uri:
+                    return resource
+        raise NoSuchResource(ref=uri)  # type: ignore[call-arg]
+
+    known: Registry[Any] = Registry(retrieve=retrieve)  # type: ignore[call-arg]
+    return known.with_resources(by_name.items()).crawl()
 
 
 def _mismatch(error: ValidationError) -> Mismatch:
@@ -67,9 +91,9 @@ def _mismatch(error: ValidationError) -> Mismatch:
     if keyword == "required" and isinstance(rule, list):
         return Mismatch("it is required, and missing", *path, next(name for name in rule if name not in value))
     if keyword == "additionalProperties":
-        patterns = schema.get("patternProperties", ())
+        allowed = [patterns.compiled(one) for one in schema.get("patternProperties", ())]
         extra = (name for name in value if name not in schema.get("properties", ()))
-        found = values.unknown_field(next(name for name in extra if not any(re.search(one, name) for one in patterns)))
+        found = values.unknown_field(next(name for name in extra if not any(matches(name) for matches in allowed)))
         return Mismatch(found.problem, *path, *found.path)
     if keyword == "type":
         expected = " or ".join(map(str, rule if isinstance(rule, list) else [rule]))

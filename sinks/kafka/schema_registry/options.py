@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
-from typing import Any, Literal
+from typing import Any, Final, Literal
 from urllib.parse import urlsplit
 
 from pydantic import BaseModel, ConfigDict, Field, PositiveInt, field_validator
 
 from sinks.template import Template
+
+WAITING_SUBJECT: Final = "subject "
+"""The prefix of a destination that is a subject for which messages wait. No topic's name has a space."""
 
 _TOPIC_OR_BRACE = re.compile(r"\{\{|\}\}|\{topic\}")
 
@@ -28,6 +31,12 @@ class RegistryOptions(BaseModel):
     """The version of `subject` to use. None means the latest."""
     key_subject: str | None = None
     """The template of the subject for record keys. None leaves keys as UTF-8 text."""
+    record_name: str | dict[str, str] | None = None
+    """The Avro record or Protobuf message that a payload is, if its schema has several: a template, or a table of names
+    by `kind`. An empty name, or a kind that the table lacks, names none.
+    """
+    key_record_name: str | None = None
+    """The same for keys, as a template."""
     unknown_fields: Literal["reject", "ignore"] = "reject"
     """For a payload field that an Avro or Protobuf schema lacks: `reject` makes the message dead, `ignore` drops the
     field.
@@ -43,12 +52,12 @@ class RegistryOptions(BaseModel):
             raise ValueError('an HTTP or HTTPS URL, such as "https://registry:8081"')
         return url
 
-    @field_validator("subject", "key_subject")
+    @field_validator("subject", "key_subject", "record_name", "key_record_name")
     @classmethod
-    def _valid_template(cls, subject: str | None) -> str | None:
-        if subject is not None:
-            subject_template(subject, "topic")
-        return subject
+    def _valid_template(cls, text: Any) -> Any:
+        if isinstance(text, str):
+            subject_template(text, "topic")
+        return text
 
 
 def subject_template(subject: str, topic: str) -> Template:

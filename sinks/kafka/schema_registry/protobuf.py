@@ -1,31 +1,19 @@
-"""Encodes JSON as the first message of a Protobuf schema, following Protobuf's JSON mapping."""
+"""Encodes JSON as a message of a Protobuf schema, following Protobuf's JSON mapping."""
 
 from __future__ import annotations
 
-import base64
+import copy
 import re
-import subprocess
-import sys
-import tempfile
-from importlib import import_module
-from pathlib import Path
-from typing import Any, Final, cast
+from contextlib import suppress
+from typing import Any, Final
 
-from confluent_kafka.schema_registry.protobuf import ProtobufSerializer
-from google.protobuf import descriptor_pool, json_format, message_factory
+from google.protobuf import message_factory
 from google.protobuf.descriptor import FieldDescriptor as Field
-from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
-from sinks.kafka.schema_registry import values
-from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
-from sinks.kafka.schema_registry.values import INT32, INT64, Mismatch, wrong_type
+from sinks.kafka.schema_registry import protobuf_schema, values
+from sinks.kafka.schema_registry.registry import ResolvedSchema
+from sinks.kafka.schema_registry.values import INT32, INT64, Ambiguous, Mismatch, wrong_type
 
-import_module("grpc_tools")  # Only a subprocess uses it, but a missing extra must show in the configuration check.
-
-COMPILE_TIMEOUT_S: Final = 10.0
-_ROOT_FILE: Final = "outbox-relay-subject.proto"
-_BASE64: Final = re.compile(r"[A-Za-z0-9+/]+=*")
-_STANDARD_IMPORT: Final = re.compile(r"""["']((?:google|confluent)/[\w/]+\.proto)["']""")
 _DURATION: Final = re.compile(r"-?[0-9]{1,12}(\.[0-9]{1,9})?s")
 _TIMESTAMP_S: Final = range(-62_135_596_800, 253_402_300_800)
 """The seconds that Protobuf allows in a `Timestamp`: the years 1 to 9999 in UTC."""
@@ -39,37 +27,68 @@ _RANGES: Final = {
 
 
 class ProtobufCodec:
-    """Encodes JSON as the first message type of one Protobuf schema. A payload field that the schema lacks is dropped
-    with `ignore_unknown`, and otherwise raises `Mismatch`.
+    """Encodes JSON as a message type of one Protobuf schema, by default its first. A payload field that the schema
+    lacks is dropped with `ignore_unknown`, and otherwise raises `Mismatch`.
     """
 
     def __init__(self, resolved: ResolvedSchema, *, ignore_unknown: bool) -> None:
         self._ignore_unknown = ignore_unknown
-        self._pool = descriptor_pool.DescriptorPool()
-        files: dict[str, Any] = {}
-        for name, schema in [*resolved.references.items(), (_ROOT_FILE, resolved.schema)]:
-            _add_file(files, name, str(schema.schema_str))
-        for file in files.values():
-            self._pool.Add(file)
-        if not files[_ROOT_FILE].message_type:
-            raise SchemaUnavailable("the Protobuf schema defines no message")
-        first = files[_ROOT_FILE].message_type[0].name
-        descriptor = self._pool.FindFileByName(_ROOT_FILE).message_types_by_name[first]
-        self.sole_field: str | None = descriptor.fields[0].name if len(descriptor.fields) == 1 else None
-        self._message_class = message_factory.GetMessageClass(descriptor)
-        self._wrapper_class = type("Deterministic", (_Deterministic,), {"DESCRIPTOR": descriptor})
-        self._serializer = ProtobufSerializer(
-            cast(Any, self._wrapper_class), cast(Any, resolved), resolved.serializer_options()
-        )
+        self._header = resolved.header
+        self._pool, self._indexes = protobuf_schema.read(resolved)
+        self._select(next(iter(self._indexes)))
+        parts = _parts(self._class.DESCRIPTOR)
+        others = [name for name, indexes in self._indexes.items() if len(indexes) == 1 and name not in parts]
+        self._rivals = [self._class_of(name) for name in others]
+        """The classes of the other messages that an unnamed payload may mean: those that are no part of the first."""
 
-    def encode(self, text: bytes, context: Any) -> bytes:
-        message = self._message_class()
-        self._fill(message, values.parse(text))
-        return cast(bytes, self._serializer(self._wrapper_class(message), context))
+    def _class_of(self, name: str) -> Any:
+        return message_factory.GetMessageClass(self._pool.FindMessageTypeByName(name))
+
+    def _select(self, name: str) -> None:
+        self._class = self._class_of(name)
+        fields, indexes = self._class.DESCRIPTOR.fields, self._indexes[name]
+        self.sole_field: str | None = fields[0].name if len(fields) == 1 else None
+        # The wire format has the number of indexes and then each one, but a single zero for the first message.
+        numbers = indexes if indexes == (0,) else (len(indexes), *indexes)
+        self._prefix = self._header + b"".join(map(values.varint, numbers))
+
+    def named(self, name: str) -> ProtobufCodec:
+        found = [name] if name in self._indexes else [one for one in self._indexes if values.is_called(one, name)]
+        if len(found) != 1:
+            raise values.no_such_record(name)
+        codec = copy.copy(self)
+        codec._select(found[0])
+        codec._rivals = []
+        return codec
+
+    def encode(self, text: bytes) -> bytes:
+        message, value = self._class(), values.parse(text)
+        name = message.DESCRIPTOR.full_name
+        try:
+            self._fill(message, value)
+        except Mismatch as mismatch:
+            hint = f" (without a record name, the type is {name})" if self._rivals else ""
+            raise Mismatch(mismatch.problem + hint, *mismatch.path) from None
+        for rival in self._rivals:
+            if self._fits_as_well(rival, value):
+                raise Ambiguous(f"it may be {name} or {rival.DESCRIPTOR.full_name}: set a record name")
+        # With its maps in key order, every copy of a message has the same bytes, which `relay verify` compares.
+        return self._prefix + bytes(message.SerializeToString(deterministic=True))
+
+    def _fits_as_well(self, rival: Any, value: Any) -> bool:
+        """Return whether a value fits the class `rival` too, and not merely by dropping more of its fields."""
+        if not isinstance(value, dict):
+            return False
+        ours, theirs = ({name for name in value if _field(one.DESCRIPTOR, name)} for one in (self._class, rival))
+        if not theirs < ours:
+            with suppress(Mismatch):
+                self._fill(rival(), value)
+                return True
+        return False
 
     def _fill(self, message: Any, value: Any) -> None:
         """Set a Protobuf message's fields from a parsed JSON value. Raises `Mismatch`. Protobuf's `json_format` is not
-        used, because it rounds numbers, and quotes the payload's values in its errors.
+        used, because it rounds integers, and quotes the payload's values in its errors.
         """
         message.SetInParent()
         if self._fill_well_known(message, value):
@@ -78,12 +97,12 @@ class ProtobufCodec:
             raise wrong_type("an object", value)
         descriptor, seen = message.DESCRIPTOR, set()
         for name, item in value.items():
-            field = next((one for one in descriptor.fields if name in (one.name, one.json_name)), None)
+            field = _field(descriptor, name)
             if field is None:
                 if self._ignore_unknown:
                     continue
                 raise values.unknown_field(name)
-            if item is None and getattr(field.message_type, "full_name", "") != "google.protobuf.Value":
+            if item is None and not _holds_null(field):
                 continue
             slot = field.containing_oneof or field
             if slot.full_name in seen:
@@ -100,7 +119,7 @@ class ProtobufCodec:
         target = getattr(message, field.name)
         if field.message_type is not None and field.message_type.GetOptions().map_entry:
             self._set_map(target, field.message_type.fields_by_name, value)
-        elif field.is_repeated if hasattr(field, "is_repeated") else field.label == Field.LABEL_REPEATED:
+        elif _is_repeated(field):
             if not isinstance(value, list):
                 raise wrong_type("an array", value)
             for index, item in enumerate(value):
@@ -141,10 +160,8 @@ class ProtobufCodec:
             case "google.protobuf.Duration":
                 message.seconds, message.nanos = _duration(value)
             case "google.protobuf.FieldMask":
-                try:
-                    json_format.ParseDict(values.string(value), message)
-                except json_format.ParseError:
-                    raise Mismatch("expected field paths in camelCase, separated by commas") from None
+                paths = filter(None, values.string(value).split(","))
+                message.paths.extend(re.sub(r"(?=[A-Z])", "_", path).lower() for path in paths)
             case "google.protobuf.Struct" | "google.protobuf.ListValue":
                 self._set(message, descriptor.fields[0], value)
             case "google.protobuf.Value" if value is None:
@@ -152,12 +169,13 @@ class ProtobufCodec:
             case "google.protobuf.Value":
                 kind = {bool: "bool", str: "string", dict: "struct", list: "list"}.get(type(value), "number")
                 self._set(message, descriptor.fields_by_name[f"{kind}_value"], value)
+                # Here the schema's author did not choose a float, and such a number is mostly an id.
+                if type(value) is int and not values.keeps_digits(value, message.number_value):
+                    raise Mismatch("a Value would round the integer: write it as a string")
             case "google.protobuf.Any":
                 self._fill_any(message, value)
             case "confluent.type.Decimal" if not isinstance(value, dict):
-                number = values.decimal_number(value)
-                message.scale = max(0, -int(number.as_tuple().exponent))
-                message.value = values.twos_complement(values.unscaled(number, message.scale))
+                message.value, message.scale = values.scaled(value)
             case _ if descriptor.file.name == "google/protobuf/wrappers.proto":
                 self._set(message, descriptor.fields[0], value)
             case _:
@@ -167,7 +185,8 @@ class ProtobufCodec:
     def _fill_any(self, message: Any, value: Any) -> None:
         if not isinstance(value, dict):
             raise wrong_type("an object", value)
-        fields = dict(value)
+        if not (fields := dict(value)):
+            return
         try:
             url = values.string(fields.pop("@type"))
             descriptor = self._pool.FindMessageTypeByName(url.rpartition("/")[2])
@@ -176,19 +195,34 @@ class ProtobufCodec:
         inner = message_factory.GetMessageClass(descriptor)()
         wrapped = descriptor.file.package == "google.protobuf" and fields.keys() == {"value"}
         self._fill(inner, fields["value"] if wrapped else fields)
-        message.type_url, message.value = url, inner.SerializeToString(deterministic=True)
+        # Without a slash, consumers cannot unpack it.
+        message.type_url = url if "/" in url else f"type.googleapis.com/{url}"
+        message.value = inner.SerializeToString(deterministic=True)
 
 
-class _Deterministic:
-    """Wraps a Protobuf message so that its maps serialize in key order. Every copy of a message then has the same
-    bytes, which `relay verify` compares.
-    """
+def _field(descriptor: Any, name: str) -> Any:
+    """Return the field with this JSON name or name; None if the message has none."""
+    return next((one for one in descriptor.fields if name in (one.name, one.json_name)), None)
 
-    def __init__(self, message: Any) -> None:
-        self._message = message
 
-    def SerializeToString(self) -> bytes:
-        return cast(bytes, self._message.SerializeToString(deterministic=True))
+def _is_repeated(field: Any) -> bool:
+    return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == Field.LABEL_REPEATED)
+
+
+def _holds_null(field: Any) -> bool:
+    """Return whether JSON's null is a value of a field. For any other field it means that the field is not set."""
+    name = getattr(field.message_type or field.enum_type, "full_name", "")
+    return name in {"google.protobuf.Value", "google.protobuf.NullValue"} and not _is_repeated(field)
+
+
+def _parts(descriptor: Any) -> set[str]:
+    """Return the full names of a message type and of all that its fields contain, at any depth."""
+    found, waiting = set(), [descriptor]
+    while waiting:
+        if (one := waiting.pop()).full_name not in found:
+            found.add(one.full_name)
+            waiting += [field.message_type for field in one.fields if field.message_type is not None]
+    return found
 
 
 def _timestamp(value: Any) -> tuple[int, int]:
@@ -219,67 +253,18 @@ def _scalar(field: Any, value: Any) -> Any:
         case Field.CPPTYPE_FLOAT | Field.CPPTYPE_DOUBLE:
             return values.floating(values.unquoted(value), 32 if field.type == Field.TYPE_FLOAT else 64)
         case Field.CPPTYPE_ENUM:
-            for known in field.enum_type.values:
-                if value == known.name or (type(value) is int and value == known.number):
-                    return known.number
-            raise Mismatch(f"expected a name or number of enum {field.enum_type.name}")
+            return _enum_number(field.enum_type, value)
         case _:
             return values.integer(values.unquoted(value), _RANGES[field.cpp_type])
 
 
-def _add_file(files: dict[str, Any], name: str, text: str) -> None:
-    """Add the schema `text` to `files` under `name`, as a `FileDescriptorProto`, after the standard files that it
-    imports. Does nothing if `name` is there.
-
-    `text` is `.proto` source, or a descriptor in base64: some registries return that if a client registered it so.
-    """
-    if name in files:
-        return
-    if _BASE64.fullmatch(text):
-        file = FileDescriptorProto.FromString(base64.b64decode(text))
-        for imported in file.dependency:
-            _add_standard_file(files, imported)
-    else:
-        for imported in _STANDARD_IMPORT.findall(text):
-            _add_standard_file(files, imported)
-        file = _compile(text, files)
-    file.name = name
-    files[name] = file
-
-
-def _add_standard_file(files: dict[str, Any], name: str) -> None:
-    """Add a standard file, such as `google/protobuf/timestamp.proto`, and its imports to `files`, from Protobuf's
-    default pool. Schemas import such files without a registry reference. An unknown name is skipped.
-    """
-    if name in files:
-        return
-    pool = descriptor_pool.Default()
-    try:
-        # Older releases of confluent-kafka load this file under another name than registries use.
-        is_decimal = name == "confluent/type/decimal.proto"
-        found = pool.FindFileContainingSymbol("confluent.type.Decimal") if is_decimal else pool.FindFileByName(name)
-    except KeyError:
-        return  # Whoever needs the file reports that it is missing.
-    for imported in found.dependencies:
-        _add_standard_file(files, imported.name)
-    files[name] = FileDescriptorProto.FromString(found.serialized_pb)
-    files[name].name = name
-
-
-def _compile(source: str, imports: dict[str, Any]) -> Any:
-    """Compile `.proto` source with protoc in a subprocess, and return its `FileDescriptorProto`. It can import only the
-    descriptors in `imports`, and no local file. Raises `SchemaUnavailable` if it does not compile.
-    """
-    with tempfile.TemporaryDirectory(prefix="outbox-relay-") as name:
-        folder = Path(name)
-        (folder / _ROOT_FILE).write_text(source, encoding="utf-8")
-        (folder / "imports").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
-        # In a process of its own, because protoc writes its errors to standard error.
-        run = "import sys; from grpc_tools import protoc; sys.exit(protoc.main(sys.argv))"
-        arguments = ["--proto_path=.", "--descriptor_set_in=imports", "--descriptor_set_out=result", _ROOT_FILE]
-        command = [sys.executable, "-P", "-c", run, *arguments]
-        done = subprocess.run(command, cwd=folder, capture_output=True, timeout=COMPILE_TIMEOUT_S, check=False)
-        if done.returncode:
-            errors = " ".join(done.stderr.decode(errors="replace").replace(f"{_ROOT_FILE}:", "line ").split())
-            raise SchemaUnavailable(f"the Protobuf schema does not compile: {errors[:300]}")
-        return FileDescriptorSet.FromString((folder / "result").read_bytes()).file[0]
+def _enum_number(enum: Any, value: Any) -> int:
+    if value is None and enum.full_name == "google.protobuf.NullValue":
+        return 0
+    number = values.unquoted(value)
+    for known in enum.values:
+        if value == known.name or (type(number) is int and number == known.number):
+            return int(known.number)
+    if type(number) is int and not enum.is_closed:
+        return values.integer(number, INT32)  # An enum of proto3 keeps a number that it has no name for.
+    raise Mismatch(f"expected a name or number of enum {enum.name}")

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+import re
+from typing import Final
 
 from confluent_kafka.schema_registry import RegisteredSchema, Schema, SchemaRegistryClient, SchemaRegistryError
 
@@ -10,6 +11,8 @@ from sinks.kafka.client import Deadline
 from sinks.kafka.schema_registry.options import RegistryOptions
 
 MAX_REFERENCES: Final = 1000
+_CONTEXT: Final = re.compile(r":\.[^:]*:")
+"""The prefix of a subject in one of Confluent's contexts, as in `:.prod:orders-value`."""
 
 
 class SchemaUnavailable(Exception):
@@ -21,14 +24,9 @@ class RegistryDown(SchemaUnavailable):
 
 
 class ResolvedSchema:
-    """One version of a subject, with all the schemas that it references.
+    """One version of a subject, with all the schemas that it references."""
 
-    confluent-kafka's serializers get this object in place of a registry client. So they make no request of their own,
-    and use exactly the version that the payload was checked against.
-    """
-
-    def __init__(self, subject: str, registered: RegisteredSchema) -> None:
-        self.subject = subject
+    def __init__(self, registered: RegisteredSchema) -> None:
         self.registered = registered
         self.schema: Schema = registered.schema
         self.references: dict[str, Schema] = {}
@@ -36,18 +34,10 @@ class ResolvedSchema:
         self.versions: dict[tuple[str, int], RegisteredSchema] = {}
         """The referenced schemas, direct and indirect, by subject and version."""
 
-    def serializer_options(self) -> dict[str, Any]:
-        """Return the `conf` for a confluent-kafka serializer: always use this subject, and never register a schema."""
-        return {"auto.register.schemas": False, "subject.name.strategy": lambda *_: self.subject}
-
-    def lookup_schema(self, *_args: Any, **_options: Any) -> RegisteredSchema:
-        return self.registered
-
-    def get_version(self, subject: str, version: int, *_args: Any, **_options: Any) -> RegisteredSchema:
-        return self.versions[subject, version]
-
-    def config(self) -> dict[str, Any]:
-        return {}
+    @property
+    def header(self) -> bytes:
+        """The start of each record in Confluent's wire format: a zero byte, and the schema's id."""
+        return b"\0" + int(self.registered.schema_id or 0).to_bytes(4)
 
 
 class Registry:
@@ -71,18 +61,24 @@ class Registry:
 
     def fetch(self, subject: str, version: int | None, deadline: Deadline) -> ResolvedSchema:
         """Fetch a version of a subject, by default the latest, with its references. Raises `SchemaUnavailable`."""
-        resolved = ResolvedSchema(subject, self._get(subject, version, deadline))
-        self._add_references(resolved, resolved.schema, deadline)
+        resolved = ResolvedSchema(self._get(subject, version, deadline))
+        self._add_references(resolved, subject, resolved.registered, deadline)
         return resolved
 
-    def _add_references(self, resolved: ResolvedSchema, schema: Schema, deadline: Deadline) -> None:
-        for reference in schema.references or ():
-            key = str(reference.subject), int(reference.version or 0)
+    def _add_references(
+        self, resolved: ResolvedSchema, subject: str, parent: RegisteredSchema, deadline: Deadline
+    ) -> None:
+        """Add the references of `parent`, which was fetched as `subject`, and theirs."""
+        # A reference that names no context is in its parent's. The response has the true one if `subject` is an alias.
+        context = _CONTEXT.match(parent.subject or "") or _CONTEXT.match(subject)
+        for reference in parent.schema.references or ():
+            name = str(reference.subject)
+            key = context[0] + name if context and not _CONTEXT.match(name) else name, int(reference.version or 0)
             if key not in resolved.versions:
                 if len(resolved.versions) >= MAX_REFERENCES:
                     raise SchemaUnavailable(f"the schema has more than {MAX_REFERENCES} references")
                 resolved.versions[key] = self._get(*key, deadline, deleted=True)
-                self._add_references(resolved, resolved.versions[key].schema, deadline)
+                self._add_references(resolved, key[0], resolved.versions[key], deadline)
             resolved.references[str(reference.name)] = resolved.versions[key].schema
 
     def _get(self, subject: str, version: int | None, deadline: Deadline, *, deleted: bool = False) -> RegisteredSchema:

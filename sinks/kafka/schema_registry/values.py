@@ -1,6 +1,6 @@
-"""Converts JSON values to the scalar types of Avro and Protobuf, exactly or not at all.
+"""Converts JSON values to the scalar types of Avro and Protobuf. Only a float is ever rounded.
 
-The serializers' own conversions round numbers and quote values in their errors, so no value reaches them unchecked.
+The serializers' own conversions cut digits off and quote values in their errors, so no value reaches them unchecked.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ import struct
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, Final, NoReturn
+
+from sinks.wire import quoted
 
 INT32: Final = range(-(2**31), 2**31)
 INT64: Final = range(-(2**63), 2**63)
@@ -42,11 +44,25 @@ class Mismatch(Exception):
 
     def inside(self, step: str | int) -> Mismatch:
         """Return a copy with `step`, a field name or an array index, put at the front of its path."""
-        return Mismatch(self.problem, step, *self.path)
+        return type(self)(self.problem, step, *self.path)
 
     def __str__(self) -> str:
         path = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in self.path[-20:])
         return f"field {path.removeprefix('.')}: {self.problem}" if path else self.problem
+
+
+class Ambiguous(Mismatch):
+    """A value fits several types that a consumer tells apart, and nothing says which one is meant."""
+
+
+def no_such_record(name: str) -> Mismatch:
+    """Return the mismatch for a `record_name` that names none of the schema's types, or several."""
+    return Mismatch(f"the record name {quoted(name)} is not the name of exactly one type that the schema offers")
+
+
+def is_called(full_name: str, name: str) -> bool:
+    """Return whether `name` is a type's full name, or that name without some of its leading parts."""
+    return f".{full_name}".endswith(f".{name}")
 
 
 def unknown_field(name: str) -> Mismatch:
@@ -132,11 +148,8 @@ def integer(value: Any, allowed: range) -> int:
 
 
 def floating(value: Any, bits: int) -> float:
-    """Return a parsed JSON number as a float of `bits` (32 or 64) bits. Raises `Mismatch` unless that float keeps every
-    digit that was written.
-
-    So 0.1 fits both sizes, and 0.123456789 and 16777217 only 64 bits. The strings "NaN", "Infinity" and "-Infinity" are
-    accepted too.
+    """Return the float of `bits` (32 or 64) bits that is nearest to a parsed JSON number. Raises `Mismatch` if that is
+    infinite. The strings "NaN", "Infinity" and "-Infinity" are accepted too.
     """
     if isinstance(value, str) and value in _NON_FINITE:
         return _NON_FINITE[value]
@@ -148,11 +161,13 @@ def floating(value: Any, bits: int) -> float:
         result = math.inf
     if math.isinf(result):
         raise Mismatch(f"the number is too large for a {bits}-bit float")
-    if Decimal(repr(result)) != value:
-        digits = len(bytes(Decimal(value).as_tuple().digits).rstrip(b"\0"))
-        if Decimal(f"{result:.{max(digits - 1, 0)}e}") != value:
-            raise Mismatch(f"a {bits}-bit float would round the number")
     return result
+
+
+def keeps_digits(value: int | Decimal, nearest: float) -> bool:
+    """Return whether the float `nearest` has every digit that was written in `value`, as 32 bits have those of 0.1."""
+    digits = len(bytes(Decimal(value).as_tuple().digits).rstrip(b"\0"))
+    return value in (Decimal(repr(nearest)), Decimal(f"{nearest:.{max(digits - 1, 0)}e}"))
 
 
 def decimal_number(value: Any) -> Decimal:
@@ -175,6 +190,22 @@ def unscaled(number: Decimal, scale: int) -> int:
     if remainder:
         raise Mismatch(f"the number has more than {scale} digits after the point")
     return result
+
+
+def scaled(value: Any) -> tuple[bytes, int]:
+    """Return a decimal number as its digits in two's complement, and how many of them are after the point."""
+    number = decimal_number(value)
+    scale = max(0, -int(number.as_tuple().exponent))
+    return twos_complement(unscaled(number, scale)), scale
+
+
+def varint(number: int) -> bytes:
+    """Return a number that is not negative in the zigzag encoding of Avro's `long` and Protobuf's `sint64`."""
+    rest, data = 2 * number, bytearray()
+    while rest > 127:
+        rest, low = divmod(rest, 128)
+        data.append(128 + low)
+    return bytes([*data, rest])
 
 
 def twos_complement(number: int, size: int | None = None) -> bytes:

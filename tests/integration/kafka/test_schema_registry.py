@@ -122,6 +122,19 @@ def test_protobuf_with_a_reference_and_a_key(kafka, schema_registry, topic):
     assert found.key == b"\0" + key_id.to_bytes(4) + b"\0" + bytes.fromhex("08 07")
 
 
+def test_kind_names_the_branch_of_a_union_of_references(kafka, schema_registry, topic):
+    """Confluent's advice for several event types on one topic."""
+    names = ["shop.Shipped", "shop.Cancelled"]
+    for name in names:
+        schema_registry.register(f"{topic}-{name}", {"type": "record", "name": name, "fields": [ID]})
+    schema_id = schema_registry.register(f"{topic}-value", names, references=[(one, f"{topic}-{one}") for one in names])
+    registry = {"url": schema_registry.url, "record_name": {"order.cancelled": "Cancelled"}}
+    with opened(kafka.client, topic, schema_registry=registry, timeout=TIMEOUT) as sink:
+        assert send(sink, {"id": 3}, kind="order.cancelled") == [DELIVERED]
+        assert send(sink, {"id": 4}, kind="order.other") == [Reject(Facts("shop.Shipped ... shop.Cancelled"))]
+    assert [found.value for found in kafka.read(topic)] == [b"\0" + schema_id.to_bytes(4) + bytes([2, 6])]
+
+
 def test_json_schema_with_a_reference(kafka, schema_registry, topic):
     draft = {"$schema": "http://json-schema.org/draft-07/schema#"}
     schema_registry.register(f"{topic}-id", {**draft, "type": "integer"}, "JSON")
@@ -263,15 +276,17 @@ def test_verify_and_trace_read_encoded_records(outbox, kafka, schema_registry, t
 
 
 def test_doctor_names_each_unusable_subject(kafka, schema_registry, proxy, topic):
-    def findings(url=schema_registry.url, **keys):
+    def findings(*waiting, url=schema_registry.url, **keys):
         with closing(make(kafka.client, topic, schema_registry={"url": url, **keys}, timeout=TIMEOUT)) as sink:
-            found = sink.examine(Backlog(destinations=(topic,)), TIMEOUT)
+            found = sink.examine(Backlog(destinations=(topic, *waiting)), TIMEOUT)
             return [(one.kind.code, one.what) for one in found if one.kind.code != "kafka_one_copy"]
 
     schema_registry.register(f"{topic}-value", order())
     schema_registry.register(f"{topic}-broken", 'syntax = "proto3"; message A { Missing a = 1; }', "PROTOBUF")
     assert findings() == []
     assert findings(subject="{kind}") == [("not_checked", "schemas: their subjects depend on the messages")]
+    _, (code, what) = findings(f"subject {topic}-value", f"subject {topic}-late", subject="{kind}")
+    assert (code, what) == ("kafka_schema_unavailable", Facts(f"has no subject {topic}-late"))
     take_down(proxy)
     for keys, text in [
         ({"key_subject": "{topic}-key"}, f"has no subject {topic}-key"),

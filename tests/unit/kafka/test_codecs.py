@@ -13,9 +13,9 @@ from functools import cache
 from uuid import UUID
 
 import fastavro
+import jsonschema
 import pytest
 from confluent_kafka.schema_registry import RegisteredSchema, Schema
-from confluent_kafka.serialization import SerializationContext
 from google.protobuf import json_format, timestamp_pb2
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -28,15 +28,19 @@ from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailab
 from sinks.kafka.schema_registry.values import Mismatch
 from tests.facts import Facts
 
-CONTEXT = SerializationContext("orders", "value")
 HEADER = b"\0\0\0\0\x07"
 ID = "0b5f6c1e-8a51-4a57-9f0e-3d2f1c7a9b10"
 
 
-def resolved(schema, kind):
-    text = schema if kind == "PROTOBUF" else json.dumps(schema)
-    found = RegisteredSchema(subject="s", version=1, schema_id=7, guid=None, schema=Schema(text, kind))
-    return ResolvedSchema("s", found)
+def resolved(schema, kind, **references):
+    def parsed(one):
+        return Schema(
+            one if isinstance(one, str) and (kind == "PROTOBUF" or not one.isalpha()) else json.dumps(one), kind
+        )
+
+    found = ResolvedSchema(RegisteredSchema(subject="s", version=1, schema_id=7, guid=None, schema=parsed(schema)))
+    found.references = {name: parsed(one) for name, one in references.items()}
+    return found
 
 
 def record(name="R", /, **fields):
@@ -48,7 +52,7 @@ def logical(kind, name, /, **more):
 
 
 def through_avro(schema, text, ignore_unknown=False):
-    encoded = AvroCodec(resolved(schema, "AVRO"), ignore_unknown=ignore_unknown).encode(text.encode(), CONTEXT)
+    encoded = AvroCodec(resolved(schema, "AVRO"), ignore_unknown=ignore_unknown).encode(text.encode())
     assert encoded[:5] == HEADER
     return fastavro.schemaless_reader(io.BytesIO(encoded[5:]), schema)
 
@@ -71,6 +75,10 @@ MILLIS, MICROS = logical("long", "timestamp-millis"), logical("long", "timestamp
         ("float", "0.1", struct.unpack("f", struct.pack("f", 0.1))[0]),
         ("float", "16777216", 16777216.0),
         ("float", "15000000000", 15000000512.0),  # PostgreSQL's text for the real 1.5e10
+        ("float", "-122.419416", -122.41941833496094),
+        ("float", "16777217", 16777216.0),
+        ("double", "3.3333333333333333", 10 / 3),
+        ("double", "1e-400", 0.0),
         (MONEY, "-1.28", Decimal("-1.28")),
         (MONEY, '"9999.9900"', Decimal("9999.99")),
         (MONEY, "0", Decimal(0)),
@@ -110,14 +118,13 @@ def test_avro_value_arrives(kind, text, expected):
         ("long", "4711.5", "x: ... integer ... fraction"),
         ("long", "true", "x: expected an integer, got a boolean"),
         ("long", '"4711"', "x: expected an integer, got a string"),
-        ("double", "9007199254740993", "x: a 64-bit float would round"),
-        ("double", "0.12345678901234567891", "x: a 64-bit float would round"),
-        ("double", "1e-400", "x: a 64-bit float would round"),
         ("double", "1e400", "x: the number is too large"),
-        ("float", "16777217", "x: a 32-bit float would round"),
-        ("float", "0.123456789", "x: a 32-bit float would round"),
         ("float", "1e39", "x: the number is too large"),
         (MONEY, "19.999", "x: ... more than 2 digits after the point"),
+        (logical("bytes", "decimal", scale=2), "19.9", "x: ... decimal ... precision"),
+        (logical("bytes", "decimal", scale=2), '"1990"', "x: ... decimal ... precision"),
+        (logical("int", "timestamp-millis"), '"2026-01-31T12:00:00Z"', "x: the number is outside the range"),
+        (record("A") | {"fields": [{"name": "a", "type": "int", "default": ""}]}, "{}", "x.a: ... missing ... default"),
         (MONEY, "10000", "x: ... more than 4 digits before the point"),
         (MONEY, "1e-999999999", "x: ... more than 1000 digits"),
         (MILLIS, '"2026-01-31T12:00:00.123456Z"', "x: ... more precise than timestamp-millis"),
@@ -215,14 +222,14 @@ def test_protobuf_equals_the_json_mapping_of_its_own_library():
       "detail": {"@type": "type.googleapis.com/shop.Item", "sku": "y"}
     }"""
     codec = protobuf_codec()
-    expected = json_format.Parse(text, codec._message_class(), descriptor_pool=codec._pool)
+    expected = json_format.Parse(text, codec._class(), descriptor_pool=codec._pool)
     # The byte after the id is the index of the first message.
-    assert codec.encode(text.encode(), CONTEXT) == HEADER + b"\0" + expected.SerializeToString(deterministic=True)
+    assert codec.encode(text.encode()) == HEADER + b"\0" + expected.SerializeToString(deterministic=True)
 
 
 def test_protobuf_decimal_keeps_its_digits():
     codec = protobuf_codec()
-    total = codec._message_class.FromString(codec.encode(b'{"total": -19.90}', CONTEXT)[6:]).total
+    total = codec._class.FromString(codec.encode(b'{"total": -19.90}')[6:]).total
     assert (int.from_bytes(total.value, signed=True), total.scale) == (-1990, 2)
 
 
@@ -231,8 +238,8 @@ def test_protobuf_decimal_keeps_its_digits():
     [
         ('{"order_id": 1.5}', "order_id: expected an integer"),
         ('{"count": -1}', "count: the number is outside the range"),
-        ('{"ratio": "0.123456789"}', "ratio: a 32-bit float would round"),
-        ('{"extra": {"hush": 9007199254740993}}', "extra.*: a 64-bit float would round"),
+        ('{"ratio": "1e39"}', "ratio: ... too large"),
+        ('{"extra": {"hush": 9007199254740993}}', "extra.*: ... round the integer"),
         ('{"state": "hush"}', "state: ... enum State"),
         ('{"items": [{}, {"sku": 1}]}', "items[1].sku: expected a string"),
         ('{"by_id": {"hush": {}}}', "by_id.*: expected an integer"),
@@ -249,7 +256,7 @@ def test_protobuf_decimal_keeps_its_digits():
 )
 def test_protobuf_mismatch_names_the_field(text, reason):
     with pytest.raises(Mismatch) as raised:
-        protobuf_codec().encode(text.encode(), CONTEXT)
+        protobuf_codec().encode(text.encode())
     assert str(raised.value) == Facts(f"field {reason}")
     assert "hush" not in str(raised.value)
 
@@ -257,7 +264,41 @@ def test_protobuf_mismatch_names_the_field(text, reason):
 def test_protobuf_schema_may_be_a_descriptor_in_base64():
     schema = base64.b64encode(timestamp_pb2.DESCRIPTOR.serialized_pb).decode()
     codec = ProtobufCodec(resolved(schema, "PROTOBUF"), ignore_unknown=False)
-    assert codec.encode(b'"1970-01-01T00:00:01Z"', CONTEXT) == HEADER + b"\0\x08\x01"
+    assert codec.encode(b'"1970-01-01T00:00:01Z"') == HEADER + b"\0\x08\x01"
+
+
+AS_CONFLUENT_PRINTS_IT = """
+syntax = "proto3";
+package shop;
+message Order {
+  repeated .shop.Order.TagsEntry tags = 1;
+  int32 size = 2 [(confluent.field_meta) = { params: [{ key: "connect.type", value: "int8" }] }];
+
+  message TagsEntry {
+    option map_entry = true;
+
+    string key = 1;
+    int32 value = 2;
+  }
+  message Note {}
+}
+"""
+
+
+def test_protobuf_schema_in_the_forms_that_only_a_registry_takes():
+    codec = ProtobufCodec(resolved(AS_CONFLUENT_PRINTS_IT, "PROTOBUF"), ignore_unknown=False)
+    assert codec.encode(b'{"tags": {"a": 1}, "size": 2}') == HEADER + bytes.fromhex("00 0a05 0a0161 1001 1002")
+    assert codec.named("Note").encode(b"{}") == HEADER + bytes([4, 0, 2])
+    wrapper = resolved('syntax = "proto3"; import public "o";', "PROTOBUF", o=AS_CONFLUENT_PRINTS_IT)
+    assert ProtobufCodec(wrapper, ignore_unknown=False).encode(b'{"size": 2}') == HEADER + b"\0\x10\x02"
+
+
+def test_protobuf_schema_imports_google_s_common_types_without_a_reference():
+    files = ["type/decimal", "type/interval", "type/phone_number", "type/localized_text", "api/field_behavior"]
+    source = 'syntax = "proto3";' + "".join(f'import "google/{name}.proto";' for name in files)
+    source += "message A { google.type.Decimal total = 1 [(google.api.field_behavior) = REQUIRED]; }"
+    codec = ProtobufCodec(resolved(source, "PROTOBUF"), ignore_unknown=False)
+    assert codec.encode(b'{"total": {"value": "1.5"}}') == HEADER + b"\0\x0a\x05\x0a\x031.5"
 
 
 def test_protobuf_schema_cannot_import_a_local_file(tmp_path, monkeypatch):
@@ -285,7 +326,7 @@ ORDER = {
 
 def test_json_schema_sends_the_payload_byte_for_byte():
     text = b'{ "id": 1.0,  "price": 123456789012345678901234567890.070 }'
-    assert JsonSchemaCodec(resolved(ORDER, "JSON")).encode(text, CONTEXT) == HEADER + text
+    assert JsonSchemaCodec(resolved(ORDER, "JSON")).encode(text) == HEADER + text
 
 
 @pytest.mark.parametrize(
@@ -302,11 +343,74 @@ def test_json_schema_sends_the_payload_byte_for_byte():
 )
 def test_json_schema_mismatch_names_the_field(text, reason):
     with pytest.raises(Mismatch) as raised:
-        JsonSchemaCodec(resolved(ORDER, "JSON")).encode(text.encode(), CONTEXT)
+        JsonSchemaCodec(resolved(ORDER, "JSON")).encode(text.encode())
     assert str(raised.value) == Facts(reason)
     assert "hush" not in str(raised.value)
 
 
 def test_json_schema_reference_outside_the_registry_is_the_schema_s_fault():
     with pytest.raises(SchemaUnavailable, match=r"other\.json is not among its references"):
-        JsonSchemaCodec(resolved(ORDER, "JSON")).encode(b'{"id": 1, "remote": 1}', CONTEXT)
+        JsonSchemaCodec(resolved(ORDER, "JSON")).encode(b'{"id": 1, "remote": 1}')
+
+
+def fits(schema, value, **references):
+    try:
+        return bool(JsonSchemaCodec(resolved(schema, "JSON", **references)).encode(json.dumps(value).encode()))
+    except Mismatch:
+        return False
+
+
+@pytest.mark.parametrize(
+    ("pattern", "good", "bad"),
+    [
+        (r"^\p{L}+$", "Zoë", "Z0e"),
+        (r"^(?<year>\d{4})-\k<year>$", "2026-2026", "2026-2027"),
+        (r"^\d+$", "42", "٤٢"),
+        (r"^\w+$", "zoe", "zoë"),
+        (r"^[a-z]+$", "abc", "abc\n"),
+        (r"^.$", "😀", "\r"),
+        (r"^.$", "\ud800", "ab"),
+        (r"^[^]\cJ$", "a\n", "aJ"),
+        # Java takes these, and ECMAScript's Unicode mode does not.
+        (r"^[\p{L}\_\'\ ]+\@$", "d'é _@", "1@"),
+        (r"^[\w-.]+\\-$", "a-b.c\\-", "a,b\\-"),
+        (r"(?i)^\p{L}b$", "éB", "1b"),
+        (r"\A(?P<a>\d)\Z", "1", "٤"),
+        (r"^\${a}$", "${a}", "a"),
+    ],
+)
+def test_json_schema_pattern_is_ecmascript(pattern, good, bad):
+    assert (fits({"pattern": pattern}, good), fits({"pattern": pattern}, bad)) == (True, False)
+
+
+@pytest.mark.parametrize(
+    ("draft", "keyword"),
+    [
+        ("http://json-schema.org/draft-07/schema#", "additionalProperties"),
+        ("https://json-schema.org/draft/2019-09/schema", "unevaluatedProperties"),
+        ("https://json-schema.org/draft/2020-12/schema", "unevaluatedProperties"),
+    ],
+)
+def test_json_schema_patterns_of_names_are_ecmascript_in_a_reference_too(draft, keyword):
+    names = {"$schema": draft, "patternProperties": {r"^\p{Lu}$": {"type": "integer"}}, keyword: False}
+    found = [fits({"$ref": "names"}, value, names=names) for value in ({"É": 1}, {"É": "1"}, {"é": 1})]
+    assert found == [True, False, False]
+
+
+def test_other_users_of_jsonschema_keep_python_s_patterns():
+    assert jsonschema.Draft7Validator({"pattern": r"^\d$"}).is_valid("٤")
+
+
+def test_json_schema_with_an_invalid_pattern_is_unusable():
+    with pytest.raises(SchemaUnavailable, match=r"pattern \(a"):
+        fits({"properties": {"a": {"pattern": "(a"}}}, {})
+
+
+@pytest.mark.parametrize("root_id", [None, "http://127.0.0.1:1/shop/order.json", "urn:shop:order", "shop/order.json"])
+@pytest.mark.parametrize("name", ["address.json", "./address.json", "../common/address.json"])
+@pytest.mark.parametrize("own_id", [None, "http://127.0.0.1:1/other/address.json"])
+def test_json_schema_reference_is_relative_to_the_document_that_uses_it(root_id, name, own_id):
+    root = {"properties": {"to": {"$ref": name}}} | ({"$id": root_id} if root_id else {})
+    address = {"properties": {"zip": {"$ref": "zip.json#/definitions/zip"}}} | ({"$id": own_id} if own_id else {})
+    references = {"zip.json": {"definitions": {"zip": {"type": "string"}}}, name: address}
+    assert [fits(root, {"to": {"zip": code}}, **references) for code in ("1", 1)] == [True, False]

@@ -40,6 +40,11 @@ def problems(**keys):
     [
         ({"schema_registry": {"url": "registry:8081"}}, "schema_registry.url: expected an HTTP or HTTPS URL"),
         ({"schema_registry": {**REGISTRY, "subject": "{nope}"}}, "schema_registry.subject: expected a template"),
+        (
+            {"schema_registry": {**REGISTRY, "record_name": "{nope}"}},
+            "schema_registry.record_name: expected a template",
+        ),
+        ({"schema_registry": {**REGISTRY, "record_name": {"a": 1}}}, "schema_registry.record_name"),
         ({"schema_registry": {**REGISTRY, "subjekt": "a"}}, "schema_registry.subjekt"),
         ({"schema_registry": {**REGISTRY, "client": {"no.such": "hush"}}}, "Unrecognized properties: no.such"),
         ({"schema_registry": {**REGISTRY, "client": {"basic.auth.user.info": "hush"}}}, "{username}:{password}"),
@@ -63,14 +68,17 @@ def test_mistake_is_named(keys, text):
     [
         ({"schema_registry": REGISTRY}, "fastavro", "schema-registry"),
         ({"schema_registry": REGISTRY}, "grpc_tools", "schema-registry"),
+        ({"schema_registry": REGISTRY}, "regress", "schema-registry"),
         (IAM, "aws_msk_iam_sasl_signer.MSKAuthTokenProvider", "aws-iam"),
         ({"database": IAM}, "botocore", "aws-iam"),
     ],
 )
 def test_missing_extra_is_named_with_its_install_command(monkeypatch, keys, library, extra):
     load(None, environment(**keys))
-    for name in ("schema_registry.encoder", "schema_registry.avro", "schema_registry.protobuf", "msk_iam"):
-        monkeypatch.delitem(sys.modules, f"sinks.kafka.{name}", raising=False)
+    for name in ("encoder", "avro", "protobuf", "protobuf_schema", "json_schema", "patterns"):
+        monkeypatch.delitem(sys.modules, f"sinks.kafka.schema_registry.{name}", raising=False)
+        monkeypatch.delattr(f"sinks.kafka.schema_registry.{name}", raising=False)
+    monkeypatch.delitem(sys.modules, "sinks.kafka.msk_iam", raising=False)
     monkeypatch.setitem(sys.modules, library, None)
     assert install_command(extra) in problems(**keys)
 

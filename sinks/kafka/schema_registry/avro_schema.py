@@ -1,0 +1,122 @@
+"""Reads an Avro schema as Apache Avro's Java library does in a registry, and makes fastavro's writer schema of it.
+
+fastavro's own parser refuses schemas that registries hold: those with a comment, a forward reference, a wrong default
+or an invalid logical type.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from decimal import Decimal
+from typing import Any, Final
+
+from fastavro import parse_schema
+
+from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
+
+Type = dict[str, Any]
+"""An Avro type other than a union, in its object form. A union is a list of them."""
+
+NAMED: Final = frozenset({"record", "enum", "fixed"})
+_PRIMITIVES: Final = frozenset({"null", "boolean", "int", "long", "float", "double", "bytes", "string"})
+_CHILD: Final = {"array": "items", "map": "values"}
+_STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]|\\.)*")|//[^\n]*|/\*.*?\*/', re.DOTALL)
+
+
+def read(resolved: ResolvedSchema) -> Any:
+    """Return a schema as a graph, in which a named type has its full name, and stands in each place that uses it."""
+    reader = _Reader()
+    for reference in resolved.references.values():
+        reader.define(_json(str(reference.schema_str)), "")
+    return reader.link(reader.define(_json(str(resolved.schema.schema_str)), ""))
+
+
+def _json(text: str) -> Any:
+    return json.loads(_STRING_OR_COMMENT.sub(r"\1", text), parse_float=Decimal, parse_constant=str)
+
+
+class _Reader:
+    """Reads schemas in two passes, because a name may be used before its definition."""
+
+    def __init__(self) -> None:
+        self._named: dict[str, Type] = {}
+        self._linked: set[int] = set()
+
+    def define(self, schema: Any, namespace: str) -> Any:
+        """Return a schema in object form, and remember its named types. A use of a name gets the type "reference"."""
+        if isinstance(schema, list):
+            return [self.define(branch, namespace) for branch in schema]
+        node = dict(schema) if isinstance(schema, dict) else {"type": schema}
+        kind = node["type"] = "record" if node["type"] == "error" else node["type"]
+        if not isinstance(kind, str):
+            return self.define(kind, namespace)
+        if kind in NAMED:
+            own = node.get("namespace")
+            node["name"] = _full_name(node["name"], namespace if own is None else own)
+            self._named[node["name"]] = node
+            namespace = node["name"].rpartition(".")[0]
+        if kind == "record":
+            node["fields"] = [{**field, "type": self.define(field["type"], namespace)} for field in node["fields"]]
+        elif kind in _CHILD:
+            node[_CHILD[kind]] = self.define(node[_CHILD[kind]], namespace)
+        elif kind not in NAMED | _PRIMITIVES:
+            return {"type": "reference", "name": _full_name(kind, namespace), "written": kind}
+        return node
+
+    def link(self, schema: Any) -> Any:
+        """Return a defined schema with each reference replaced by its type."""
+        if isinstance(schema, list):
+            return [self.link(branch) for branch in schema]
+        if schema["type"] == "reference" or schema["type"] in NAMED:
+            name = schema["name"]
+            schema = self._named.get(name) or self._named.get(schema["written"])
+            if schema is None:
+                raise SchemaUnavailable(f"the type {name} is neither in the schema nor among its references")
+        if id(schema) not in self._linked:
+            self._linked.add(id(schema))
+            if schema["type"] == "record":
+                for field in schema["fields"]:
+                    field["type"] = self.link(field["type"])
+            elif child := _CHILD.get(schema["type"]):
+                schema[child] = self.link(schema[child])
+        return schema
+
+
+def _full_name(name: str, namespace: str) -> str:
+    return (name if "." in name else f"{namespace}.{name}").removeprefix(".")
+
+
+def name_of(schema: Type) -> str:
+    """Return the name of a type in a union: a named type's full name, or else such a word as `string` or `map`."""
+    return str(schema["name"] if schema["type"] in NAMED else schema["type"])
+
+
+def writer_name(schema: Type) -> str:
+    """Return the name of a type in `writer_schema`. With a dot, fastavro puts no name into an enclosing namespace."""
+    return f"_.{schema['name']}" if schema["type"] in NAMED else str(schema["type"])
+
+
+def writer_schema(root: Any) -> Any:
+    """Return fastavro's parsed form of a graph from `read`, with only the attributes that decide the bytes."""
+    defined = set()
+
+    def plain(schema: Any) -> Any:
+        if isinstance(schema, list):
+            return [plain(branch) for branch in schema]
+        kind, name = schema["type"], writer_name(schema)
+        if kind in _CHILD:
+            return {"type": kind, _CHILD[kind]: plain(schema[_CHILD[kind]])}
+        if kind in _PRIMITIVES or name in defined:
+            return name
+        defined.add(name)
+        if kind == "record":
+            fields = [{"name": field["name"], "type": plain(field["type"])} for field in schema["fields"]]
+            return {"type": kind, "name": name, "fields": fields}
+        if kind == "enum":
+            # fastavro refuses the symbols of other alphabets, so a symbol's name is its position.
+            return {"type": kind, "name": name, "symbols": [f"_{at}" for at in range(len(schema["symbols"]))]}
+        return {"type": kind, "name": name, "size": schema["size"]}
+
+    # As the only field of a record, which adds no bytes: fastavro keeps the named types only with a record.
+    return parse_schema({"type": "record", "name": "root", "fields": [{"name": "value", "type": plain(root)}]})

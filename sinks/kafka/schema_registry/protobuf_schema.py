@@ -1,0 +1,132 @@
+"""Compiles a Protobuf schema of a registry, with its references and the standard files that it imports."""
+
+from __future__ import annotations
+
+import base64
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib import import_module
+from pathlib import Path
+from typing import Any, Final
+
+from google.protobuf import descriptor_pool
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
+
+from sinks.kafka.schema_registry.registry import ResolvedSchema, SchemaUnavailable
+
+import_module("grpc_tools")  # Only a subprocess uses it, but a missing extra must show in the configuration check.
+import_module("confluent_kafka.schema_registry.protobuf")  # It adds Confluent's standard files to the default pool.
+
+COMPILE_TIMEOUT_S: Final = 10.0
+_ROOT_FILE: Final = "outbox-relay-subject.proto"
+_META_FILE: Final = "confluent/meta.proto"
+_BASE64: Final = re.compile(r"[A-Za-z0-9+/]+=*")
+_STANDARD_IMPORT: Final = re.compile(r"""["']((?:google|confluent)/[\w/]+\.proto)["']""")
+_GOOGLE_FILE: Final = re.compile(r"(google/(?:protobuf|type|api|rpc)/\w+)\.proto")
+_MAP_ENTRY: Final = re.compile(r"\boption\s+map_entry\s*=\s*true\b")
+
+
+def read(resolved: ResolvedSchema) -> tuple[Any, dict[str, tuple[int, ...]]]:
+    """Return a descriptor pool with a schema's types, and the messages that a record can be, in the file's order. Each
+    full name has its indexes in the file, by which the wire format names it. Raises `SchemaUnavailable`.
+    """
+    files: dict[str, Any] = {}
+    for name, schema in [*resolved.references.items(), (_ROOT_FILE, resolved.schema)]:
+        _add_file(files, name, str(schema.schema_str))
+    pool = descriptor_pool.DescriptorPool()
+    for file in files.values():
+        pool.Add(file)
+    root = files[_ROOT_FILE]
+    if not root.message_type and len(root.dependency) == len(root.public_dependency) == 1:
+        root = files[root.dependency[0]]  # Confluent takes a file with nothing but `import public` for that file.
+    if not root.message_type:
+        raise SchemaUnavailable("the Protobuf schema defines no message")
+    found = _messages(root.message_type, root.package, ())
+    return pool, {name: indexes for name, indexes, message in found if not message.options.map_entry}
+
+
+def _messages(messages: Any, scope: str, outer: tuple[int, ...]) -> Iterator[tuple[str, tuple[int, ...], Any]]:
+    """Yield the full name, indexes and `DescriptorProto` of each message, and then those of its nested messages."""
+    for index, message in enumerate(messages):
+        name, indexes = f"{scope}.{message.name}".removeprefix("."), (*outer, index)
+        yield name, indexes, message
+        yield from _messages(message.nested_type, name, indexes)
+
+
+def _add_file(files: dict[str, Any], name: str, text: str) -> None:
+    """Add the schema `text` to `files` under `name`, as a `FileDescriptorProto`, after the standard files that it
+    imports. Does nothing if `name` is there.
+
+    `text` is `.proto` source, or a descriptor in base64: some registries return that if a client registered it so.
+    """
+    if name in files:
+        return
+    if _BASE64.fullmatch(text):
+        file = FileDescriptorProto.FromString(base64.b64decode(text))
+        for imported in file.dependency:
+            _add_standard_file(files, imported)
+    else:
+        if "(confluent." in text and _META_FILE not in text:
+            text += f'\nimport "{_META_FILE}";'  # Confluent knows its own options without the import.
+        for imported in _STANDARD_IMPORT.findall(text):
+            _add_standard_file(files, imported)
+        # A registry spells out the maps of a schema that a client registered, with an option that protoc refuses in
+        # source. So another option stands in for it.
+        file = _compile(_MAP_ENTRY.sub("option no_standard_descriptor_accessor = true", text), files)
+        _restore_maps(file)
+    file.name = name
+    files[name] = file
+
+
+def _add_standard_file(files: dict[str, Any], name: str) -> None:
+    """Add a standard file, such as `google/protobuf/timestamp.proto`, and its imports to `files`, from Protobuf's
+    default pool. Schemas import such files without a registry reference. An unknown name is skipped.
+    """
+    if name in files:
+        return
+    if google := _GOOGLE_FILE.fullmatch(name):
+        with suppress(ImportError):
+            import_module(f"{google[1].replace('/', '.')}_pb2")
+    pool = descriptor_pool.Default()
+    try:
+        # Older releases of confluent-kafka load this file under another name than registries use.
+        is_decimal = name == "confluent/type/decimal.proto"
+        found = pool.FindFileContainingSymbol("confluent.type.Decimal") if is_decimal else pool.FindFileByName(name)
+    except KeyError:
+        return  # Whoever needs the file reports that it is missing.
+    for imported in found.dependencies:
+        _add_standard_file(files, imported.name)
+    files[name] = FileDescriptorProto.FromString(found.serialized_pb)
+    files[name].name = name
+
+
+def _compile(source: str, imports: dict[str, Any]) -> Any:
+    """Compile `.proto` source with protoc in a subprocess, and return its `FileDescriptorProto`. It can import only the
+    descriptors in `imports`, and no local file. Raises `SchemaUnavailable` if it does not compile.
+    """
+    with tempfile.TemporaryDirectory(prefix="outbox-relay-") as name:
+        folder = Path(name)
+        (folder / _ROOT_FILE).write_text(source, encoding="utf-8")
+        (folder / "imports").write_bytes(FileDescriptorSet(file=imports.values()).SerializeToString())
+        # In a process of its own, because protoc writes its errors to standard error.
+        run = "import sys; from grpc_tools import protoc; sys.exit(protoc.main(sys.argv))"
+        arguments = ["--proto_path=.", "--descriptor_set_in=imports", "--descriptor_set_out=result", _ROOT_FILE]
+        command = [sys.executable, "-P", "-c", run, *arguments]
+        done = subprocess.run(command, cwd=folder, capture_output=True, timeout=COMPILE_TIMEOUT_S, check=False)
+        if done.returncode:
+            errors = " ".join(done.stderr.decode(errors="replace").replace(f"{_ROOT_FILE}:", "line ").split())
+            raise SchemaUnavailable(f"the Protobuf schema does not compile: {errors[:300]}")
+        return FileDescriptorSet.FromString((folder / "result").read_bytes()).file[0]
+
+
+def _restore_maps(file: Any) -> None:
+    """Arrange the entry types of a compiled file's maps as Confluent's consumers do, and undo their disguise."""
+    for _, _, message in _messages(file.message_type, "", ()):
+        # Those that protoc made come last, so that they do not change the indexes of other nested messages.
+        message.nested_type.sort(key=lambda nested: nested.options.map_entry)
+        if message.options.no_standard_descriptor_accessor and [one.name for one in message.field] == ["key", "value"]:
+            message.options.map_entry = True
