@@ -82,7 +82,8 @@ class HttpClient:
             status, after = response.status, retry_after(response.headers.get("Retry-After"), time.time())
         if 200 <= status < 300:
             return None
-        return failure_of_status(status, after, self._options.dead_statuses, path_varies=path_varies)
+        dead, disables = self._options.dead_statuses, self._options.gone == "disable"
+        return failure_of_status(status, after, dead, path_varies=path_varies, disables=disables)
 
     def close(self) -> None:
         try:

@@ -97,7 +97,8 @@ class Delivery:
             position, request = lane.popleft()
             started = time.monotonic()
             maker.sign(request, time.time())
-            failure = await client.post(request, path_varies=maker.url.varies)
+            disabled = self._config.options.gone == "disable" and state.disabled(request.url.raw_path)
+            failure = disabled or await client.post(request, path_varies=maker.url.varies)
             if failure is None:
                 state.accepted_at = max(state.accepted_at, started)
                 self._delivered(position)
@@ -128,7 +129,9 @@ class Delivery:
         name, _, state = self._target
         if failure.in_doubt and self._batch.receipts is not None:
             self._batch.receipts.in_doubt.add(self._batch.messages[position].id)
-        if failure.cause is Cause.DEAD:
+        if failure.cause is Cause.GONE:
+            state.disable(request.url.raw_path)
+        if failure.cause in (Cause.DEAD, Cause.GONE):
             self._outcomes[position] = Reject(failure.reason)
         elif failure.cause is Cause.ENDPOINT:
             if failure.after:

@@ -8,11 +8,13 @@ import time
 from functools import cache
 from typing import Final, Literal
 
-from sinks.http.errors import Failure
+from sinks.http.errors import Cause, Failure
 
 MOST_FAILURES: Final = 10_000
 """The number of failed messages that are remembered for each endpoint."""
 WARNING_INTERVAL_S: Final = 60.0
+DISABLED_S: Final = 3600.0
+"""Seconds for which a disabled endpoint gets no request. The limit lets one that answered 410 by mistake come back."""
 
 History = Literal["first", "again", "singled out"]
 """A failed message's past. "singled out": it has failed before, and the endpoint has accepted another one since."""
@@ -27,6 +29,7 @@ class EndpointState:
         self._is_occupied = False
         self._busy_since: float | None = None
         self._pause = (-math.inf, "")
+        self._disabled = (-math.inf, "")
         self._warned_at = -math.inf
         self.accepted_at = -math.inf
         """The start of the latest request that the endpoint accepted."""
@@ -57,6 +60,17 @@ class EndpointState:
         """Return the reason why no request is allowed now; None if one is."""
         until, reason = self._pause
         return reason if time.monotonic() < until else None
+
+    def disable(self, path: str) -> None:
+        """Allow no request to `path` for `DISABLED_S`. A reload may give the endpoint another path."""
+        self._disabled = (time.monotonic() + DISABLED_S, path)
+
+    def disabled(self, path: str) -> Failure | None:
+        """Return the failure of a request to `path` if the endpoint is disabled; else None."""
+        until, gone = self._disabled
+        if path == gone and time.monotonic() < until:
+            return Failure(Cause.DEAD, "not sent: the endpoint is disabled, because it answered HTTP 410 Gone")
+        return None
 
     def failed(self, request_id: str) -> History:
         """Remember that a request has failed now, and return its past."""

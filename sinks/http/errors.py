@@ -27,6 +27,8 @@ class Cause(Enum):
 
     DEAD = auto()
     """The message can never be delivered."""
+    GONE = auto()
+    """The endpoint wants no more requests."""
     ENDPOINT = auto()
     """The endpoint takes no message now."""
     SUSPECT = auto()
@@ -55,11 +57,16 @@ _LATER: Final = frozenset({409, 423, 425})
 _PHRASES: Final = {status.value: status.phrase for status in HTTPStatus}
 
 
-def failure_of_status(status: int, after: float, dead: Collection[int], *, path_varies: bool) -> Failure:
-    """Classify a response other than 2xx. `dead` is the option `dead_statuses`, and `after` the `Retry-After`."""
+def failure_of_status(
+    status: int, after: float, dead: Collection[int], *, path_varies: bool, disables: bool = False
+) -> Failure:
+    """Classify a response other than 2xx. `dead` is the option `dead_statuses`, and `after` the `Retry-After`.
+    `disables` is True if 410 disables the endpoint."""
     reason = f"HTTP {status} {_PHRASES.get(status, '')}".strip()
     redirect = 300 <= status < 400
-    if status in dead:
+    if status == HTTPStatus.GONE and disables:
+        cause = Cause.DEAD if path_varies else Cause.GONE
+    elif status in dead:
         cause = Cause.DEAD
     elif status in _ENDPOINT:
         cause = Cause.ENDPOINT

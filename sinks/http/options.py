@@ -126,6 +126,13 @@ class HttpOptions(RequestOptions):
     """Seconds for which one of several endpoints may occupy a worker before its further messages are parked."""
     dead_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = (413, 414, 431)
     """The status codes that make a message dead at once."""
+    gone: Literal["wait", "disable"] = "wait"
+    """The meaning of 410. With `"disable"`, as in Standard Webhooks, the endpoint's messages are dead, and it gets no
+    request for an hour."""
+    idempotency_key: Literal["bare", "quoted"] = "bare"
+    """The form of `Idempotency-Key`. The IETF's draft asks for a quoted string."""
+    header_names: Literal["verbatim", "hyphens"] = "verbatim"
+    """With `"hyphens"`, the name of a message's header has only letters, digits and hyphens. nginx drops any other."""
     envelope: Literal["raw", "cloudevents", "cloudevents-structured"] = "raw"
     source: Source = None
     proxy: Annotated[str, AfterValidator(_check_proxy)] | None = Field(default=None, repr=False)

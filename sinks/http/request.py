@@ -27,6 +27,7 @@ LARGEST_HEADERS: Final = 32 * 1024
 
 _PLAIN: Final = "".join(chr(code) for code in range(0x21, 0x7F) if chr(code) not in '"%')
 _IS_PLAIN: Final = re.compile(f"[{re.escape(_PLAIN)}]*").fullmatch
+_NOT_FOR_PROXIES: Final = re.compile(r"[^a-z0-9-]")
 _IS_PRINTABLE: Final = re.compile(r"[ -~]*").fullmatch
 
 
@@ -59,6 +60,8 @@ class RequestMaker:
         if self.url.login:
             login = base64.b64encode(":".join(self.url.login).encode()).decode()
             self._secret.setdefault("authorization", f"Basic {login}")
+        self._quote = '"' if options.idempotency_key == "quoted" else ""
+        self._hyphens = options.header_names == "hyphens"
         structured = options.envelope == "cloudevents-structured"
         self._envelope = (
             None if options.envelope == "raw" else CloudEvents(config.name, options.source, structured=structured)
@@ -69,7 +72,8 @@ class RequestMaker:
         check_not_apart(message)
         request_id = idempotency_key(message)
         body, headers = self._content(message)
-        headers["idempotency-key"] = headers["webhook-id"] = request_id
+        headers["idempotency-key"] = f"{self._quote}{request_id}{self._quote}"
+        headers["webhook-id"] = request_id
         if SHADOW in message.headers:
             # Under a name without a dot: nginx drops the others, and the receiver would run the copy.
             headers["outbox-shadow"] = escaped(header_text(message.headers[SHADOW]))
@@ -93,7 +97,7 @@ class RequestMaker:
         """Return the body, and the headers that describe the message."""
         if self._envelope is not None:
             event = self._envelope.wrap(message)
-            return event.value or b"", _headers((name, text or "") for name, text in event.headers)
+            return event.value or b"", _headers(((name, text or "") for name, text in event.headers), self._hyphens)
         headers = {
             CONTENT_TYPE: _media_type(content_type_of(message)),
             "outbox-kind": escaped(message.kind),
@@ -103,11 +107,11 @@ class RequestMaker:
             headers["outbox-key"] = escaped(message.key)
         for name, value in message.headers.items():
             if name.lower() != CONTENT_TYPE:
-                _add_own(headers, name, header_text(value))
+                _add_own(headers, name, header_text(value), self._hyphens)
         return message.data, headers
 
 
-def _headers(of_event: Iterable[tuple[str, str]]) -> dict[str, str]:
+def _headers(of_event: Iterable[tuple[str, str]], hyphens: bool) -> dict[str, str]:
     """Translate the headers of a CloudEvent. Its envelope has removed the writer's `content-type` and `ce_…`."""
     headers: dict[str, str] = {}
     for name, text in of_event:
@@ -116,7 +120,7 @@ def _headers(of_event: Iterable[tuple[str, str]]) -> dict[str, str]:
         elif name.startswith("ce_"):
             headers[f"ce-{name[3:]}"] = escaped(text)
         else:
-            _add_own(headers, name, text)
+            _add_own(headers, name, text, hyphens)
     return headers
 
 
@@ -125,10 +129,12 @@ def _media_type(text: str) -> str:
     return " ".join(text.split())
 
 
-def _add_own(headers: dict[str, str], name: str, text: str) -> None:
-    """Add one of the message's own headers. Values whose names differ only in case are joined by a comma."""
+def _add_own(headers: dict[str, str], name: str, text: str, hyphens: bool) -> None:
+    """Add one of the message's own headers. Values that end up with the same name are joined by a comma."""
     if name in TRACE and _IS_PRINTABLE(text):
         headers[name] = text
         return
     name = "outbox-header-" + quote(name, "", errors="surrogatepass").lower()
+    if hyphens:
+        name = _NOT_FOR_PROXIES.sub("-", name)
     headers[name] = f"{headers[name]}, {escaped(text)}" if name in headers else escaped(text)

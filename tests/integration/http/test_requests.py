@@ -15,6 +15,7 @@ from sinks.testing import message
 from tests.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, free_port
 from tests.servers.fast_receiver import SECRET
+from tests.servers.nginx import run_nginx
 from tests.servers.sqs_stub import certificate
 from tests.servers.webhooks import run_receiver
 
@@ -40,6 +41,30 @@ def test_a_replay_has_an_id_of_its_own(receiver):
     for name in ("Idempotency-Key", "webhook-id"):
         ids = [request.headers[name] for request in receiver.accepted]
         assert ids == [str(first.message_id)] * 2 + [f"{first.message_id}_7"]
+
+
+def test_a_quoted_idempotency_key_leaves_the_signed_id_as_it_is(receiver):
+    one = message(1)
+    with opened(receiver.url, idempotency_key="quoted", signing_secrets=SECRET) as sink:
+        send(sink, one)
+    ((_, headers, body),) = receiver.accepted
+    assert (headers["Idempotency-Key"], headers["webhook-id"]) == (f'"{one.message_id}"', str(one.message_id))
+    assert Webhook(SECRET).verify(body, dict(headers)) == [1, "payload"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("envelope", ["raw", "cloudevents"])
+def test_every_header_passes_nginx_with_hyphens(receiver, envelope):
+    one = message(1, headers={"tenant_id": "a", "relay.replay": 1, "zoë": "c", "x-y": "d"})
+    with run_nginx(f"location / {{ proxy_pass {receiver.url}; }}") as port:
+        for names in ("verbatim", "hyphens"):
+            with opened(f"http://{LOCALHOST}:{port}", header_names=names, envelope=envelope) as sink:
+                assert send(sink, one) == [DELIVERED]
+    prefix = "outbox-header-"
+    assert [
+        {name.removeprefix(prefix): value for name, value in request.headers.items() if name.startswith(prefix)}
+        for request in receiver.accepted
+    ] == [{"x-y": "d"}, {"tenant-id": "a", "relay-replay": "1", "zo-c3-ab": "c", "x-y": "d"}]
 
 
 def test_a_writer_s_text_stays_one_segment_and_one_parameter(receiver):

@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 
 from sinks.base import DELIVERED, Defer, Reject, Retry
+from sinks.http import endpoint_state
 from sinks.key_order import AFTER_FAILURE
 from sinks.receipts import Receipts
 from sinks.testing import message
@@ -200,3 +201,24 @@ def test_a_connection_that_the_server_closed_between_batches_is_not_used(receive
         for number in range(5):
             assert send(sink, message(number)) == [DELIVERED]
             threads[-1].join()
+
+
+def test_410_disables_an_endpoint_for_a_while_if_that_is_asked_for(receiver, monkeypatch):
+    receiver.answer = lambda request: 410 if request.target.startswith("/old") else 204
+    keys = {"name": "disabled", "gone": "disable", "in_flight": 1}
+    with opened(f"{receiver.url}/old", **keys) as sink:
+        outcomes = send(sink, message(1), message(2)) + send(sink, message(3))
+    assert ([result(one) for one in outcomes], len(receiver.requests)) == (["Reject"] * 3, 1)
+    with opened(f"{receiver.url}/new", **keys) as sink:
+        assert send(sink, message(4)) == [DELIVERED]
+    monkeypatch.setattr(endpoint_state, "DISABLED_S", 0.0)
+    with opened(f"{receiver.url}/older", **keys) as sink:
+        assert result(*send(sink, message(5))) == "Reject"
+        receiver.answer = lambda request: 204
+        assert send(sink, message(6)) == [DELIVERED]
+
+
+def test_410_for_a_path_that_messages_choose_concerns_one_message(receiver):
+    receiver.answer = lambda request: 410 if request.target == "/a" else 204
+    with opened(receiver.url + "/{key}", gone="disable", in_flight=1) as sink:
+        assert [result(one) for one in send(sink, message(1, key="a"), message(2, key="b"))] == ["Reject", "Delivered"]
