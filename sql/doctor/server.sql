@@ -138,3 +138,21 @@ with zones as (
 select format('%s has the time zone %s', whose, zone), format('alter %s set timezone = ''UTC'';', target)
   from zones
  where zone !~* '^(etc/)?(utc|uct|gmt|universal|zulu|greenwich)([+-]?0)?$'
+
+-- name: rds_iam_inherited
+-- Login roles that are in rds_iam only through another login role, such as the relay's. `pg_has_role` would be true for every superuser.
+with recursive members (member, granted, through_login) as (
+  select m.member, m.roleid, false from pg_auth_members m join pg_roles r on r.oid = m.roleid where r.rolname = 'rds_iam'
+   union
+  select m.member, m.roleid, above.through_login or r.rolcanlogin
+    from members above
+    join pg_auth_members m on m.roleid = above.member
+    join pg_roles r on r.oid = m.roleid
+)
+select format('role %I is a member of rds_iam through %I', r.rolname, granted.rolname),
+       format('revoke %I from %I;', granted.rolname, r.rolname)
+  from members m
+  join pg_roles r on r.oid = m.member
+  join pg_roles granted on granted.oid = m.granted
+ where r.rolcanlogin and not exists (select from members own where own.member = m.member and not own.through_login)
+ order by 1

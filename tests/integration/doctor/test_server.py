@@ -36,6 +36,20 @@ def test_role_timeouts(system: System) -> None:
     system.cures("role_timeouts", quoted(HOSTILE))
 
 
+def test_a_member_of_an_iam_login_role_loses_its_password(system: System) -> None:
+    for name, options in {
+        "rds_iam": "",
+        "iam_users": "in role rds_iam",
+        "iam_relay": "in role rds_iam",
+        "iam_person": "in role iam_users",
+        "iam_both": "in role iam_relay, rds_iam",
+        HOSTILE: "noinherit in role iam_relay",
+    }.items():
+        system.role(name, options)
+    system.sql("alter role rds_iam nologin; alter role iam_users nologin")
+    assert quoted(HOSTILE) in system.cures("rds_iam_inherited")["what"]
+
+
 def test_a_synchronous_standby_that_is_away(pair: Pair, tmp_path: Path) -> None:
     primary = System(pair.primary, tmp_path)
     primary.configure()
