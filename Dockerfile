@@ -29,11 +29,11 @@ COPY docs docs
 ENV PIP_CONSTRAINT=/src/constraints/image.txt
 RUN ${CA_CERTIFICATE:+env PIP_CERT=/etc/ssl/certs/ca-certificates.crt} \
     pip --python /opt/relay/bin/python install --quiet --no-cache-dir --disable-pip-version-check \
-      '.[redis,kafka,rabbitmq,nats,sqs,sns,bullmq,http,delayed-job,dashboard,otel,schema-registry,aws-iam]'
-# botocore knows every service of AWS; needed are SQS, SNS, RDS (for its IAM tokens), and what credentials may come from.
+      '.[redis,kafka,rabbitmq,nats,sqs,sns,s3,bullmq,http,delayed-job,dashboard,otel,schema-registry,aws-iam]'
+# botocore knows every service of AWS; needed are SQS, SNS, S3, RDS (for its IAM tokens), and what credentials may come from.
 RUN cd /opt/relay/lib/python3*/site-packages/botocore/data \
  && find . -mindepth 1 -maxdepth 1 -type d \
-      ! -name sqs ! -name sns ! -name rds ! -name sts ! -name sso ! -name sso-oidc ! -name signin -exec rm -r {} +
+      ! -name sqs ! -name sns ! -name s3 ! -name rds ! -name sts ! -name sso ! -name sso-oidc ! -name signin -exec rm -r {} +
 
 
 FROM ${BASE}

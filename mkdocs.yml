@@ -72,6 +72,7 @@ nav:
       - Pending messages: guides/pending-messages.md
       - Retries and dead messages: guides/dead-messages.md
       - History and replay: guides/history-and-replay.md
+      - Large payloads: guides/large-payloads.md
       - Erase messages: guides/erase.md
       - Idempotent consumers: guides/idempotent-consumers.md
       - Replace Debezium: guides/debezium.md
@@ -134,6 +135,7 @@ nav:
           - NATS: reference/doctor/nats.md
           - SQS: reference/doctor/sqs.md
           - SNS: reference/doctor/sns.md
+          - Large payloads: reference/doctor/large-payloads.md
           - HTTP: reference/doctor/http.md
       - Benchmarks: reference/benchmarks.md
   - Internals:

@@ -1,4 +1,6 @@
-"""The contract between the relay and a broker. Optional parts are in `window.py`, `receipts.py` and `doctor.py`.
+"""The contract between the relay and a broker.
+
+Its optional parts are in `window.py`, `receipts.py`, `references.py` and `doctor.py`.
 
 A sink gets a batch and returns one outcome for each message, in order. It never retries, never sleeps and never touches
 PostgreSQL: the relay alone decides what happens next. To write one:
@@ -289,6 +291,12 @@ class Sink(ABC, Generic[OptionsT_co]):
     @property
     def clients_replaced(self) -> int:
         """The number of times this instance replaced its broker client after a fatal error. Exported as a metric."""
+        return 0
+
+    @property
+    def messages_dropped(self) -> int:
+        """The number of messages that this instance reported as delivered although they had no subscriber, because its
+        options say so. Exported as a metric."""
         return 0
 
     @property

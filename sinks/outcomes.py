@@ -30,6 +30,8 @@ class Reject:
     """The outcome of a message that can never be delivered, whatever an operator changes. It becomes dead at once."""
 
     reason: str
+    too_large: bool = field(default=False, compare=False)
+    """True if the cause is the message's size, so that a reference to its payload may be accepted."""
 
 
 @dataclass(frozen=True, slots=True)

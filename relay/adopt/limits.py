@@ -37,6 +37,8 @@ class SinkLimits:
             return None
         data = content.body if content.payload is None else content.payload.encode("utf-8", "replace")
         largest = self._instance.largest or DEFAULT_MAX_BYTES.get(self._sink.type)
+        if self._sink.large_payloads is not None:
+            largest = None
         largest = min(largest or self._sink.message_bytes, self._sink.message_bytes)
         if len(data or b"") > largest:
             return f"sink {self._sink.name} takes at most {largest:,} bytes"

@@ -198,7 +198,7 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
         options = sink_class.Options.model_construct(**{key: table[key] for key in _FOR_DATABASE & table.keys()})
     sink = SinkSettings(**values, name=name, sink_class=sink_class, options=options)
     if brokers:
-        problems = list(find_problems(sink_class, sink.config))
+        problems = list(find_problems(sink.new_sink, sink.config))
         for where, expected in problems or window_problems(sink.window, sink_class, sink.config):
             sources.problem(path + where, expected)
     return sink

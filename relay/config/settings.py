@@ -23,6 +23,8 @@ from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
 from relay.config.watchdog import WatchdogSettings
 from sinks.base import Sink, SinkConfig, SinkOptions
+from sinks.large_payloads.options import LargePayloads
+from sinks.large_payloads.sink import LargePayloadSink
 from sinks.quantities import format_duration
 from sinks.receipts import Consumed
 
@@ -133,6 +135,8 @@ class SinkKeys(Frozen):
     """Seconds for which delivered messages stay in the sink's history, at least. None keeps no history."""
     fair_by: str | None = None
     """A template that gives each message its group, such as `"{header.tenant}"`. Groups take turns."""
+    large_payloads: LargePayloads | None = None
+    """The storage for payloads that the broker gets by reference. With None, a message that is too large is dead."""
 
     @field_validator("fair_by")
     @classmethod
@@ -198,6 +202,11 @@ class SinkSettings(SinkKeys):
     def config(self) -> SinkConfig:
         """The argument for the constructor of `sink_class`."""
         return SinkConfig(self.name, self.options, self.send_timeout, self.ordered, self.client)
+
+    def new_sink(self, config: SinkConfig | None = None) -> Sink:
+        """Return a new object to send with: one of `sink_class`, behind its wrapper if there is `large_payloads`."""
+        sink = self.sink_class(config or self.config)
+        return sink if self.large_payloads is None else LargePayloadSink(sink, self.large_payloads)
 
 
 class Route(Frozen):

@@ -5,7 +5,7 @@ A constructor stops at the first error. So each invalid option is removed, and t
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -14,18 +14,20 @@ from relay.config.masking import mask_url
 from relay.installation import install_command
 from sinks.base import BadClient, BadOption, MissingExtra, Sink, SinkConfig
 
+Constructor = Callable[[SinkConfig], Sink]
+
 CLIENT: KeyPath = ("client",)
 
 
-def find_problems(sink_class: type[Sink], config: SinkConfig) -> Iterator[tuple[KeyPath, str]]:
+def find_problems(new_sink: Constructor, config: SinkConfig) -> Iterator[tuple[KeyPath, str]]:
     """Yield `(path, description of a valid value)` for each option that the sink's constructor rejects.
 
     The path is relative to `[sinks.NAME]`. It connects to nothing.
     """
     found: set[KeyPath] = set()
-    while problems := _attempt(sink_class, config):
+    while problems := _attempt(new_sink, config):
         if CLIENT in problems:
-            problems = _find_client_option(sink_class, config, problems[CLIENT])
+            problems = _find_client_option(new_sink, config, problems[CLIENT])
         new = problems.keys() - found
         if not new:
             return
@@ -34,13 +36,13 @@ def find_problems(sink_class: type[Sink], config: SinkConfig) -> Iterator[tuple[
         config = _without(config, problems)
 
 
-def _attempt(sink_class: type[Sink], config: SinkConfig) -> dict[KeyPath, str]:
+def _attempt(new_sink: Constructor, config: SinkConfig) -> dict[KeyPath, str]:
     """Construct the sink once. Return a description of a valid value by path, for each option that it rejects.
 
     The path `CLIENT` means that the error names no option.
     """
     try:
-        sink_class(config).close()
+        new_sink(config).close()
     except BadClient as error:
         return {(*CLIENT, option): expected for option, expected in error.expected.items()}
     except MissingExtra as error:
@@ -55,12 +57,12 @@ def _attempt(sink_class: type[Sink], config: SinkConfig) -> dict[KeyPath, str]:
     return {}
 
 
-def _find_client_option(sink_class: type[Sink], config: SinkConfig, words: str) -> dict[KeyPath, str]:
+def _find_client_option(new_sink: Constructor, config: SinkConfig, words: str) -> dict[KeyPath, str]:
     """Find the client option whose removal stops the error `words`. If none is identified, blame the whole `client`."""
     suspects: list[str] = []
     for option in config.client:
         place: KeyPath = (*CLIENT, option)
-        without = _attempt(sink_class, _without(config, {place: words}))
+        without = _attempt(new_sink, _without(config, {place: words}))
         # Removing a required option causes another error, which proves nothing.
         if place not in without and without.get(CLIENT) != words:
             suspects.append(option)

@@ -46,7 +46,7 @@ class _BrokerCheck(threading.Thread):
         super().__init__(name=settings.name, daemon=True)
         self._settings = settings
         self._timeout_s = timeout_s
-        self._sink = settings.sink_class(settings.config)
+        self._sink = settings.new_sink()
         self._backlog = Backlog()
         self._found: list[Finding] = []
 

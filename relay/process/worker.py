@@ -155,8 +155,8 @@ class Engine:
         """
         self._unconfirmed: UUID | None = None
         """The token of a claim that was requested, and whose response was lost."""
-        self._replaced = 0
-        """The sink's `clients_replaced` after the last round."""
+        self._sink_counts = {"clients_replaced": 0, "messages_dropped": 0}
+        """The sink's own counters after the last round. `Metrics` has a counter under each of these names."""
         self._claimed_at = 0.0
         """`time.monotonic()` when the last claim was received."""
         self.claimed = 0
@@ -206,15 +206,15 @@ class Engine:
                 self._deliver(claim, lease)
             except SchemaMismatch as error:
                 self._give_back(claim, str(error))
-        self._count_replaced_clients()
+        self._export_sink_counts()
         return 0.0
 
-    def _count_replaced_clients(self) -> None:
-        now = self._sender.sink.clients_replaced
-        # A sink that was made anew begins at 0.
-        more = now - self._replaced if now >= self._replaced else now
-        self._metrics.clients_replaced.labels(self.name).inc(more)
-        self._replaced = now
+    def _export_sink_counts(self) -> None:
+        for name, before in self._sink_counts.items():
+            if (now := getattr(self._sender.sink, name)) != before:
+                # A sink that was made anew begins at 0.
+                getattr(self._metrics, name).labels(self.name).inc(now - before if now > before else now)
+                self._sink_counts[name] = now
 
     def close(self) -> None:
         self._sender.close()

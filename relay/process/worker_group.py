@@ -81,7 +81,8 @@ class SecretRenewal:
         if written == self._written:
             return current
         sink = reload_sink(self._settings, self._path[1])
-        renewed = sink.sink_class(sink.config)
+        # The watchers of a window and of consumers have the broker's own class, without a wrapper.
+        renewed = sink.sink_class(sink.config) if type(current) is sink.sink_class else sink.new_sink()
         current.close()
         self._written = written
         return renewed
@@ -100,7 +101,7 @@ def new_worker_group(context: Context, settings: Settings, sink: SinkSettings, d
     def new_worker(name: str) -> Worker:
         engine = Engine(
             new_queue(context.database(name), sink, f"{context.relay_name}:{name}", shared),
-            sink.sink_class(sink.config),
+            sink.new_sink(),
             leases=context.leases,
             shutdown=shutdown,
             metrics=context.metrics,

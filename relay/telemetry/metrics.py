@@ -66,6 +66,7 @@ class Metrics:
         self.clients_replaced = counter(
             "relay_clients_replaced", "Clients of brokers that failed for good and were replaced.", sink
         )
+        self.messages_dropped = counter("relay_unroutable_dropped", "Events dropped for lack of a subscriber.", sink)
         self._steps = {
             step: histogram(f"relay_{step}_seconds", f"Time that it took to {step} one batch.", sink)
             for step in ("claim", "send", "settle")
@@ -93,7 +94,7 @@ class Metrics:
         increase in the first sample of a series."""
         for outcome in OUTCOMES:
             self._messages.labels(sink, outcome)
-        for metric in (self.lost, self.reaped, self.clients_replaced, self.unsettled):
+        for metric in (self.lost, self.reaped, self.clients_replaced, self.messages_dropped, self.unsettled):
             metric.labels(sink)
         for histogram in self._steps.values():
             histogram.labels(sink)

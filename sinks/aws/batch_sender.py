@@ -21,6 +21,7 @@ from sinks.aws.errors import (
     NotSent,
     Refused,
     Unanswered,
+    is_about_size,
     is_conclusive,
     is_internal_failure,
     outcome_of_entry,
@@ -79,7 +80,7 @@ class BatchSender:
             if refused := self._refusal(entry) if isinstance(entry, Entry) else entry:
                 self._outcomes[position] = refused
         entries = (entry for entry in made if isinstance(entry, Entry) and self._outcomes[entry.position] is None)
-        self._planner = CallPlanner(entries, self._limit, self._outcomes, ordered=self._config.ordered)
+        self._planner = CallPlanner(entries, self._call_limit, self._outcomes, ordered=self._config.ordered)
         self._send_all()
         for position in list(self._outcomes.undecided()):
             self._outcomes[position] = self.failures.stopped or NO_TIME
@@ -115,6 +116,10 @@ class BatchSender:
 
     def _limit(self, destination: str) -> int:
         return self._destinations[destination].limit
+
+    def _call_limit(self, destination: str) -> int:
+        limit = self._limit(destination)
+        return min(limit, self._client.call_limits.get(destination, limit))
 
     def _send_all(self) -> None:
         in_flight: dict[Future[Mapping[str, Any]], list[Entry]] = {}
@@ -219,6 +224,9 @@ class BatchSender:
 
     def _content_refused(self, call: list[Entry], error: Refused) -> None:
         if len(call) > 1:
+            if is_about_size(error):  # Otherwise every later batch would be refused too, and then sent one by one.
+                size = sum(entry.size for entry in call)
+                self._client.call_limits[call[0].destination] = min(self._call_limit(call[0].destination), size // 2)
             self._planner.again_alone(call)
             return
         # The cached size limit of the destination may have been lowered.

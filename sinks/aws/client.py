@@ -65,6 +65,8 @@ class AwsClient(ABC):
 
     service: ClassVar[str]
     """The name of the service in botocore."""
+    usual_limit: ClassVar[int] = LARGEST
+    """The size limit in bytes of a destination that has the service's default settings."""
 
     def __init__(self, config: SinkConfig[AwsOptions]) -> None:
         options = config.options
@@ -83,6 +85,8 @@ class AwsClient(ABC):
         self._last_call = time.monotonic()
         self._size_limit = options.size_limit
         self._destinations: dict[str, Destination] = {}
+        self.call_limits: dict[str, int] = {}
+        """The most bytes of a call with several messages, for each destination whose own limit is in doubt."""
         self.concurrency: defaultdict[str, ConcurrencyLimit] = defaultdict(lambda: ConcurrencyLimit(options.in_flight))
         self._executor = ThreadPoolExecutor(options.in_flight, f"{self.service}-{config.name}")
 
@@ -156,21 +160,25 @@ class AwsClient(ABC):
     def _look_up(self, name: str) -> Destination:
         try:
             address = self._address_of(name)
-            limit = self._size_limit or self._limit_of(address)
+            limit = self._size_limit or self._limit_of(name, address)
         except KeyError as error:  # from botocore or from us, if another server answers with 200
             raise NotSent(FOREIGN_RESPONSE) from error
         found = Destination(address, limit, time.monotonic() + LOOKUP_TTL_S)
         self._destinations[name] = found
         return found
 
-    def _limit_of(self, address: str) -> int:
+    def _limit_of(self, name: str, address: str) -> int:
         try:
-            return self._read_limit(address)
+            limit = self._read_limit(address)
         except Refused as error:
             # A sender may lack the permission to read attributes, and an emulator may not know this one.
             if error.cause in (Cause.DENIED, Cause.CONTENT, Cause.OTHER):
+                # A larger message goes alone, so that AWS decides whether it is too large.
+                self.call_limits.setdefault(name, self.usual_limit)
                 return LARGEST
             raise
+        self.call_limits.pop(name, None)
+        return limit
 
     def _query(self, operation: Callable[..., Mapping[str, Any]], **parameters: Any) -> Mapping[str, Any]:
         try:

@@ -11,29 +11,25 @@ import base64
 import hashlib
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
 from functools import lru_cache
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
+from sinks.aws.attributes import ENCODING, ILLEGAL, PACKED, STORED_SIZE, add_headers, data_type
 from sinks.aws.options import AwsOptions
 from sinks.base import Batch, Message, Outcome, Reject, Retry, SinkConfig, Unsendable
-from sinks.envelopes.cloudevents import structured
+from sinks.deprecation import moved
+from sinks.envelopes.cloudevents import CONTENT_TYPE, structured
+from sinks.references import REFERENCE, reference_of
 from sinks.template import Template, TemplateError
-from sinks.wire import digits_kept, header_text, replay_of, rfc3339
+from sinks.wire import json_text, replay_of, rfc3339
+
+if not TYPE_CHECKING:
+    __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
 
 _GROUP_ID = re.compile(r"[!-~]{1,128}")
 
-MAX_ATTRIBUTES: Final = 10
-"""The most attributes of a message, from AWS's `quotas-messages`."""
-
-PACKED: Final = "headers"
-ENCODING: Final = "content-encoding"
-_OURS = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
-
-ILLEGAL: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""Matches a character that XML 1.0 forbids, and therefore SQS too."""
-_ATTRIBUTE_NAME = re.compile(r"(?!(?i:aws|amazon)\.)(?!.*\.\.)[A-Za-z0-9_-](?:[A-Za-z0-9_.-]{0,254}[A-Za-z0-9_-])?")
-_attribute_name = lru_cache(maxsize=1024)(_ATTRIBUTE_NAME.fullmatch)
+POINTER: Final = "software.amazon.payloadoffloading.PayloadS3Pointer"
+"""The first element of the body with which Amazon's extended clients refer to an object."""
 
 OWN_GROUP = Template("{key}")
 
@@ -76,6 +72,8 @@ class EntryMaker(ABC):
 
     body_field: ClassVar[str]
     """The API's name of an entry's body."""
+    has_arrays: ClassVar[bool] = False
+    """True if the service has the attribute type `String.Array`."""
 
     def __init__(self, config: SinkConfig[AwsOptions]) -> None:
         self._config = config
@@ -95,9 +93,15 @@ class EntryMaker(ABC):
         """
         destination = self.destination_of(message)
         fifo = destination.endswith(".fifo")
-        content = message if self._envelope is None else self._envelope.wrap(message).as_message(message)
+        content = message if self._envelope is None else self._as_event(message)
         body, encoded = _body(content)
-        attributes, size = self._attributes(content, encoded)
+        stored = None
+        if message.headers and (reference := reference_of(message)):
+            stored, body = (
+                _length(body),
+                json_text([POINTER, {"s3BucketName": reference.bucket, "s3Key": reference.key}]),
+            )
+        attributes, size = self._attributes(content, encoded, stored)
         fields: dict[str, Any] = {self.body_field: body, "MessageAttributes": attributes}
         if fifo:
             # AWS would drop a replay as a copy of the original for five minutes.
@@ -112,6 +116,20 @@ class EntryMaker(ABC):
         elif fifo:
             lane = f"{destination} {group}"
         return Entry(position, destination, lane, _length(body) + size, fields)
+
+    def body_of(self, message: Message) -> bytes:
+        """Return the body of a message's entry. It is always UTF-8, as the extended clients need it."""
+        return _body(self._as_event(message))[0].encode()
+
+    def _as_event(self, message: Message) -> Message:
+        """Return the message in its envelope, if there is one."""
+        if self._envelope is None:
+            return message
+        event, options = self._envelope.wrap(message).as_message(message), self._config.options
+        # The envelope has moved some headers into the body, and turned the others into text.
+        names = [*options.attributes, *(event.headers if options.attribute_types == "typed" else ())]
+        originals = {name: message.headers[name] for name in names if name in message.headers and name != CONTENT_TYPE}
+        return event._replace(headers={**event.headers, **originals})
 
     def make_all(self, batch: Batch) -> list[Entry | Outcome]:
         """Return one item for each message, in order: its entry, or `Reject` if it can never be sent, or `Retry` if it
@@ -137,9 +155,11 @@ class EntryMaker(ABC):
             # The message lacks a value, such as its key, so it needs no order. In its own group it blocks no other.
             return str(message.message_id) if fifo else None
 
-    def _attributes(self, message: Message, encoded: bool) -> tuple[dict[str, Any], int]:
+    def _attributes(self, message: Message, encoded: bool, stored: int | None) -> tuple[dict[str, Any], int]:
         """Return the message's `MessageAttributes`, and their size in bytes. With `encoded`, they say that the body is
-        in base64. Raises `Unsendable` if the kind or a header cannot be sent.
+        in base64. `stored` is the size of a body that is sent by reference.
+
+        Raises `Unsendable` if the kind or a header cannot be sent.
         """
         if found := ILLEGAL.search(message.kind):
             raise Unsendable(f"kind: SQS takes no U+{ord(found[0]):04X}")
@@ -150,13 +170,25 @@ class EntryMaker(ABC):
         }
         if encoded:
             texts[ENCODING] = "base64"
-        if message.headers:
+        headers, options = message.headers, self._config.options
+        if stored is not None:
+            texts[STORED_SIZE] = str(stored)
+            headers = {name: value for name, value in headers.items() if name != REFERENCE}
+        ours = len(texts)
+        if headers:
             try:
-                add_headers(texts, message.headers, skip=self._skipped)
+                add_headers(texts, headers, skip=self._skipped, named=options.attributes)
             except ValueError:
                 raise Unsendable("headers: one holds NaN or Infinity, which no JSON reader has to take") from None
         size = sum([len(name) + 6 + _length(text) for name, text in texts.items()])
-        return {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}, size
+        attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+        if stored is not None:
+            attributes[STORED_SIZE]["DataType"] = "Number"
+        if options.attribute_types == "typed":
+            for name in {*list(texts)[ours:]} - {PACKED}:
+                attributes[name]["DataType"] = type_name = data_type(headers[name], arrays=self.has_arrays)
+                size += len(type_name) - 6
+        return attributes, size
 
 
 @lru_cache(maxsize=4096)
@@ -185,28 +217,3 @@ def _body(message: Message) -> tuple[str, bool]:
 def _length(text: str) -> int:
     """Return the length of `text` in UTF-8 bytes."""
     return len(text) if text.isascii() else len(text.encode())
-
-
-def add_headers(texts: dict[str, str], headers: Mapping[str, Any], skip: str | None) -> None:
-    """Add `headers`, except the one named `skip`, to `texts`, which maps SQS attribute names to their values.
-
-    A header becomes an attribute of its own if SQS allows its name and value, the name is not the relay's, and the
-    limit of ten leaves room. The others go together into the attribute `headers`, as a JSON object.
-    """
-    fitting: dict[str, str] = {}
-    packed: dict[str, Any] = {}
-    for name in sorted(name for name in headers if name != skip):
-        text = header_text(headers[name])
-        if not text or name in _OURS or not _attribute_name(name) or ILLEGAL.search(text):
-            packed[name] = headers[name]
-        else:
-            fitting[name] = text
-    room = MAX_ATTRIBUTES - len(texts)
-    if packed or len(fitting) > room:
-        for name in list(fitting)[room - 1 :]:
-            packed[name] = headers[name]
-            del fitting[name]
-    texts.update(fitting)
-    if packed:
-        # ASCII-only JSON escapes the characters that SQS forbids.
-        texts[PACKED] = digits_kept(dict(sorted(packed.items())), ascii_only=True)

@@ -204,19 +204,24 @@ def deferral(error: Refused, destination: str) -> Defer:
     return Defer(describe(error.cause.value, str(error)), None if error.cause in ACCOUNT_WIDE else destination)
 
 
+def is_about_size(error: Refused) -> bool:
+    """Return whether AWS refused a call or a message as too large."""
+    return error.code in _TOO_LARGE or "Message too long" in str(error) or "must be shorter than" in str(error)
+
+
 def refused_alone(error: Refused, size: int, limit: int) -> Outcome:
     """Return the outcome of a message whose content AWS refused: `Reject` if it is too large or certainly invalid, else
     `Retry`. The refusal must concern this message alone. `size` is the message's and `limit` the destination's, in
     bytes, for the reason text.
     """
-    if error.code in _TOO_LARGE or "Message too long" in str(error):
+    if is_about_size(error):
         return too_large(size, limit, str(error))
     return Reject(str(error)) if error.code in _PERMANENT else Retry(str(error))
 
 
 def too_large(size: int, limit: int, detail: str = "") -> Reject:
     """Return the `Reject` for a message of `size` bytes over `limit`. `detail` is AWS's error text, if it was sent."""
-    return Reject(describe(f"too large: {size} bytes, limit {limit}", detail))
+    return Reject(describe(f"too large: {size} bytes, limit {limit}", detail), too_large=True)
 
 
 def read_answer(answer: Mapping[str, Any]) -> tuple[dict[str, str], dict[str, Refused]]:
@@ -249,8 +254,6 @@ def outcome_of_entry(error: Refused, destination: str, size: int, limit: int) ->
         return Defer(describe(error.cause.value, str(error)), destination)
     if not error.sender_fault:
         return Defer(describe(Cause.UNAVAILABLE.value, str(error)), destination)
-    if "must be shorter than" in str(error):
-        return too_large(size, limit, str(error))
     return refused_alone(error, size, limit)
 
 

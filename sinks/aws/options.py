@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from inspect import signature
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 import boto3
 from botocore import exceptions as boto
 from botocore.config import Config
 from botocore.session import Session
-from pydantic import Field
+from pydantic import Field, field_validator
 
+from sinks.aws.attributes import MOST_NAMED, is_header_name
 from sinks.base import BadClient, BadOption, SinkConfig
 from sinks.envelopes.cloudevents import StructuredOptions
 from sinks.options import check_files
@@ -40,6 +41,24 @@ class AwsOptions(StructuredOptions):
     """The most bytes of one message, and of all messages of one call together. A larger message becomes dead. Default:
     the destination's `MaximumMessageSize`, looked up every five minutes; 1 MiB if it cannot be read.
     """
+    attributes: tuple[str, ...] = ()
+    """The headers that are attributes of their own however many others a message has, as filter policies need."""
+    attribute_types: Literal["string", "typed"] = "string"
+    """With `"typed"`, a number has the type `Number`, and on SNS an array the type `String.Array`."""
+
+    @field_validator("attributes", mode="before")
+    @classmethod
+    def _one_name(cls, names: object) -> object:
+        return [names] if isinstance(names, str) else names
+
+    @field_validator("attributes")
+    @classmethod
+    def _fit_every_message(cls, names: tuple[str, ...]) -> tuple[str, ...]:
+        if wrong := [name for name in names if not is_header_name(name)]:
+            raise ValueError(f'names that AWS allows for an attribute, and that are not the relay\'s: not "{wrong[0]}"')
+        if len({*names}) > MOST_NAMED:
+            raise ValueError(f"at most {MOST_NAMED} names: the relay may need the rest of AWS's ten attributes")
+        return tuple(dict.fromkeys(names))
 
     def location(self) -> dict[str, str]:
         """Return the `region_name` and `endpoint_url` that the destination's URL or ARN implies, if it does."""

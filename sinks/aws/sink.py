@@ -5,17 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
+from sinks.aws.attributes import MOST_NAMED
 from sinks.aws.batch_sender import BatchSender
 from sinks.aws.client import AwsClient
 from sinks.aws.entries import EntryMaker
 from sinks.aws.options import LARGEST, AwsOptions, check_options
-from sinks.base import Batch, Message, Outcome, Sink, SinkConfig
+from sinks.base import BadOption, Batch, Message, Outcome, Sink, SinkConfig
+from sinks.references import REFERENCE, Reference, Referring
 
 AwsOptionsT = TypeVar("AwsOptionsT", bound=AwsOptions)
 ClientT = TypeVar("ClientT", bound=AwsClient)
 
 
-class AwsSink(Sink[AwsOptionsT], Generic[AwsOptionsT, ClientT]):
+class AwsSink(Sink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
     """A sink that sends up to ten messages in each call, with several calls in flight. boto3's own retries are off:
     only the relay retries.
     """
@@ -39,6 +41,17 @@ class AwsSink(Sink[AwsOptionsT], Generic[AwsOptionsT, ClientT]):
 
     def destination(self, message: Message) -> str | None:
         return self._maker.destination_of(message)
+
+    def check_references(self) -> None:
+        if len(self.config.options.attributes) >= MOST_NAMED:
+            raise BadOption("attributes", f"at most {MOST_NAMED - 1} names with large_payloads, which needs one more")
+
+    def body_of(self, message: Message) -> bytes:
+        return self._maker.body_of(message)
+
+    def with_reference(self, message: Message, reference: Reference) -> Message:
+        # It keeps its data: the entry states the stored body's size and encoding.
+        return message._replace(headers={**message.headers, REFERENCE: reference})
 
     def open(self) -> None:
         self._open()

@@ -17,6 +17,7 @@ from typing import Final, Literal
 
 from sinks.base import Message
 from sinks.envelopes import Enveloped
+from sinks.references import REFERENCE, reference_of
 from sinks.template import Template, TemplateError
 from sinks.wire import json_text
 
@@ -47,6 +48,8 @@ class Debezium:
         key = None if message.key is None else _convert(self.key_converter, message.key, _KEY_SCHEMA)
         headers: list[tuple[str, str | None]] = [("id", str(message.message_id))]
         headers += [(name, self._render(template, message)) for name, template in self.headers.items()]
+        if reference := reference_of(message):
+            headers.append((REFERENCE, reference))
         return Enveloped(key, None if tombstone else self._value(message), headers)
 
     def _render(self, template: Template, message: Message) -> str | None:

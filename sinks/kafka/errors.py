@@ -143,7 +143,7 @@ def reject(size: int, limit: str) -> Reject:
     """Return the `Reject` for a message of `size` bytes that is too large. `limit` is a phrase for the reason, such as
     "topic t takes 1000".
     """
-    return Reject(f"too large: {size} bytes, and {limit}")
+    return Reject(f"too large: {size} bytes, and {limit}", too_large=True)
 
 
 def deferral(error: Any, topic: str) -> Defer:

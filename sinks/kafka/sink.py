@@ -40,6 +40,7 @@ from sinks.kafka.reader import LagReader, TopicReader
 from sinks.kafka.records import as_binary_event, to_record
 from sinks.kafka.transactions import TransactionalSender
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, digest
+from sinks.references import Referring, reference_of
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
 
@@ -50,7 +51,7 @@ MAX_PRODUCERS_PER_SEND: Final = 4
 """The number of fatal producer errors after which a send without transactions leaves the rest to a later send."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Examined):
+class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Examined, Referring):
     """The sink of `type = "kafka"`: one record for each message, at least once or, with `exactly_once`, in
     transactions.
     """
@@ -132,6 +133,14 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Exa
         # If the claim was lost, some messages are undecided. The relay ignores their outcomes.
         return state.outcomes.complete()
 
+    def body_of(self, message: Message) -> bytes | Defer:
+        record = to_record(message, self.config.options.topic, self.config.name, None, self._envelope)
+        if self._encoder is None:
+            return record.value or b""
+        self._encoder.begin_send()
+        encoded = self._encoder.encode(message, record)
+        return encoded if isinstance(encoded, Defer) else encoded.value or b""
+
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
         return self._reader().read_back(destination, since_ms)
 
@@ -186,7 +195,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Exa
             try:
                 record = to_record(message, topic, name, time_ms, envelope)
                 if self._encoder is not None:
-                    encoded = self._encoder.encode(message, record)
+                    encoded = _encoded(self._encoder, message, record)
                     if isinstance(encoded, Defer):
                         records.append(Reject("given up") if message.id in batch.withdrawn else encoded)
                         continue
@@ -200,6 +209,14 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Exa
                 record = record._replace(receipt=receipt)
             records.append(record)
         return BatchState(batch, records, deadline, ordered=self.config.ordered)
+
+
+def _encoded(encoder: RecordEncoder, message: Message, record: Record) -> Record | Defer:
+    """Return the record as `encoder` encodes it. If it has a reference, the stored value is encoded already."""
+    if reference_of(message) is None:
+        return encoder.encode(message, record)
+    keyed = encoder.encode(message, record._replace(value=None))
+    return keyed if isinstance(keyed, Defer) else keyed._replace(value=record.value)
 
 
 def _encoder_of(config: SinkConfig[KafkaOptions]) -> RecordEncoder | None:

@@ -103,7 +103,8 @@ class NatsConnection(Connection[Publication]):
         for one in wave:
             # nats-py compares only the body, and the server would close the connection.
             if one.size > limit:
-                transfer.answered(one, Reject(f"{one.size:,} bytes with headers: max_payload allows {limit:,}"))
+                reason = f"{one.size:,} bytes with headers: max_payload allows {limit:,}"
+                transfer.answered(one, Reject(reason, too_large=True))
         try:
             await self._publish_once([one for one in wave if one.size <= limit], transfer)
             version = self._client.connected_server_version
@@ -156,7 +157,8 @@ class NatsConnection(Connection[Publication]):
             if errors.MAX_PAYLOAD in error.reason and unanswered:
                 # An account can have a lower limit than the greeting says. If any message is over it, the largest is.
                 largest = max(unanswered, key=lambda one: one.size)
-                transfer.answered(largest, Reject(f"{largest.size:,} bytes with headers: {errors.MAX_PAYLOAD}"))
+                reason = f"{largest.size:,} bytes with headers: {errors.MAX_PAYLOAD}"
+                transfer.answered(largest, Reject(reason, too_large=True))
             raise
         finally:
             self._awaited.clear()

@@ -56,13 +56,14 @@ VOLATILE: Final = _kind(
     "nats_stream_may_lose",
     "advice",
     "The stream can lose messages that it has acknowledged, and that the relay has deleted from the outbox.",
-    "Use file storage. With a limit on messages or bytes, use the discard policy new, or give the sink a window.",
+    "Use file storage. With a limit on messages or bytes, use the discard policy new, or give the sink a window. "
+    "A limit for each subject also needs discard_new_per_subject.",
 )
 SIZE: Final = _kind(
     "nats_size_limit",
     "problem",
     "A message that is larger than the limit becomes dead.",
-    "Raise the server's max_payload or the stream's max_msg_size. For larger payloads, send a reference.",
+    "Raise the server's max_payload or the stream's max_msg_size, or give the sink large_payloads.",
 )
 
 
@@ -125,6 +126,11 @@ def _examine_stream(info: Mapping[str, Any], backlog: Backlog, largest: int) -> 
         yield VOLATILE.found(f"{stream} is kept in memory", show)
     if config["discard"] == "old" and limits and not backlog.has_window:
         yield VOLATILE.found(f"{stream} deletes its oldest messages when it is full, consumed or not", show)
+    # Neither the discard policy alone nor a window, which counts the whole stream, prevents these two.
+    if (most := config.get("max_msgs_per_subject", 0)) > 0 and not config.get("discard_new_per_subject"):
+        yield VOLATILE.found(f"{stream} keeps only the last {most:,} of each subject's messages, consumed or not", show)
+    if config["retention"] != "limits" and (age := config.get("max_age", 0) / 1e9):
+        yield VOLATILE.found(f"{stream} deletes a message that is not consumed within {about_duration(age)}", show)
     if 0 < config.get("max_msg_size", 0) < largest:
         what = f"{stream} takes {about_size(config['max_msg_size'])}; a message that waits has {about_size(largest)}"
         yield SIZE.found(what, show)

@@ -79,7 +79,7 @@ def read_acknowledgement(answer: Msg, subject: str) -> tuple[Outcome, str | None
 def _outcome_of_error(code: int, text: str, subject: str) -> Outcome:
     reason = f"{text} (JetStream error {code})"
     if code in TOO_LARGE or (code == STORE_FAILED and re.match("message too? large", text)):
-        return Reject(reason)
+        return Reject(reason, too_large=True)
     return IN_PROCESS if code == DUPLICATE_IN_PROCESS else Defer(reason, subject)
 
 

@@ -21,13 +21,14 @@ from sinks.nats.publications import Publication, PublicationMaker
 from sinks.nats.streams import depth_of, streams_of
 from sinks.pipelined.options import Address
 from sinks.pipelined.sink import PipelinedSink
+from sinks.references import Referring
 from sinks.window import Load, Measured, Wanted
 
 LONGEST_DUPLICATE_WINDOW_S: Final = 86_400.0
 """The assumed limit of a stream's duplicate window, which the sink's options do not tell."""
 
 
-class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured, Examined):
+class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured, Examined, Referring):
     """The sink of `type = "nats"`. Its destinations are subjects, and the `queues` of its window are streams."""
 
     Options = NatsOptions
@@ -57,6 +58,9 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
 
     def encode(self, message: Message, position: int) -> Publication:
         return self._maker.make(message, position)
+
+    def body_of(self, message: Message) -> bytes:
+        return self.encode(message, 0).body
 
     def check_window(self, wanted: Wanted) -> None:
         if not wanted.queues and self._maker.subjects.pattern == ">":

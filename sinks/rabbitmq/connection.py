@@ -53,9 +53,11 @@ class RabbitConnection(Connection[Publication]):
         # pika logs each failure several times, with tracebacks and pieces of frames. The relay logs the reason once.
         logging.getLogger("pika").setLevel(logging.CRITICAL + 1)
         self._parameters = _parameters(config, address)
-        self._exchange = config.options.exchange
+        self._drops = config.options.unroutable == "drop"
+        self._exchange = None if config.options.exchange_template else config.options.exchange
+        """The exchange without which the whole sink is unavailable; None if messages choose theirs."""
         self._working_exchanges = {self._exchange}
-        """The sink's exchange, and those of tasks that have taken a message on this connection."""
+        """The sink's exchange, and the others that have taken a message on this connection."""
         self._publisher: _Publisher | None = None
         self._requests: _Channel | None = None
         self._denied_keys: set[str] = set()
@@ -97,7 +99,7 @@ class RabbitConnection(Connection[Publication]):
                     left.extendleft(reversed(unconfirmed))
                 else:
                     transfer.answered(unconfirmed[0], self._refused(unconfirmed[0], refusal))
-            elif transfer.outcomes[part[0].position] is DELIVERED:
+            elif transfer.outcomes[part[0].position] == DELIVERED:
                 self._denied_keys.discard(part[0].destination)
                 self._working_exchanges.add(part[0].exchange)
             if left and not transfer.may_publish():
@@ -115,7 +117,7 @@ class RabbitConnection(Connection[Publication]):
             self._requests = await self._new_channel()
         return await self._requests.request(method, **arguments)
 
-    async def try_publish(self, routing_key: str) -> None:
+    async def try_publish(self, exchange: str, routing_key: str) -> None:
         """Publish an empty message in a transaction, and roll that back. Afterwards `blocked` shows an alarm.
 
         RabbitMQ checks the exchange and the permissions at once, but passes a message to queues only on commit.
@@ -126,7 +128,7 @@ class RabbitConnection(Connection[Publication]):
         channel = await self._new_channel()
         await channel.request("tx_select")
         if channel.pika.is_open:
-            channel.pika.basic_publish(self._exchange, routing_key, b"")
+            channel.pika.basic_publish(exchange, routing_key, b"")
             channel.pika.tx_rollback(callback=lambda _: channel.pika.close())
         await self.until(lambda: channel.pika.is_closed or self.blocked)
         if channel.refusal is not None:
@@ -150,7 +152,7 @@ class RabbitConnection(Connection[Publication]):
         """Publish messages, and wait for their confirms. Return the channel error if one of them caused one."""
         self._raise_if_blocked()
         if self._publisher is None or not self._publisher.channel.pika.is_open:
-            self._publisher = _Publisher(await self._new_channel())
+            self._publisher = _Publisher(await self._new_channel(), drops=self._drops)
             await self._publisher.start()
         publisher, channel = self._publisher, self._publisher.channel
         transfer.publishing(part)
@@ -228,10 +230,14 @@ class _Channel:
 
 
 class _Publisher:
-    """A channel in confirm mode. It matches the broker's answers with the messages."""
+    """A channel in confirm mode. It matches the broker's answers with the messages.
 
-    def __init__(self, channel: _Channel) -> None:
+    With `drops`, a message that the broker returns as unroutable is done.
+    """
+
+    def __init__(self, channel: _Channel, *, drops: bool) -> None:
         self.channel = channel
+        self._drops = drops
         self._last_tag = 0
         self._unconfirmed: dict[int, tuple[Publication, Transfer]] = {}
         """The messages by delivery tag, in rising order."""
@@ -267,10 +273,12 @@ class _Publisher:
             if isinstance(method, Basic.Nack):
                 transfer.doubt([one])  # Other queues of the exchange may have taken it.
                 transfer.answered(one, Defer(errors.NACKED, one.destination))
-            elif self._returned and _identity(one, one.properties) in self._returned:
-                transfer.answered(one, Defer(errors.unroutable(one.exchange), one.destination))
-            else:
+            elif not (self._returned and _identity(one, one.properties) in self._returned):
                 transfer.answered(one, DELIVERED)
+            elif self._drops:
+                transfer.answered(one, errors.DROPPED, "dropped as unroutable")
+            else:
+                transfer.answered(one, Defer(errors.unroutable(one.exchange), one.destination))
         if not self._unconfirmed:
             self.channel.connection.wake()
 

@@ -19,7 +19,7 @@ def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
 EXCHANGE_MISSING: Final = _kind(
     "rabbitmq_exchange_missing",
     "problem",
-    "The sink's messages wait in the outbox until it exists.",
+    "The messages for this exchange wait in the outbox until it exists.",
     "Declare the exchange, or correct the sink's exchange or virtual host.",
 )
 QUEUE_MISSING: Final = _kind(
@@ -63,18 +63,18 @@ async def examine_queue(connection: RabbitConnection, options: RabbitMqOptions, 
 
 
 async def examine_publishing(
-    connection: RabbitConnection, options: RabbitMqOptions, routing_keys: Sequence[str]
+    connection: RabbitConnection, options: RabbitMqOptions, addresses: Sequence[tuple[str, str]]
 ) -> list[Finding]:
-    """Return what keeps the sink from publishing with these routing keys; if there are none, with any key."""
+    """Return what keeps the sink from publishing to these pairs of exchange and routing key. "" is any key."""
     found: list[Finding] = []
-    for key in routing_keys or [""]:
+    for exchange, key in addresses:
         try:
-            await connection.try_publish(key)
+            await connection.try_publish(exchange, key)
         except Refused as error:
             if error.code == NOT_FOUND:
-                what = f'exchange "{options.exchange}" does not exist in virtual host "{options.virtual_host}"'
-                return [EXCHANGE_MISSING.found(what, _ctl(options, "list_exchanges"))]
-            if key or not error.about_a_message:
+                what = f'exchange "{exchange}" does not exist in virtual host "{options.virtual_host}"'
+                found.append(EXCHANGE_MISSING.found(what, _ctl(options, "list_exchanges")))
+            elif key or not error.about_a_message:
                 found.append(DENIED.found(str(error), _ctl(options, "list_permissions")))
         if connection.blocked:
             what = f"RabbitMQ blocks publishers: {connection.blocked}"

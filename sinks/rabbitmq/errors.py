@@ -3,12 +3,13 @@
 | the broker | cause | outcome |
 | --- | --- | --- |
 | returns the message (312) | no queue is bound for its routing key | `Defer` of the routing key |
+| the same, with `unroutable = "drop"` | nobody subscribes to the event | `DROPPED` |
 | sends `basic.nack` | a queue is full (`reject-publish`), or has failed | `Defer` of the routing key |
 | closes the channel, 403 "topic" | no topic permission for the routing key | `Defer` of the routing key |
 | closes the channel, 406 | larger than `max_message_size`, or an invalid property | `Reject` |
 | closes the channel, other 403 | no write permission, or an internal exchange | the sink is unavailable |
 | closes the channel, 404 | no such exchange | the sink is unavailable |
-| closes the channel, 403 or 404 | the same, for an exchange that a task names | `Defer` of the routing key there |
+| closes the channel, 403 or 404 | the same, for an exchange that a message names | `Defer` of the routing key there |
 | sends `connection.blocked` | a memory or disk alarm | the sink is unavailable |
 | closes the connection | a login, the virtual host, a shutdown | the sink is unavailable |
 
@@ -23,11 +24,14 @@ from typing import Final
 
 from pika.exceptions import ChannelClosedByBroker, ConnectionClosed
 
-from sinks.base import Defer, Outcome, Reject
+from sinks.base import Defer, Delivered, Outcome, Reject
 
 ACCESS_REFUSED: Final = 403
 NOT_FOUND: Final = 404
 PRECONDITION_FAILED: Final = 406
+
+DROPPED: Final = Delivered()
+"""The outcome of an event without a subscriber. The sink tells it from `DELIVERED` by its identity."""
 
 NACKED: Final = "RabbitMQ refused the message (basic.nack): a queue is full, or has failed"
 UNCONFIRMED: Final = "no confirmation, although RabbitMQ responds: a queue may have lost its quorum, or be overloaded"
@@ -38,7 +42,8 @@ _TOPIC_REFUSED: Final = re.compile(r"ACCESS_REFUSED - (?:write )?access to topic
 def unroutable(exchange: str) -> str:
     """Return the reason for a returned message."""
     if exchange:
-        return f'unroutable: no queue is bound to exchange "{exchange}" for this routing key'
+        advice = 'if such events need no subscriber, set unroutable = "drop"'
+        return f'unroutable: no queue is bound to exchange "{exchange}" for this routing key; {advice}'
     return "unroutable: there is no queue of this name"
 
 
@@ -50,7 +55,7 @@ def is_about_a_message(refusal: ChannelClosedByBroker) -> bool:
 def outcome_of(refusal: ChannelClosedByBroker, routing_key: str) -> Outcome:
     """Return the outcome of the message that caused a channel error for which `is_about_a_message` holds."""
     if refusal.reply_code == PRECONDITION_FAILED:
-        return Reject(refusal.reply_text)
+        return Reject(refusal.reply_text, too_large=size_limit_in(refusal) is not None)
     return Defer(refusal.reply_text, routing_key)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import Field, ValidationInfo, field_validator
@@ -9,10 +10,19 @@ from pydantic import Field, ValidationInfo, field_validator
 from sinks.envelopes.cloudevents import Source
 from sinks.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.quantities import Seconds
+from sinks.rabbitmq.properties import Properties
 from sinks.template import Template
 
 LONGEST_NAME: Final = 255
 """The most bytes of AMQP's short strings: names, routing keys and most properties."""
+EXCHANGE_NAMES: Final = f"an exchange's name of at most {LONGEST_NAME} bytes, and none of RabbitMQ's or Celery's own"
+_OWN_EXCHANGE: Final = re.compile(r"celeryev|.*\.pidbox|amq\.rabbitmq\..*|amq\.default", re.DOTALL)
+"""Matches the exchanges of Celery's events and remote control, of RabbitMQ's logs and traces, and the default one."""
+
+
+def is_exchange_for_messages(name: str) -> bool:
+    """Return whether a writer may choose the exchange of this name."""
+    return len(name.encode()) <= LONGEST_NAME and not _OWN_EXCHANGE.fullmatch(name)
 
 
 class RabbitMqOptions(BrokerOptions):
@@ -25,7 +35,8 @@ class RabbitMqOptions(BrokerOptions):
     )
 
     exchange: str = ""
-    """The exchange of all messages. The default exchange, `""`, routes to the queue that the routing key names."""
+    """The exchange's name, or a template of it. The default exchange, `""`, routes to the queue that the routing key
+    names."""
     routing_key: Template | None = None
     """The template of the routing key. Default: `"{kind}"`, and for Celery `"{header.queue:celery}"`."""
     envelope: Literal["raw", "cloudevents", "cloudevents-structured", "celery"] = "raw"
@@ -34,6 +45,9 @@ class RabbitMqOptions(BrokerOptions):
     """For Celery: further `__type__` values that its workers have registered."""
     heartbeat: Annotated[Seconds, Field(le=65_535)] | None = None
     """The heartbeat timeout; 0 turns heartbeats off. Default: the server's."""
+    properties: Properties = Properties()
+    unroutable: Literal["wait", "drop"] = "wait"
+    """What becomes of a message that no queue is bound for. `"drop"` counts it as delivered."""
 
     @classmethod
     def check_location(cls, location: Location) -> None:
@@ -43,8 +57,12 @@ class RabbitMqOptions(BrokerOptions):
     @field_validator("exchange")
     @classmethod
     def _check_exchange(cls, exchange: str) -> str:
-        if len(exchange.encode()) > LONGEST_NAME or "{" in exchange:
-            raise ValueError(f"the name of one exchange, of at most {LONGEST_NAME} bytes; it is no template")
+        if "{" in exchange:
+            template = Template(exchange)
+            if template.constant is not None or not is_exchange_for_messages(template.example()):
+                raise ValueError(f"a template with a placeholder that gives {EXCHANGE_NAMES}")
+        elif len(exchange.encode()) > LONGEST_NAME:
+            raise ValueError(f"the name of an exchange, of at most {LONGEST_NAME} bytes, or a template")
         # RabbitMQ's tools show the default exchange under this name, but nothing can be published to it.
         return "" if exchange == "amq.default" else exchange
 
@@ -54,6 +72,25 @@ class RabbitMqOptions(BrokerOptions):
         if types and info.data.get("envelope", "celery") != "celery":
             raise ValueError('no json_types but with envelope = "celery"')
         return types
+
+    @field_validator("properties")
+    @classmethod
+    def _check_properties(cls, properties: Properties, info: ValidationInfo) -> Properties:
+        if info.data.get("envelope") == "celery" and (properties.correlation_id or properties.reply_to):
+            raise ValueError('no correlation_id or reply_to with envelope = "celery", which sets both')
+        return properties
+
+    @field_validator("unroutable")
+    @classmethod
+    def _drops_only_events(cls, unroutable: str, info: ValidationInfo) -> str:
+        if unroutable == "drop" and (info.data.get("exchange") == "" or info.data.get("envelope") == "celery"):
+            raise ValueError('"drop" only for events to a named exchange: a missing queue would lose its jobs')
+        return unroutable
+
+    @property
+    def exchange_template(self) -> Template | None:
+        """The template in `exchange`; None if all messages have the same exchange."""
+        return Template(self.exchange) if "{" in self.exchange else None
 
     @property
     def routing(self) -> Template:

@@ -17,11 +17,12 @@ from sinks.envelopes.celery_checks import decode
 from sinks.envelopes.celery_client import ClientHeader, client_header, client_task
 from sinks.pipelined.content import ContentMaker
 from sinks.pipelined.names import DottedTemplate, examples
-from sinks.rabbitmq.options import LONGEST_NAME, RabbitMqOptions
+from sinks.rabbitmq.options import EXCHANGE_NAMES, LONGEST_NAME, RabbitMqOptions, is_exchange_for_messages
+from sinks.rabbitmq.properties import DIRECT_REPLY, properties_of
 
 PERSISTENT: Final = 2
 VIA: Final = " via exchange "
-"""The text between the routing key and the exchange, in the destination of a task that names its own exchange."""
+"""The text between the routing key and the exchange, in the destination of a message that chooses its exchange."""
 
 _BROKERS_HEADER: Final = re.compile(
     r"B?CC|x-(?:death|delay|delivery-count|acquired-count|received-from|shovelled"
@@ -31,13 +32,9 @@ _BROKERS_HEADER: Final = re.compile(
 """Matches the headers that RabbitMQ or its plug-ins act on. `CC` and `BCC` are further routing keys."""
 _CELERYS_QUEUE: Final = re.compile(r"celeryev\..*|.*\.pidbox", re.DOTALL)
 """Matches the queues of Celery's events and remote control."""
-_CELERYS_EXCHANGE: Final = re.compile(r"celeryev|.*\.pidbox|amq\.rabbitmq\..*", re.DOTALL)
-"""Matches their exchanges, and those of RabbitMQ's logs and traces."""
 _TEXT_PROPERTIES: Final = ("correlation_id", "reply_to", "expiration", "message_id", "type", "user_id", "app_id")
 _SOON_S: Final = 5
 """The most seconds until a task's `eta` with which it is published. They allow for a difference between clocks."""
-_DIRECT_REPLY: Final = "amq.rabbitmq.reply-to"
-"""The `reply_to` for which RabbitMQ closes a channel without a consumer, which duplicates the unconfirmed messages."""
 _DEEPEST: Final = 30
 """The most levels of tables and arrays in a task's headers. pika encodes 32."""
 _FIXED_BYTES: Final = 128
@@ -49,7 +46,7 @@ class Publication(NamedTuple):
 
     position: int
     destination: str
-    """The routing key; with `VIA` and the exchange, if that is not the sink's."""
+    """The routing key; with `VIA` and the exchange, if the message chooses that."""
     exchange: str
     routing_key: str
     body: bytes
@@ -67,6 +64,8 @@ class PublicationMaker:
         self._config = config
         options = self._options = config.options
         self._template = options.routing
+        self._exchanges = options.exchange_template
+        self._properties = options.properties.templates
         self._dotted = DottedTemplate(self._template, config.name, lambda text: text.replace("%", "%25"))
         self._content = ContentMaker(config.name, options.envelope, options.source, _fits)
         for example in examples(self._template, config.name):
@@ -108,8 +107,8 @@ class PublicationMaker:
                 headers, given, body = client_task(message, client, self._options.json_types)
                 headers, (texts, fixed) = _amqp_headers(headers), _amqp_properties(given)
             texts |= {"content_type": "application/json", "content_encoding": "utf-8"}
-            if texts.get("reply_to") == _DIRECT_REPLY:
-                raise Unsendable(f'header "celery.reply_to": expected a queue, not {_DIRECT_REPLY}')
+            if texts.get("reply_to") == DIRECT_REPLY:
+                raise Unsendable(f'header "celery.reply_to": expected a queue, not {DIRECT_REPLY}')
             size = _size_of_field(headers, 0) if client else _size_of_task_headers(headers)
             # In an ordered sink, the later messages of its key would wait with it.
             early_s = 0.0 if self._config.ordered else _early_s(headers.get("eta"))
@@ -117,6 +116,9 @@ class PublicationMaker:
             body, texts["content_type"], attributes, headers = self._content.make(message)
             headers |= attributes
             size = sum([len(name.encode()) + len(text.encode()) + 6 for name, text in headers.items()])
+        if self._properties:
+            for name, value in properties_of(message, self._properties, self._config.name).items():
+                (texts if isinstance(value, str) else fixed).setdefault(name, value)  # A task's own comes first.
         for name, text in texts.items():
             length = len(text.encode())
             if length > LONGEST_NAME:
@@ -133,12 +135,17 @@ class PublicationMaker:
         own = self._options.exchange
         if client is None or not client.exchange:
             key = self.routing_key_of(message)
-            return key, own, key
+            if self._exchanges is None:
+                return key, own, key
+            exchange = self._exchanges.render(message, self._config.name)
+            if not is_exchange_for_messages(exchange):
+                raise self._exchanges.refusal(exchange, EXCHANGE_NAMES)
+            return f"{key}{VIA}{exchange}", exchange, key
         exchange, key = client.exchange, client.routing_key
         # With the default template and exchange, a writer can reach every queue anyway.
-        if self._template.text != "{header.queue:celery}" or own not in ("", exchange):
+        if self._template.text != "{header.queue:celery}" or own not in ("", exchange) or self._exchanges:
             raise Unsendable("the task names an exchange: expected a sink without another exchange or a routing_key")
-        if _CELERYS_EXCHANGE.fullmatch(exchange) or max(len(exchange.encode()), len(key.encode())) > LONGEST_NAME:
+        if not is_exchange_for_messages(exchange) or len(key.encode()) > LONGEST_NAME:
             raise Unsendable(f"expected an exchange for tasks and a routing key, each of at most {LONGEST_NAME} bytes")
         return key if own else f"{key}{VIA}{exchange}", exchange, key
 

@@ -7,22 +7,24 @@ nothing. `publications.py` encodes messages, `connection.py` publishes them, and
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 
-from sinks.base import BadOption, Message, SinkConfig, SinkUnavailable
+from sinks.base import BadOption, Batch, Message, Outcome, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.pipelined.options import Address
 from sinks.pipelined.sink import PipelinedSink
 from sinks.rabbitmq.connection import RabbitConnection, Refused
 from sinks.rabbitmq.doctor import examine_publishing, examine_queue
+from sinks.rabbitmq.errors import DROPPED
 from sinks.rabbitmq.options import LONGEST_NAME, RabbitMqOptions
 from sinks.rabbitmq.publications import VIA, Publication, PublicationMaker
+from sinks.references import Referring
 from sinks.window import Load, Measured, Wanted
 
 
-class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection], Measured, Examined):
-    """The sink of `type = "rabbitmq"`. Its destinations are the routing keys of one exchange."""
+class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection], Measured, Examined, Referring):
+    """The sink of `type = "rabbitmq"`. Its destinations are routing keys, each of one exchange."""
 
     Options = RabbitMqOptions
     measures = frozenset({"depth", "queues"})
@@ -30,6 +32,17 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
     def __init__(self, config: SinkConfig[RabbitMqOptions]) -> None:
         super().__init__(config)
         self._maker = PublicationMaker(config)
+        self._dropped = 0
+
+    def send(self, batch: Batch) -> Sequence[Outcome]:
+        outcomes = super().send(batch)
+        if self.config.options.unroutable == "drop":
+            self._dropped += sum(outcome is DROPPED for outcome in outcomes)
+        return outcomes
+
+    @property
+    def messages_dropped(self) -> int:
+        return self._dropped
 
     def fingerprint(self) -> str:
         options = self.config.options
@@ -38,7 +51,8 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
 
     @property
     def sole_destination(self) -> str | None:
-        return self.config.options.routing.constant
+        options = self.config.options
+        return None if options.exchange_template else options.routing.constant
 
     def destination(self, message: Message) -> str | None:
         return self._maker.destination_of(message)
@@ -48,6 +62,13 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
 
     def encode(self, message: Message, position: int) -> Publication:
         return self._maker.make(message, position)
+
+    def check_references(self) -> None:
+        if self.config.options.envelope == "celery":
+            raise BadOption("large_payloads", 'no such table with envelope = "celery": workers cannot fetch a task')
+
+    def body_of(self, message: Message) -> bytes:
+        return self.encode(message, 0).body
 
     def check_window(self, wanted: Wanted) -> None:
         if not wanted.queues and (self.config.options.exchange or not self.sole_destination):
@@ -60,6 +81,12 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         options = self.config.options
+        if options.exchange_template:
+            yield NOT_CHECKED.found("bindings, queues, and exchanges for which no message waits: AMQP cannot list them")
+            parts = [name.rpartition(VIA) for name in backlog.destinations]
+            addresses = [(exchange, key) for key, via, exchange in parts if via]
+            yield from self.call(partial(examine_publishing, options=options, addresses=addresses))
+            return
         destinations = [name for name in backlog.destinations if VIA not in name]
         if len(destinations) < len(backlog.destinations):
             yield NOT_CHECKED.found("the exchanges that tasks name, and their bindings: AMQP cannot list them")
@@ -70,7 +97,8 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
         for queue in () if options.exchange else destinations:
             yield from self.call(partial(examine_queue, options=options, name=queue))
         # Last, because an alarm blocks a connection once it publishes.
-        yield from self.call(partial(examine_publishing, options=options, routing_keys=destinations))
+        addresses = [(options.exchange, key) for key in destinations or [""]]
+        yield from self.call(partial(examine_publishing, options=options, addresses=addresses))
 
 
 async def _depth(queues: Collection[str], connection: RabbitConnection) -> int:

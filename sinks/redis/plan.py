@@ -21,11 +21,15 @@ Sidekiq pushes as many jobs at once, and Lua can pass only about 8,000 arguments
 """
 
 
+class _TooLarge(Unsendable):
+    """An argument is longer than Redis takes."""
+
+
 def check_size(data: bytes, largest: int) -> None:
     """Raise `Unsendable` if `data` has more than `largest` bytes. The server would close the connection instead, which
     looks like an outage."""
     if len(data) > largest:
-        raise Unsendable(f"too large: {len(data)} bytes, and this Redis takes {largest} (proto-max-bulk-len)")
+        raise _TooLarge(f"too large: {len(data)} bytes, and this Redis takes {largest} (proto-max-bulk-len)")
 
 
 class Command:
@@ -170,7 +174,7 @@ class Plan:
             try:
                 command, packed, width = push(message)
             except Unsendable as error:
-                outcomes[position] = Reject(str(error))
+                outcomes[position] = Reject(str(error), too_large=isinstance(error, _TooLarge))
                 continue
             except Exception as error:  # noqa: BLE001 - what one message raises must not stop its neighbours
                 # Only the class: a foreign text may quote the message's data.

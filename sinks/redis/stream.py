@@ -15,6 +15,7 @@ from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import MAX_PER_COMMAND, Command, Plan, Push, check_size
 from sinks.redis.url import RedisOptions
+from sinks.references import Referring
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes
@@ -67,7 +68,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
         return stream
 
 
-class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consumed):
+class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consumed, Referring):
     """A sink that adds each message as an entry to a Redis stream."""
 
     Options = RedisStreamOptions
@@ -115,9 +116,11 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consum
     def ledger_argument(self, ledger: str | None) -> str:
         return "positions"
 
+    def body_of(self, message: Message) -> bytes:
+        return message.data if self._envelope is None else self._envelope.wrap(message).value or b""
+
     def receipt(self, message: Message, plan: Plan) -> Receipt:
-        data = message.data if self._envelope is None else self._envelope.wrap(message).value
-        return Receipt(plan.destination(message.id), digest(data), plan.positions.get(message.id))
+        return Receipt(plan.destination(message.id), digest(self.body_of(message)), plan.positions.get(message.id))
 
     def read_back(self, destination: str, since_ms: int) -> Iterator[Stored]:
         self.open()

@@ -20,6 +20,7 @@ class SnsClient(AwsClient):
     """One SNS sink's boto3 clients."""
 
     service = "sns"
+    usual_limit = DEFAULT_LIMIT
 
     def attributes(self, arn: str) -> dict[str, str]:
         """Return all attributes of a topic. Raises `AwsError`."""

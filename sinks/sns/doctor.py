@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from sinks.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
@@ -11,7 +11,7 @@ from sinks.aws.options import LARGEST
 from sinks.base import SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
 from sinks.quantities import about_size
-from sinks.sns.client import SnsClient, size_limit
+from sinks.sns.client import DEFAULT_LIMIT, SnsClient, size_limit
 from sinks.sns.options import SnsOptions
 
 
@@ -29,7 +29,7 @@ SIZE: Final = _kind(
     "sns_size_limit",
     "problem",
     "A message that is larger than the topic's limit becomes dead.",
-    "Raise MaximumMessageSize, up to 1 MiB. For larger payloads, send a reference. Remove a higher size_limit.",
+    "Give the sink large_payloads, or raise MaximumMessageSize if the topic allows that. Remove a higher size_limit.",
 )
 NO_SUBSCRIPTION: Final = _kind(
     "sns_no_subscription",
@@ -54,9 +54,13 @@ def examine_topic(client: SnsClient, options: SnsOptions, arn: str, backlog: Bac
         largest = backlog.largest if len(backlog.destinations) == 1 or backlog.largest > LARGEST else 0
         for size, of in ((largest, "a message that waits has"), (options.size_limit, "size_limit is")):
             if size and size > limit:
-                larger = ("--attribute-name", "MaximumMessageSize", "--attribute-value", str(LARGEST))
                 what = f'topic "{name}" takes {about_size(limit)}; {of} {about_size(size)}'
-                yield SIZE.found(what, aws("set-topic-attributes", "--topic-arn", arn, *larger))
+                needed_limit = DEFAULT_LIMIT if size <= DEFAULT_LIMIT else LARGEST
+                if size > LARGEST or (size > DEFAULT_LIMIT and not _may_take_more(client, arn, attributes)):
+                    yield SIZE.found(what, "relay docs guides/large-payloads.md")
+                else:
+                    larger = ("--attribute-name", "MaximumMessageSize", "--attribute-value", str(needed_limit))
+                    yield SIZE.found(what, aws("set-topic-attributes", "--topic-arn", arn, *larger))
         needed = 'the subscriptions of topic "%s" need sns:ListSubscriptionsByTopic (%s)'
         # An unconfirmed subscription has a word in place of its ARN. A topic with an archive keeps its messages.
         confirmed = any(one["SubscriptionArn"].startswith("arn:") for one in client.subscriptions(arn))
@@ -71,3 +75,14 @@ def examine_topic(client: SnsClient, options: SnsOptions, arn: str, backlog: Bac
             yield MISSING.found(f'topic "{name}" does not exist', aws("create-topic", f"--name={name}", *fifo))
         else:
             yield NOT_CHECKED.found(needed % (name, error))
+
+
+def _may_take_more(client: SnsClient, arn: str, attributes: Mapping[str, str]) -> bool:
+    """Return whether SNS is known to allow this topic a limit above the default. The rule is that of
+    `SetTopicAttributes` in botocore's service model."""
+    try:
+        protocols = {one["Protocol"] for one in client.subscriptions(arn)}
+    except Refused:
+        return False
+    count = sum(int(attributes.get(name) or 0) for name in ("SubscriptionsConfirmed", "SubscriptionsPending"))
+    return count <= 100 and protocols <= {"sqs", "firehose", "lambda"}

@@ -27,6 +27,7 @@ class TopicEntryMaker(EntryMaker):
     """Encodes messages as `PublishBatch` entries, by one sink's options."""
 
     body_field = "Message"
+    has_arrays = True
 
     def __init__(self, config: SinkConfig[SnsOptions]) -> None:
         super().__init__(config)
@@ -46,6 +47,7 @@ class SnsSink(AwsSink[SnsOptions, SnsClient], Examined):
     """The sink of `type = "sns"`."""
 
     Options = SnsOptions
+    inline_bytes = 250_000
 
     def __init__(self, config: SinkConfig[SnsOptions]) -> None:
         check_topic(config)

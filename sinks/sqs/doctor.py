@@ -41,7 +41,7 @@ SIZE: Final = _kind(
     "sqs_size_limit",
     "problem",
     "A message that is larger than the queue's limit becomes dead.",
-    "Raise MaximumMessageSize, up to 1 MiB. For larger payloads, send a reference. Remove a higher size_limit.",
+    "Raise MaximumMessageSize, up to 1 MiB. Give the sink large_payloads for more. Remove a higher size_limit.",
 )
 IN_FLIGHT: Final = _kind(
     "sqs_in_flight",
@@ -125,7 +125,8 @@ class _Queue:
         for size, of in ((largest, "a message that waits has"), (self._config.options.size_limit, "size_limit is")):
             if size and size > limit:
                 what = f'queue "{self._name}" takes {about_size(limit)}; {of} {about_size(size)}'
-                yield SIZE.found(what, self._set(MaximumMessageSize=LARGEST))
+                guide = "relay docs guides/large-payloads.md"
+                yield SIZE.found(what, guide if size > LARGEST else self._set(MaximumMessageSize=LARGEST))
         kept = int(attributes.get("MessageRetentionPeriod", LONGEST_RETENTION_S))
         if backlog.age > kept / 2:
             what = f'queue "{self._name}" keeps messages for {about_duration(kept)}'

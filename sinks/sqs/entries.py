@@ -13,8 +13,9 @@ from sinks.template import TemplateError
 from sinks.wire import DUE_AT, destination_of, due_at
 
 if not TYPE_CHECKING:
-    _MOVED = "MAX_ATTRIBUTES PACKED ENCODING ILLEGAL OWN_GROUP NotYet Entry legal_group add_headers"
-    __getattr__ = moved(__name__, {name: f"sinks.aws.entries:{name}" for name in _MOVED.split()})
+    _MOVED = "PACKED ENCODING ILLEGAL OWN_GROUP NotYet Entry legal_group add_headers"
+    _PLACES = {name: f"sinks.aws.entries:{name}" for name in _MOVED.split()}
+    __getattr__ = moved(__name__, _PLACES | {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
 
 LONGEST_DELAY_S: Final = 900
 """The largest `DelaySeconds`, from botocore's service model."""

@@ -77,6 +77,7 @@ TESTS = {
     "sqs": ["tests/unit/sqs", "tests/contract/test_sqs_contract.py", "tests/integration/doctor/test_sqs.py"],
     "http": ["tests/unit/http", "tests/contract/test_http_contract.py", "tests/integration/http"],
     "sns": ["tests/unit/sinks/test_sns_options.py", "tests/integration/sns"],
+    "s3": ["tests/integration/large_payloads/test_storage.py"],
     "bullmq": ["tests/contract/test_bullmq_contract.py", "tests/integration/redis/test_bullmq.py", *NEED_BULLMQ],
     "delayed-job": ["tests/unit/adopt", "tests/contract/adopt/test_delayed_job.py"],
     "dashboard": [

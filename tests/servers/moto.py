@@ -1,4 +1,4 @@
-"""SNS and SQS as moto plays them, in a process of its own: importing moto changes botocore.
+"""SNS, SQS and S3 as moto plays them, in a process of its own: importing moto changes botocore.
 
 Each message that a topic accepts is also appended to a file, because reading thousands from moto's queues is slow.
 moto's FIFO topics drop no duplicates; its FIFO queues do.
@@ -12,7 +12,7 @@ import sys
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -32,10 +32,20 @@ class Moto:
     file: Path
     sns: Any
     sqs: Any
+    s3: Any
 
     def client(self, port: int | None = None) -> dict[str, Any]:
         """A sink's `client` table that leads here, or to a proxy at `port`."""
         return {**KEYS, "endpoint_url": f"http://{LOCALHOST}:{port or self.port}"}
+
+    def new_bucket(self) -> str:
+        name = str(uuid4())
+        self.s3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": REGION})
+        return name
+
+    def keys(self, bucket: str) -> list[str]:
+        """The key of each version of each object."""
+        return [one["Key"] for one in self.s3.list_object_versions(Bucket=bucket).get("Versions", ())]
 
     def new_topic(self, *, fifo: bool = False) -> str:
         name, attributes = (f"{uuid4()}.fifo", {"FifoTopic": "true"}) if fifo else (str(uuid4()), {})
@@ -78,8 +88,9 @@ def run_moto() -> Iterator[Moto]:
             argv, ready=lambda: port_open(port), name="moto", env=environment, cwd=Path(__file__).parents[2]
         ):
             session = boto3.Session()
-            with closing(session.client("sns", **options)) as sns, closing(session.client("sqs", **options)) as sqs:
-                yield Moto(port, Path(file.name), sns, sqs)
+            with ExitStack() as stack:
+                clients = [stack.enter_context(closing(session.client(one, **options))) for one in ("sns", "sqs", "s3")]
+                yield Moto(port, Path(file.name), *clients)
 
 
 @pytest.fixture(scope="session")

@@ -9,6 +9,7 @@ from relay.statements import statement_names
 from sinks.doctor import Kind
 from sinks.http import doctor as http
 from sinks.kafka import doctor as kafka
+from sinks.large_payloads import doctor as storage
 from sinks.nats import doctor as nats
 from sinks.rabbitmq import doctor as rabbitmq
 from sinks.redis import doctor as redis
@@ -20,7 +21,7 @@ ALL = {
     *KINDS.values(),
     *(
         one
-        for module in (redis, kafka, rabbitmq, nats, sqs, http, sns, bullmq)
+        for module in (redis, kafka, rabbitmq, nats, sqs, http, sns, bullmq, storage)
         for one in vars(module).values()
         if type(one) is Kind
     ),

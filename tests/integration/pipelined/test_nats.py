@@ -236,6 +236,14 @@ def test_a_silent_server_leaves_the_messages_in_doubt(nats, sink):
         assert (raised.value.unknown, len(receipts.in_doubt)) == (True, 100)
 
 
+@pytest.mark.parametrize(("per_subject", "kept"), [(False, 2), (True, 1)])
+def test_a_limit_for_each_subject_deletes_unless_that_discards_new_messages_too(nats, sink, per_subject, kept):
+    name = nats.new_stream(max_msgs_per_subject=1, discard="new", discard_new_per_subject=per_subject)
+    first, second = sink(subject=f"{name}.x").send(batch([message(1), message(2)]))
+    assert (first, second == DELIVERED) == (DELIVERED, not per_subject)
+    assert [one.data for one in nats.read(name)] == [message(kept).data]
+
+
 @pytest.mark.parametrize(
     ("config", "backlog", "expected"),
     [
@@ -246,6 +254,10 @@ def test_a_silent_server_leaves_the_messages_in_doubt(nats, sink):
         ({"storage": "memory"}, {}, ["nats_stream_may_lose"]),
         ({"max_msgs": 10}, {}, ["nats_stream_may_lose"]),
         ({"max_msgs": 10}, {"has_window": True}, []),
+        ({"max_msgs_per_subject": 1, "discard": "new"}, {"has_window": True}, ["nats_stream_may_lose"]),
+        ({"max_msgs_per_subject": 1, "discard": "new", "discard_new_per_subject": True}, {}, []),
+        ({"max_age": 3600 * 10**9, "retention": "workqueue"}, {}, ["nats_stream_may_lose"]),
+        ({"max_age": 3600 * 10**9}, {}, []),
         ({"max_msg_size": 1000}, {"largest": 1001}, ["nats_size_limit"]),
         ({}, {"largest": MAX_PAYLOAD + 1}, ["nats_size_limit"]),
     ],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from contextlib import contextmanager
 from functools import partial
+from unittest.mock import ANY
 from uuid import uuid4
 
 import psycopg
@@ -12,7 +13,7 @@ import pytest
 from cloudevents.core.bindings.rabbitmq import RabbitMQMessage, from_rabbitmq_event
 
 from relay.claims.circuit import PROBE_MESSAGES
-from sinks.base import DELIVERED, Defer, Reject, SinkUnavailable, read_headers
+from sinks.base import DELIVERED, Defer, Reject, Retry, SinkUnavailable, read_headers
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
 from sinks.rabbitmq import errors
@@ -20,6 +21,8 @@ from sinks.rabbitmq.sink import RabbitMqSink
 from sinks.receipts import Receipts
 from sinks.testing.messages import batch, message
 from sinks.window import Wanted
+from tests.harness.buckets import Bucket
+from tests.harness.cutover import PATIENT
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.celery_worker import celery_worker_on_rabbitmq
 from tests.servers.proxy import Direction, FaultProxy
@@ -124,6 +127,81 @@ def test_unroutable_messages_wait_without_attempts_until_their_queue_is_bound(ra
         rabbitmq.bind(queue, queue, "late")
         wait_until(relays.drained)
     assert numbers(rabbitmq.take(queue)) == [2, 1]
+
+
+def test_an_event_without_a_subscriber_is_dropped_and_counted_and_its_key_goes_on(rabbitmq, queue, outbox):
+    for kind in ("created", "paid"):
+        rabbitmq.bind(queue, queue, kind)
+    keys = {"type": "rabbitmq", "url": rabbitmq.url(), "exchange": queue, "order": "key", "unroutable": "drop"}
+    outbox.configure({"main": keys | PATIENT})
+    for kind in ("created", "viewed", "paid"):
+        outbox.insert(kind=kind, key="order 1")
+    with outbox.relay() as relay:
+        outbox.wait_until_empty()
+        wait_until(lambda: relay.metric("relay_unroutable_dropped_total", sink="main") == 1)
+    assert [one.routing_key for one in rabbitmq.take(queue)] == ["created", "paid"]
+    assert outbox.count(table="dead") == 0
+
+
+def test_drop_keeps_what_a_full_queue_or_a_missing_exchange_refuses(rabbitmq, sink):
+    full = rabbitmq.new_queue(max_length=0, overflow="reject-publish")
+    rabbitmq.bind(full, full, "made")
+    one = sink(exchange="{header.to}", unroutable="drop")
+    outcomes = one.send(batch([message(1, kind="made", headers={"to": to}) for to in (full, uuid4().hex)]))
+    assert ([type(outcome) for outcome in outcomes], one.messages_dropped) == ([Defer, Defer], 0)
+
+
+def test_messages_choose_their_exchange_and_a_missing_one_holds_back_no_other(rabbitmq, sink, queue):
+    rabbitmq.bind(queue, f"{queue}.a", "#")
+    one = sink(exchange=queue + ".{header.tenant}", routing_key="made")
+    messages = [message(number, headers={"tenant": tenant}) for number, tenant in enumerate("aaba")]
+    *outcomes, without = one.send(batch([*messages, message(4)]))
+    late = one.destination(messages[2])
+    assert outcomes == [DELIVERED, DELIVERED, Defer(ANY, late), DELIVERED]
+    assert (type(without), one.sole_destination) == (Reject, None)
+    assert numbers(rabbitmq.take(queue)) == [0, 1, 3]
+    assert codes(one, one.destination(messages[0]), late) == ["not_checked", "rabbitmq_exchange_missing"]
+    rabbitmq.bind(queue, f"{queue}.b", "#")
+    assert one.send(batch(messages[2:3])) == [DELIVERED]
+
+
+def test_a_writer_cannot_choose_the_default_exchange_or_one_of_rabbitmq_s_own(rabbitmq, sink, queue):
+    names = ["", "amq.default", "amq.rabbitmq.log", "celeryev", "x" * 256, "{header.to}"]
+    messages = [message(1, kind=queue, headers={"to": name}) for name in names]
+    outcomes = sink(exchange="{header.to}").send(batch(messages))
+    assert [type(outcome) for outcome in outcomes] == [Reject] * 5 + [Defer]
+    assert rabbitmq.take(queue) == []
+
+
+def test_the_broker_acts_on_priority_and_expiration(rabbitmq, sink):
+    expired = rabbitmq.new_queue()
+    queue = rabbitmq.new_queue(max_priority=9, dead_letter_exchange="", dead_letter_routing_key=expired)
+    properties = {name: f"{{header.{name}}}" for name in ("priority", "expiration", "correlation_id", "reply_to")}
+    headers = [
+        {},
+        {"priority": 9, "expiration": "1h", "correlation_id": 7, "reply_to": "replies"},
+        {"priority": "5", "expiration": 315_360_000_000},
+    ]
+    messages = [message(number, kind=queue, headers=one) for number, one in enumerate(headers)]
+    one = sink(properties=properties)
+    # A message expires only at the head of its queue.
+    assert one.send(batch([message(3, kind=queue, headers={"expiration": 0})])) == [DELIVERED]
+    wait_until(lambda: numbers(rabbitmq.take(expired)) == [3])
+    assert one.send(batch(messages)) == [DELIVERED] * 3
+    assert [[getattr(one.properties, name) for name in properties] for one in rabbitmq.take(queue)] == [
+        [9, "3600000", "7", "replies"],
+        [5, "315360000000", None, None],
+        [None] * 4,
+    ]
+
+
+def test_a_payload_above_max_message_size_arrives_by_reference(rabbitmq, sink, queue, moto):
+    bucket = Bucket(moto)
+    one = message(1, kind=queue, payload=None, body=b"\xff" * (MAX_MESSAGE_SIZE + 1))
+    with bucket.before(sink()) as wrapped:
+        assert [wrapped.send(batch([one])) for _ in range(2)] == [[Retry(ANY, counted=False)], [DELIVERED]]
+    ((_, properties, body),) = rabbitmq.take(queue)
+    assert bucket.resolve(body, properties.headers) == one.body
 
 
 def test_a_message_that_would_fit_does_not_overtake_one_that_a_full_queue_refused(rabbitmq, sink):

@@ -55,6 +55,34 @@ def test_a_subscription_filters_by_kind_and_gets_cloudevents_with_ten_attributes
     assert len(got["MessageAttributes"]) == 10
 
 
+@pytest.mark.parametrize("envelope", ["raw", "cloudevents-structured"])
+def test_filter_policies_find_a_named_header_a_number_and_an_array(moto, envelope):
+    topic = moto.new_topic()
+    policies = [{"tenant": ["acme"]}, {"total": [{"numeric": [">", 9]}]}, {"user_tags": ["new"]}]
+    queues = [moto.subscribe(topic, **RAW, FilterPolicy=json.dumps(policy)) for policy in policies]
+    headers = {f"h-{n}": n for n in range(8)} | {"tenant": "acme", "total": 10, "user_tags": ["new", 1]}
+    options = {"attributes": ["tenant", "total", "user_tags"], "attribute_types": "typed"}
+    for keys, expected in (({}, 0), (options, 1)):
+        with opened(moto.client(), topic, envelope=envelope, **keys) as sink:
+            assert list(sink.send(batch([message(1, headers=headers)]))) == [DELIVERED]
+        assert [len(moto.take(queue)) for queue in queues] == [expected] * 3
+
+
+def test_the_doctor_advises_a_higher_limit_only_where_sns_allows_it(moto):
+    topic = moto.new_topic()
+    moto.subscribe(topic)
+
+    def command(largest):
+        with opened(moto.client(), topic) as sink:
+            (found,) = sink.examine(Backlog(largest=largest, destinations=(topic,)), 30)
+        return found.command.split()[:3]
+
+    guide = ["relay", "docs", "guides/large-payloads.md"]
+    assert (command(300_000), command(2**20 + 1)) == (["aws", "sns", "set-topic-attributes"], guide)
+    moto.sns.subscribe(TopicArn=topic, Protocol="https", Endpoint="https://127.0.0.1/never-called")
+    assert command(300_000) == guide
+
+
 def test_a_missing_topic_waits_alone_and_a_bad_message_dies_alone(moto):
     name = moto.new_topic().rpartition(":")[2]
     messages = [message(1, kind=kind) for kind in (name, "missing", "a:b")]
@@ -114,6 +142,32 @@ def test_publishing_needs_no_other_permission(receiver):
         assert list(sink.send(batch([message(1)]))) == [DELIVERED]
         (finding,) = sink.examine(Backlog(destinations=(f"{ACCOUNT}:a",)), 30)
     assert finding.kind.code == "not_checked"
+
+
+@pytest.mark.parametrize(("limit", "refusals"), [(256 * 1024, 0), (130_000, 1), (2**20, 0)])
+def test_calls_fit_a_topic_whose_limit_may_not_be_read(receiver, limit, refusals):
+    calls = []
+
+    def answer(request):
+        if b"Action=PublishBatch" not in request.body:
+            return refusal(403, "AuthorizationError", "no")
+        count = request.body.count(b".Id=")
+        calls.append(count if request.body.count(b"x" * 1000) * 1000 <= limit else None)
+        if calls[-1] is None:
+            return refusal(400, "BatchRequestTooLong", "no")
+        members = b"".join(b"<member><Id>%d</Id></member>" % number for number in range(count))
+        return Raw([OK, b"<R><PublishBatchResult><Successful>%b</Successful></PublishBatchResult></R>" % members])
+
+    receiver.answer = answer
+    messages = [message(number, payload=b'"%b"' % (b"x" * 30_000)) for number in range(24)]
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a", in_flight=1) as sink:
+        assert list(sink.send(batch(messages))) == [DELIVERED] * 24
+        assert calls.count(None) == refusals
+        calls.clear()
+        assert list(sink.send(batch(messages))) == [DELIVERED] * 24
+        assert {*calls} == ({4} if refusals else {8})
+        (outcome,) = sink.send(batch([message(1, payload=b'"%b"' % (b"x" * 300_000))]))
+        assert (outcome == DELIVERED) == (limit == 2**20)
 
 
 @pytest.mark.parametrize("size_limit", [None, 1024], ids=["look-up", "send"])

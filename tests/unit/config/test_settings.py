@@ -155,7 +155,7 @@ def test_the_starter_file_shows_every_common_key_with_its_default(tmp_path: Path
     assert result.sinks["events"] == plain
     assert result.sinks["jobs"].type == "sidekiq"
     written = tomllib.loads(everything)
-    assert {*written["sinks"]["events"], *written["sinks"]["jobs"]} >= set(SinkKeys.model_fields)
+    assert {key for sink in written["sinks"].values() for key in sink} >= set(SinkKeys.model_fields)
     assert set(written["database"]) == set(DatabaseSettings.model_fields)
     assert set(written["log"]) == set(LogSettings.model_fields)
     assert set(written["routes"][1]) | {"shadow"} == set(Route.model_fields)

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sinks.aws.entries import Entry, NotYet, legal_group
-from sinks.base import Message, SinkConfig, Unsendable
+from sinks.base import Message, SinkConfig, Unsendable, read_headers
 from sinks.sqs.entries import EntryMaker
 from sinks.sqs.options import SqsOptions
 from sinks.testing import CLAIMED_US, message
@@ -285,3 +285,44 @@ def test_whatever_the_message_aws_takes_it_and_nothing_is_lost(
             assert found[name] == (
                 value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, separators=(",", ":"))
             )
+
+
+def attributes_by(one: Message, **keys: Any) -> dict[str, tuple[str, str]]:
+    made = EntryMaker(SinkConfig("a-sink", SqsOptions(queue="orders", **keys))).make(one, 0, CLAIMED_US)
+    assert taken_by_aws(made)
+    assert made.size == size(made.fields)
+    return {name: (value["DataType"], value["StringValue"]) for name, value in made.fields["MessageAttributes"].items()}
+
+
+def test_named_headers_stay_attributes_in_the_fullest_message() -> None:
+    headers = dict.fromkeys(["a", "b", "not a name", *"vwxyz"], "1")
+    found = attributes_by(message(1, payload=None, body=b"\xff", headers=headers), attributes=[*"zyxwv"])
+    assert found.keys() == {"message_id", "kind", "created_at", "content-encoding", "headers", *"vwxyz"}
+    assert json.loads(found["headers"][1]).keys() == {"a", "b", "not a name"}
+
+
+def test_a_named_header_that_cannot_be_an_attribute() -> None:
+    assert attributes_by(message(1, headers={"tenant": ""}), attributes="tenant")["headers"][1] == '{"tenant":""}'
+    with pytest.raises(Unsendable, match="tenant"):
+        attributes_by(message(1, headers={"tenant": "\x01"}), attributes="tenant")
+
+
+@pytest.mark.parametrize("names", [["kind"], ["AWS.x"], ["a b"], [*"abcdef"]])
+def test_names_that_cannot_all_be_attributes_are_refused(names: list[str]) -> None:
+    with pytest.raises(ValueError, match="attributes"):
+        SqsOptions(queue="orders", attributes=names)
+
+
+@pytest.mark.parametrize(
+    ("texts", "expected"),
+    [
+        (["0", "-7", "9.90", "0.0", "9" * 38, "1" + "0" * 125, "1e-128"], "Number"),
+        (["9" * 39, "1" + "0" * 127, "1e-129", "true", "null", "[1]"], "String"),
+    ],
+)
+def test_numbers_go_as_numbers_with_their_digits_where_sqs_takes_them(texts: list[str], expected: str) -> None:
+    for text in texts:
+        one = message(1, headers=read_headers(f'{{"n": {text}, "text": "1", "kind": 1}}'))
+        found = attributes_by(one, attribute_types="typed")
+        assert (found["n"], found["text"], found["kind"][0]) == ((expected, text), ("String", "1"), "String")
+        assert attributes_by(one)["n"] == ("String", text)

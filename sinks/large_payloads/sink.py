@@ -1,0 +1,181 @@
+"""The wrapper that stores a sink's large payloads, and passes the sink references in their place."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from dataclasses import replace
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Final, NamedTuple
+from uuid import UUID
+
+from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, Reject, Retry, Sink, Unsendable
+from sinks.doctor import Backlog, Examined, Finding
+from sinks.key_order import NOT_SENT, BatchOutcomes
+from sinks.large_payloads.options import LargePayloads
+from sinks.references import REFERENCE, Referring
+
+if TYPE_CHECKING:
+    from sinks.large_payloads.storage import Storage
+
+SLOWEST_UPLOAD: Final = 100_000
+"""The bytes per second below which an upload counts as stuck."""
+
+
+class _Prepared(NamedTuple):
+    """A batch whose large payloads are stored."""
+
+    batch: Batch
+    """The messages that the sink gets."""
+    decided: list[Outcome | None]
+    """For each message of the original batch: its outcome, or None if the sink gets it."""
+
+
+def open_storage(options: LargePayloads, sink: str, timeout: float) -> Storage:
+    """Return a sink's storage, without connecting. Raises `BadOption` for invalid options, or without boto3."""
+    if find_spec("boto3") is None:
+        raise MissingExtra("large_payloads", "s3")
+    from sinks.large_payloads.storage import Storage
+
+    return Storage(options, sink, timeout)
+
+
+class LargePayloadSink(Sink, Examined):
+    """Stands in front of `sink`. To the relay, the storage is one more destination of that sink: while it is down, the
+    large messages and the later ones of their keys wait, and all others go on.
+
+    Raises `BadOption` if the sink cannot send references.
+    """
+
+    # Refused credentials defer the messages, so the relay does not open the sink again.
+    secrets_interval_s = 5.0
+
+    def __init__(self, sink: Sink, options: LargePayloads) -> None:
+        super().__init__(sink.config)
+        if not isinstance(sink, Referring):
+            types = "kafka, nats, rabbitmq, redis-stream, sns and sqs"
+            raise BadOption("large_payloads", f"this table only for {types}: other consumers cannot fetch a payload")
+        sink.check_references()
+        self.fenced = sink.fenced
+        self._sink: Sink = sink
+        self._referring: Referring = sink
+        self._options = options
+        self._url = options.url(sink.config.name)
+        self._storage = open_storage(options, sink.config.name, sink.config.send_timeout)
+        self._above = options.above or min(sink.inline_bytes, sink.largest or sink.inline_bytes)
+        """The size in bytes above which a message is large. It falls when the broker refuses a smaller one."""
+        self._unanswered: _Prepared | None = None
+
+    def send(self, batch: Batch) -> Sequence[Outcome]:
+        # A fence answers a repeated token for the messages that it first saw, so those must stay the same.
+        if self._unanswered is None or self._unanswered.batch.token != batch.token:
+            self._unanswered = self._prepare(batch)
+        prepared = self._unanswered
+        if batch.lost():
+            return [NOT_SENT] * len(batch.messages)
+        answers = self._sink.send(prepared.batch)
+        self._unanswered = None
+        if len(answers) != len(prepared.batch.messages):
+            return ()  # The sink has lost the claim, or is at fault. The relay tells which.
+        rest = iter(answers)
+        # All are compared with the size that applied when they were sent.
+        above = self._above
+        pairs = zip(batch.messages, prepared.decided, strict=True)
+        return [decided or self._second_chance(message, next(rest), above) for message, decided in pairs]
+
+    def _prepare(self, batch: Batch) -> _Prepared:
+        from sinks.large_payloads.storage import StorageError
+
+        messages = list(batch.messages)
+        outcomes = BatchOutcomes(messages, ordered=self.config.ordered)
+        outage: Defer | None = None
+        for position in outcomes.undecided():
+            message = messages[position]
+            if REFERENCE in message.headers:
+                # A writer's own would make consumers read another message's body.
+                headers = {name: value for name, value in message.headers.items() if name != REFERENCE}
+                message = messages[position] = message._replace(headers=headers)
+            if message.id in batch.withdrawn or not _is_above(message, self._above):
+                continue
+            if outage or batch.lost() or batch.stopping():
+                outcomes[position] = outage or NOT_SENT
+                continue
+            try:
+                body = self._referring.body_of(message)
+                if isinstance(body, Defer):
+                    outcomes[position] = body
+                else:
+                    reference = self._storage.put(message.message_id, body)
+                    messages[position] = self._referring.with_reference(message, reference)
+            except (Unsendable, UnicodeError):
+                continue  # The sink rejects it, after asking its fence whether an earlier claim delivered it.
+            except StorageError as error:
+                outcomes[position] = outage = Defer(f"the payload cannot be stored: {error}", self._url)
+        sent = [messages[position] for position in outcomes.undecided()]
+        withheld = frozenset(one.id for one, outcome in zip(messages, outcomes, strict=True) if outcome)
+        changed = replace(
+            batch, messages=sent, withdrawn=batch.withdrawn - withheld, withheld=batch.withheld | withheld
+        )
+        return _Prepared(changed, list(outcomes))
+
+    def _second_chance(self, message: Message, outcome: Outcome, above: int) -> Outcome:
+        """Return the sink's outcome, or a `Retry` if the broker found the message too large and a reference may fit."""
+        if not (isinstance(outcome, Reject) and outcome.too_large and message.data) or _is_above(message, above):
+            return outcome
+        self._above = min(self._above, _size(message) - 1)
+        return Retry(f"to be sent by reference: {outcome.reason}", counted=False)
+
+    def destination(self, message: Message) -> str | None:
+        return self._url if _is_above(message, self._above) else self._sink.destination(message)
+
+    def longest_send(self, batch: Batch) -> float:
+        sizes = [len(message.data) for message in batch.messages if _is_above(message, self._above)]
+        uploads_s = 2 * self.config.send_timeout * len(sizes) + sum(sizes) / SLOWEST_UPLOAD
+        return uploads_s + self._sink.longest_send(batch)
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        from sinks.large_payloads.doctor import examine_storage
+
+        with closing(open_storage(self._options, self.config.name, seconds / 4)) as storage:
+            yield from examine_storage(storage)
+        if isinstance(self._sink, Examined):
+            destinations = tuple(name for name in backlog.destinations if not name.startswith("s3://"))
+            size = min(backlog.size, backlog.messages * self._above)
+            yield from self._sink.examine(backlog._replace(destinations=destinations, size=size, largest=0), seconds)
+
+    def fingerprint(self) -> str:
+        return self._sink.fingerprint()
+
+    @property
+    def clients_replaced(self) -> int:
+        return self._sink.clients_replaced
+
+    @property
+    def messages_dropped(self) -> int:
+        return self._sink.messages_dropped
+
+    @property
+    def sole_destination(self) -> str | None:
+        return self._sink.sole_destination
+
+    def new_token(self) -> UUID:
+        return self._sink.new_token()
+
+    def open(self) -> None:
+        self._sink.open()
+
+    def ask(self) -> bool:
+        return self._sink.ask()
+
+    def close(self) -> None:
+        self._sink.close()
+        self._storage.close()
+
+
+def _size(message: Message) -> int:
+    """Return about the bytes that the writer has put into a message."""
+    return len(message.data) + len(message.kind) + len(message.key or "") + len(str(message.headers or ""))
+
+
+def _is_above(message: Message, size: int) -> bool:
+    return bool(message.data) and _size(message) > size

@@ -1,0 +1,161 @@
+"""One sink's objects in S3-compatible storage. boto3's retries are off: only the relay retries.
+
+An object's key is `PREFIX/SINK/MESSAGE_ID/SHA256`. Writers choose their `message_id`, and may repeat one with another
+payload. With the hash in the key, the second payload cannot replace the first.
+"""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from email.utils import parsedate_to_datetime
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+import boto3
+from botocore.config import Config
+from botocore.exceptions import BotoCoreError, ClientError
+from botocore.parsers import ResponseParserError
+
+from sinks.base import BadOption
+from sinks.large_payloads.options import LargePayloads
+from sinks.options import check_files
+from sinks.references import Reference
+
+FRESH_S: Final = 3600.0
+"""The age in seconds up to which an object is not written again. An older one is, so that its expiry starts over."""
+MOST_LISTINGS: Final = 200
+"""The most messages whose objects are looked up one by one. For more, the sink's whole folder is listed."""
+
+_OF_SESSION: Final = ("profile_name", "aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+_OF_CLIENT: Final = ("region_name", "endpoint_url", "use_ssl", "verify", "config")
+
+
+class StorageError(Exception):
+    """A failed call. Its text has no payload. `code` is the storage's error code; None if it did not answer."""
+
+    def __init__(self, reason: str, code: str | None = None) -> None:
+        super().__init__(reason)
+        self.code = code
+
+
+class StoredObject(NamedTuple):
+    key: str
+    version: str | None
+
+
+class Storage:
+    """The objects of the sink named `sink`. It connects at the first call, and `timeout` is in seconds.
+
+    The constructor raises `BadOption` for an invalid option in `client`, and the calls raise `StorageError`.
+    """
+
+    def __init__(self, options: LargePayloads, sink: str, timeout: float) -> None:
+        self.bucket = options.bucket
+        self.folder = options.folder(sink)
+        self._given = options.client
+        self._client: Any = None
+        try:
+            if unknown := sorted(self._given.keys() - {*_OF_SESSION, *_OF_CLIENT}):
+                raise ValueError(f"there is no {unknown[0]}, only {', '.join(_OF_CLIENT + _OF_SESSION)}")
+            check_files(self._given, ["verify"])
+            ours = Config(connect_timeout=timeout / 2, read_timeout=timeout)
+            once = Config(retries={"total_max_attempts": 1, "mode": "standard"})
+            self._config = ours.merge(Config(**self._given.get("config", {}))).merge(once)
+        except (TypeError, ValueError, BotoCoreError) as error:
+            raise BadOption("large_payloads", f"a client table that boto3 takes ({error})") from None
+
+    def put(self, message_id: UUID, body: bytes) -> Reference:
+        """Store a message's body, unless that was done lately. The object exists when this returns."""
+        key = f"{self.folder}{message_id}/{sha256(body).hexdigest()}"
+        with self._calling() as s3:
+            if not self._is_fresh(s3, key):
+                s3.put_object(Bucket=self.bucket, Key=key, Body=body)
+        return Reference(f"s3://{self.bucket}/{key}")
+
+    def find(self, message_ids: Collection[UUID]) -> list[StoredObject]:
+        """Return the objects of these messages, with all their versions."""
+        folders = {f"{self.folder}{message_id}/" for message_id in message_ids}
+        prefixes = sorted(folders) if len(folders) <= MOST_LISTINGS else [self.folder]
+        with self._calling() as s3:
+            listed = (one for prefix in prefixes for one in self._list(s3, prefix))
+            return [one for one in listed if f"{one.key.rpartition('/')[0]}/" in folders]
+
+    def delete(self, stored: StoredObject) -> None:
+        version = {"VersionId": stored.version} if stored.version else {}
+        with self._calling() as s3:
+            s3.delete_object(Bucket=self.bucket, Key=stored.key, **version)
+
+    def try_put(self) -> None:
+        """Raise `StorageError` if `put` would be refused. Nothing stays in the bucket."""
+        key = f"{self.folder}doctor"
+        try:
+            with self._calling() as s3:
+                # S3 checks the bucket and the permission first, and then refuses the wrong checksum.
+                answer = s3.put_object(Bucket=self.bucket, Key=key, Body=b"", ContentMD5=b64encode(bytes(16)).decode())
+        except StorageError as error:
+            if error.code not in ("BadDigest", "InvalidDigest"):
+                raise
+        else:
+            with suppress(StorageError):
+                self.delete(StoredObject(key, answer.get("VersionId")))
+
+    def lifecycle_rules(self) -> list[Mapping[str, Any]]:
+        try:
+            with self._calling() as s3:
+                return list(s3.get_bucket_lifecycle_configuration(Bucket=self.bucket).get("Rules", ()))
+        except StorageError as error:
+            if error.code != "NoSuchLifecycleConfiguration":
+                raise
+            return []
+
+    def keeps_versions(self) -> bool:
+        with self._calling() as s3:
+            return bool(s3.get_bucket_versioning(Bucket=self.bucket).get("Status") == "Enabled")
+
+    def close(self) -> None:
+        client, self._client = self._client, None
+        if client is not None:
+            client.close()
+
+    def _is_fresh(self, s3: Any, key: str) -> bool:
+        """Return whether an object was written lately. In a bucket with versions, each write would keep a copy."""
+        try:
+            head = s3.head_object(Bucket=self.bucket, Key=key)
+            now = parsedate_to_datetime(head["ResponseMetadata"]["HTTPHeaders"]["date"])
+            return bool((now - head["LastModified"]).total_seconds() < FRESH_S)
+        except (ClientError, KeyError, TypeError, ValueError):  # It is missing, may not be read, or has no dates.
+            return False
+
+    def _list(self, s3: Any, prefix: str) -> Iterator[StoredObject]:
+        try:
+            for page in s3.get_paginator("list_object_versions").paginate(Bucket=self.bucket, Prefix=prefix):
+                yield from (StoredObject(one["Key"], one.get("VersionId")) for one in page.get("Versions", ()))
+        except ClientError as error:
+            if error.response.get("Error", {}).get("Code") != "NotImplemented":  # Some storage has no versions.
+                raise
+            for page in s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Prefix=prefix):
+                yield from (StoredObject(one["Key"], None) for one in page.get("Contents", ()))
+
+    @contextmanager
+    def _calling(self) -> Iterator[Any]:
+        """Yield the boto3 client. After an error it is replaced, so that the next call loads credentials again."""
+        try:
+            if self._client is None:
+                session = boto3.session.Session(**{name: self._given.get(name) for name in _OF_SESSION})
+                given = {name: self._given[name] for name in _OF_CLIENT if name in self._given}
+                self._client = session.client("s3", **given | {"config": self._config})
+            yield self._client
+        except (BotoCoreError, ClientError, ResponseParserError, ValueError) as error:
+            self.close()
+            raise self._described(error) from error
+
+    def _described(self, error: Exception) -> StorageError:
+        if isinstance(error, ClientError):
+            parts = error.response.get("Error", {})
+            return StorageError(f"{parts.get('Code')}: {parts.get('Message', '')}"[:300], str(parts.get("Code")))
+        if isinstance(error, ResponseParserError):  # Its text quotes the response, which may quote the request.
+            return StorageError("the response is not in S3's format: check the endpoint and the proxy")
+        return StorageError(str(error)[:300])

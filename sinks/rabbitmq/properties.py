@@ -1,0 +1,88 @@
+"""The table `properties`: templates for the AMQP properties that a message does not have by itself."""
+
+from __future__ import annotations
+
+import math
+import re
+from contextlib import suppress
+from typing import Any, Final
+
+from pydantic import ValidationInfo, field_validator
+
+from sinks.base import Message, SinkOptions, Unsendable
+from sinks.quantities import LONGEST, parse_duration
+from sinks.template import Template, TemplateError
+
+DIRECT_REPLY: Final = "amq.rabbitmq.reply-to"
+"""The `reply_to` for which RabbitMQ closes a channel without a consumer, which duplicates the unconfirmed messages."""
+
+_NUMBER: Final = re.compile(r"\s*([0-9]{1,15})(?:\.0+)?\s*")
+
+
+class Properties(SinkOptions):
+    """Configuration keys of `[sinks.NAME.properties]`. A message that lacks a template's value lacks the property."""
+
+    priority: Template | None = None
+    expiration: Template | None = None
+    """A number of milliseconds, as in AMQP, or a duration with a unit."""
+    correlation_id: Template | None = None
+    reply_to: Template | None = None
+
+    @field_validator("priority", "expiration", mode="before")
+    @classmethod
+    def _number_as_text(cls, value: object) -> object:
+        return str(value) if type(value) is int else value
+
+    @field_validator("*")
+    @classmethod
+    def _check_fixed_parts(cls, template: Template | None, info: ValidationInfo) -> Template | None:
+        name = str(info.field_name)
+        if template is None:
+            return None
+        if name == "expiration" and _NUMBER.fullmatch(template.text):
+            raise ValueError('a duration with a unit, such as "60s": AMQP counts milliseconds, and other keys seconds')
+        # Every placeholder without a default gets a digit, which suits each of the properties.
+        example = re.sub(r"\{[^{}:]*\}", "1", template.text)
+        if not re.fullmatch(r"\{[^{}]*:\}", example):
+            _value(name, Template(example).example())
+        return template
+
+    @property
+    def templates(self) -> dict[str, Template]:
+        return {name: template for name, template in self if template is not None}
+
+
+def properties_of(message: Message, templates: dict[str, Template], sink: str) -> dict[str, Any]:
+    """Return a message's properties by the names of AMQP. Raises `Unsendable` for a value that RabbitMQ refuses."""
+    found = {}
+    for name, template in templates.items():
+        try:
+            found[name] = _value(name, template.render(message, sink))
+        except TemplateError as error:
+            headers = [place.removeprefix("header.") for place in template.places if place.startswith("header.")]
+            if any(isinstance(message.headers.get(header), list | dict) for header in headers):
+                raise Unsendable(f"properties.{name}: {error}") from None
+        except ValueError as error:
+            raise Unsendable(f'properties.{name}: expected "{template}" to give {error}') from None
+    return found
+
+
+def _value(name: str, text: str) -> int | str:
+    """Return a property's value as pika takes it. Raises `ValueError` with a description of the valid ones."""
+    number = _NUMBER.fullmatch(text)
+    if name == "priority":
+        if number is None or int(number[1]) > 255:
+            raise ValueError("a whole number from 0 to 255")
+        return int(number[1])
+    if name == "expiration":
+        if number and int(number[1]) <= LONGEST * 1000:
+            return str(int(number[1]))
+        if re.search("[A-Za-z:]", text):
+            with suppress(ValueError):
+                return str(math.ceil(round(parse_duration(text) * 1000, 3)))
+        raise ValueError('whole milliseconds or a duration such as "60s", of at most ten years')
+    if len(text.encode(errors="surrogatepass")) > 255:
+        raise ValueError("at most 255 bytes")
+    if name == "reply_to" and text == DIRECT_REPLY:
+        raise ValueError(f"a queue's name, and not {DIRECT_REPLY}: the relay consumes no replies")
+    return text

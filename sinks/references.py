@@ -1,0 +1,58 @@
+"""An optional part of the contract: sending a reference to a stored body, in place of a body that is too large.
+
+A sink that is `Referring` can have the table `large_payloads`. `sinks.large_payloads` then stores what `body_of`
+returns, and passes the sink what `with_reference` returns. Consumers import this module, so it needs only the standard
+library.
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, ClassVar, Final
+
+if TYPE_CHECKING:
+    from sinks.base import Defer, Message
+
+REFERENCE: Final = "payload-reference"
+"""The header whose value is the URL of a message's body."""
+
+
+class Reference(str):
+    """The URL of a stored body, `s3://BUCKET/KEY`. A header that a writer has set never has this type."""
+
+    @property
+    def bucket(self) -> str:
+        return self.removeprefix("s3://").partition("/")[0]
+
+    @property
+    def key(self) -> str:
+        return self.removeprefix("s3://").partition("/")[2]
+
+
+def reference_of(message: Message) -> Reference | None:
+    """Return the reference to a message's body; None if the body is not stored."""
+    found = message.headers.get(REFERENCE)
+    return found if isinstance(found, Reference) else None
+
+
+class Referring(ABC):
+    """A mixin for a sink whose consumers can fetch a body from storage."""
+
+    inline_bytes: ClassVar[int] = 1_000_000
+    """The default size in bytes above which a message is sent by reference."""
+
+    def check_references(self) -> None:
+        """Raise `BadOption` if this sink's options rule references out."""
+
+    @abstractmethod
+    def body_of(self, message: Message) -> bytes | Defer:
+        """Return the body that the broker would get for a message, with its envelope or encoding; `Defer` if that
+        cannot be made now. May raise `Unsendable`."""
+
+    def with_reference(self, message: Message, reference: Reference) -> Message:
+        """Return the message to send once its body is stored. By default it has the header `REFERENCE`."""
+        # Not empty: that would delete a key from a compacted topic, and tell a person nothing.
+        note = json.dumps({REFERENCE: reference}).encode()
+        payload, body = (None, note) if message.payload is None else (note, None)
+        return message._replace(payload=payload, body=body, headers={**message.headers, REFERENCE: reference})
