@@ -43,6 +43,10 @@ Optional statements:
     table, as they were before `finish`. It also gets `their_kinds` and `their_queues` (text[]).
 `lock`: takes the table locks that keep the library's clean-up away from jobs during a rollback. The rollback waits
     briefly for them, and then retries.
+`delay`: PL/pgSQL statements, with their semicolons, by which the head-start trigger hides the job `new` from native
+    workers until the timestamptz `v_end`. Without it, the trigger sets the column `Library.run_at`.
+`undelay`: runs before `finish`, for those of its `ids` that have a head start. It deletes each row and inserts it
+    again, so that no scheduler that has read the row can bring the job back.
 `version`: returns the version of the library's schema, as one text.
 `workers`: returns the library's own live workers, with the columns of `Worker`.
 
@@ -157,6 +161,8 @@ class Library:
     It must keep microseconds. If it has no time zone, `values` must include `time_zone`. None: there is no such column,
     and relays get no head start.
     """
+    delays_at_commit: ClassVar[bool] = False
+    """True if the statement `delay` runs at the commit, as it needs rows that the producer writes after the job."""
     default_priority: ClassVar[int] = 0
     """The priority of a job whose producer chose none."""
     runs_first: ClassVar[Literal["smaller", "larger"] | None] = None

@@ -121,7 +121,7 @@ class Mover:
         try:
             waiting, batch = self._batch()
             self._scan_sessions()
-            if batch is not None and self._mode.share and self._mode.may_return:
+            if batch is not None and self._mode.share and self._mode.may_return and self.adoption.at.time_column():
                 self._head_start.renew()
         except FinishRefused as error:
             return self._undo(error)

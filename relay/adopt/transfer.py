@@ -145,7 +145,7 @@ def move(
     done = [one.job for one in moves if one.message_id not in left]
     if done:
         # Not in a savepoint: a rollback recognizes the finished rows by the id of this transaction.
-        _finish(conn, library, [job.id for job in done])
+        _finish(conn, library, done)
     batch.moved = len(done)
     batch.reserved = sum(job.reserved for job in done)
     return batch
@@ -259,16 +259,19 @@ def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
 def _unfinishable(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> list[SkippedJob]:
     def rehearse(part: list[Job]) -> None:
         with conn.transaction(force_rollback=True):
-            _finish(conn, library, [job.id for job in part])
+            _finish(conn, library, part)
 
     refused = bisect_batch(jobs, rehearse, lambda error: isinstance(error, FinishRefused)).refused
     return [SkippedJob(job.id, job.kind, f"the database refuses to finish it: {error}") for job, error in refused]
 
 
-def _finish(conn: psycopg.Connection[Any], library: Library, ids: list[str]) -> None:
+def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> None:
+    ids, delayed = [job.id for job in jobs], [job.id for job in jobs if job.reserved]
     conn.execute(statement("adopt/transfer/enter_schema"), {"schema": library.table[0]})
     finished = 0
     try:
+        if delayed and library.has("undelay"):
+            conn.execute(library.statement("undelay"), {**library.values(), "ids": delayed})
         for name in library.finishing():
             finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
     except JOB_ERRORS as error:

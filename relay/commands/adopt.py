@@ -60,8 +60,8 @@ def list_libraries(as_json: bool) -> None:
 def plan(options: Globals, library: str | None, as_json: bool) -> None:
     """Find the queues of LIBRARY, or of all libraries, and print what a cut-over of each needs. Reads only.
 
-    It prints a configuration, the grants, the jobs that will stay, what changes for the application, and the next
-    commands. Exit code 3 if it finds no queue, or one that it cannot read.
+    It prints what the configuration lacks, the grants, the jobs that will stay, what changes for the application, and
+    the next commands. Exit code 3 if it finds no queue, or one that it cannot read.
     """
     from relay.adopt.plan import make_plans
     from relay.config.registry import LIBRARIES, installed
@@ -72,7 +72,7 @@ def plan(options: Globals, library: str | None, as_json: bool) -> None:
     settings = options.base()
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)
     with closing(open_database(settings, name="relay adopt plan", timeout=timeout)) as database:
-        plans = make_plans(database, known if library is None else [library])
+        plans = make_plans(database, known if library is None else [library], settings.sources)
     if as_json:
         print_json({"plans": [asdict(one) for one in plans]})
     else:
@@ -95,6 +95,7 @@ def _print_plan(found: Plan) -> None:
     remain = [f'If native workers will go on running these, set native_workers = "remain" in [adopt.{found.name}].']
     sections = {
         "Problem": [found.problem] if found.problem else [],
+        "Already configured": found.existing,
         "Add to relay.toml": found.configuration.splitlines(),
         "After relay migrate, grant": found.grants,
         "Jobs that will stay": [*map(skipped_line, found.skipped), *(remain if found.skipped else [])],

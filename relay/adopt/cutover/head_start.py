@@ -65,14 +65,17 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
     if column is None:
         return None
     sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/head_start/new_row").strip()))
-    body = SQL(statement("adopt/cutover/head_start/body")).format(sample=sample, column=identifier(column.name))
+    usual = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
+    delay = library.statement("delay") if library.has("delay") else usual
+    body = SQL(statement("adopt/cutover/head_start/body")).format(sample=sample, delay=delay)
     values = {**library.values(), **filters(adoption), **names(adoption), "zone": column.zone}
     source = psycopg.ClientCursor(conn).mogrify(body, {**values, "limit": 1, "copying": True})
-    return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", "function", "trigger")])
+    parts = ("drop", "function", "deferred_trigger" if library.delays_at_commit else "trigger")
+    return Trigger(source, [definition(conn, adoption, name, source) for name in parts])
 
 
 def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: str, source: str = "") -> str:
-    """Return the DDL statement `name` ("function", "trigger" or "drop"), with `source` as the function's body."""
+    """Return the DDL statement `name` of `head_start.sql`, with `source` as the function's body."""
     schema, table = adoption.at.table
     trigger = names(adoption)["trigger"]
     parts = {"function": Identifier(schema, trigger), "trigger": Identifier(trigger), "jobs": Identifier(schema, table)}

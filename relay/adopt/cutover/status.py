@@ -196,8 +196,13 @@ def _measured_share(database: Database, adoption: AdoptionSettings, native: Nati
     if not found or None in found[0] or adoption.queues is not None or adoption.kinds is not None:
         return None
     ((moved, inserts, waited),) = found
-    left = max(inserts + waited - native.due - native.scheduled, moved)
+    left = max(inserts - inserts_per_move(adoption) * moved + waited - native.due - native.scheduled, moved)
     return round(100 * moved / left) if left >= MIN_MEASURED_JOBS else None
+
+
+def inserts_per_move(adoption: AdoptionSettings) -> int:
+    """Return how many inserts into the source table a relay usually causes by moving a job; see `undelay`."""
+    return int(bool(adoption.head_start and adoption.at.time_column() and adoption.at.has("undelay")))
 
 
 def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCounts:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from psycopg.sql import SQL, Composable
 
 from relay.adopt.libraries.sql_parts import with_parts, written_columns
-from relay.adopt.library import Library, Tables
+from relay.adopt.library import Library, Tables, TimeColumn, is_due
 
 TIME = "timestamp without time zone|timestamp(0) without time zone|timestamp(6) without time zone"
 GENERATED = ("uniq_key", "partition_key")
@@ -22,6 +22,7 @@ class Oban(Library):
     title = "Oban 2 (Elixir), from its migration 11 on"
     runs_first = "smaller"
     tables: ClassVar = {"jobs": "oban_jobs", "peers": "oban_peers"}
+    run_at = "scheduled_at"
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",
@@ -55,6 +56,14 @@ class Oban(Library):
     def adapt(self, found: Tables) -> None:
         self._written = written_columns(self, found, GENERATED)
 
+    def time_column(self) -> TimeColumn | None:
+        # `undelay` must be able to delete a row, and to insert all its columns again.
+        is_rounded = "(0)" in self.installed.get(self.table, {}).get("scheduled_at", "")
+        return None if is_rounded or self._keeps_rows or self._written is None else super().time_column()
+
+    def values(self) -> Mapping[str, Any]:
+        return {"time_zone": "UTC"}
+
     def warnings(self) -> list[str]:
         risk = "without it a scheduled job that moves can also run in Oban"
         return [f"grant delete on {'.'.join(self.table)} to relay_worker: {risk}"] if self._keeps_rows else []
@@ -71,7 +80,8 @@ class Oban(Library):
         return (self.table, "delete") in self.denied
 
     def has(self, name: str) -> bool:
-        return self._written is not None if name == "restored" else super().has(name)
+        return self._written is not None if name in ("restored", "undelay") else super().has(name)
 
     def names(self) -> Mapping[str, Composable]:
-        return {**with_parts(self, super().names(), "reason", "headers"), "written": self._written or SQL("")}
+        own = {"written": self._written or SQL(""), "is_due": is_due("j", super().time_column())}
+        return {**with_parts(self, super().names(), "reason", "headers"), **own}

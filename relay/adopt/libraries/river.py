@@ -11,6 +11,7 @@ from relay.adopt.libraries.sql_parts import with_parts, written_columns
 from relay.adopt.library import Library, Tables
 
 TIME = "timestamp with time zone"
+PRO_TABLES = ("river_job_dead_letter", "river_job_sequence", "river_periodic_job", "river_producer", "river_workflow*")
 
 
 class River(Library):
@@ -49,9 +50,9 @@ class River(Library):
         "queues": {"name": "text", "paused_at": TIME},
         "leader": {"leader_id": "text", "elected_at": TIME, "expires_at": TIME},
     }
-    other_columns = frozenset({"errors", "tags", "unique_states"})
+    other_columns = frozenset({"errors", "tags", "unique_states", "partition_key", "workflow_id", "workflow_task"})
     table_prefix = "river_"
-    other_tables = ("river_client", "river_client_queue", "river_notification")
+    other_tables = ("river_client", "river_client_queue", "river_notification", *PRO_TABLES)
     changes = (
         "River's leader still inserts periodic jobs: keep one client, or move the schedule.",
         "A unique job counts as completed once it has moved. While it is scheduled or retryable, it needs River.",
@@ -63,7 +64,8 @@ class River(Library):
     _has_migrations = True
 
     def adapt(self, found: Tables) -> None:
-        self._written = written_columns(self, found)
+        # River Pro fills this column itself, and before its migration 6 it is a generated one.
+        self._written = written_columns(self, found, ["partition_key"])
         # Applications that run River's SQL with a tool of their own may leave this table out.
         self._has_migrations = "line" in found.get(super().relations()["migrations"], ())
 

@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from psycopg.sql import Composable, Literal
 
+from relay.adopt.library import TimeColumn, is_due
 from relay.adopt.ruby.active_job import IN_SIDEKIQ, ActiveJobLibrary, RailsOptions
 from relay.adopt.ruby.base import TEXT, TIME, Rule, has_value
 
@@ -37,6 +38,8 @@ class SolidQueue(ActiveJobLibrary):
         "pauses": "solid_queue_pauses",
         "processes": "solid_queue_processes",
     }
+    run_at = "scheduled_at"
+    delays_at_commit = True
     columns: ClassVar = {
         "jobs": {
             "id": "bigint",
@@ -87,9 +90,15 @@ class SolidQueue(ActiveJobLibrary):
             rules.append(has_value("batch_id", "it is in a batch, which would count it as done before it has run"))
         return rules
 
+    def time_column(self) -> TimeColumn:
+        """Return the column of the scheduled executions: that of the job itself hides it from no worker."""
+        return TimeColumn(
+            "scheduled_at", None if self._has_zone("scheduled", "scheduled_at") else self.options.time_zone
+        )
+
     def names(self) -> Mapping[str, Composable]:
         version = "1, with batches" if "batch_id" in self.types() else "1, without batches"
-        return {**super().names(), "version": Literal(version)}
+        return {**super().names(), "version": Literal(version), "is_due": is_due("s", self.time_column())}
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         executions = (self.relations()[name] for name in ("ready", "scheduled"))

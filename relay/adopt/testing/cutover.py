@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from typing import Any
 
 import psycopg
 
@@ -37,30 +38,39 @@ class CutoverContract(NativeSide):
     def test_native_workers_get_no_new_job_at_a_share_of_100(self, url: str, conn: Conn) -> None:
         self._check_head_start(url, conn, share=100, fewest=40, most=40)
 
-    def _check_head_start(self, url: str, conn: Conn, *, share: int, fewest: int, most: int) -> None:
-        """Check that `fewest` to `most` of 40 new jobs move, although a native worker first claims all that it can."""
-        cutover = CutoverSettings(head_start=LATER_S * 2)
-        adoption = self.adoption(cutover=cutover, kinds=[self.kinds[0]])
+    def give_head_start(self, url: str, conn: Conn, share: int) -> dict[str, Any] | None:
+        """Start a cut-over in which new jobs of the first kind wait two hours for a relay, if they are in `share`.
+
+        Returns the keys for a `mover` that takes them, or None if the library allows no head start.
+        """
+        keys = {"cutover": CutoverSettings(head_start=LATER_S * 2), "kinds": [self.kinds[0]]}
+        adoption = self.adoption(**keys)
         with closing(Database(url, brief=True)) as database:
             assert problems(database.connection(), adoption.at) == []
             trigger = trigger_of(database.connection(), adoption)
             if trigger is None:
                 assert self.library.run_at is None
-                return
+                return None
             for change in trigger.create:
                 database.connection().execute(change.encode())
             conn.execute(statement("adopt/cutover/steps/start"), {"adoption": adoption.name})
             conn.execute(statement("adopt/cutover/steps/set_share"), {"adoption": adoption.name, "share": share})
             HeadStart(adoption, database).renew()
-        ids, others = self.add(conn, 40), self.add(conn, 8, kind=self.kinds[1])
+        return keys
+
+    def _check_head_start(self, url: str, conn: Conn, *, share: int, fewest: int, most: int, jobs: int = 40) -> None:
+        """Check that `fewest` to `most` of `jobs` new jobs move, although a native worker first claims all it can."""
+        if (keys := self.give_head_start(url, conn, share)) is None:
+            return
+        ids, others = self.add(conn, jobs), self.add(conn, 8, kind=self.kinds[1])
         self.add(conn, 8, due_in=LATER_S)
         native = []
         while (held := self.claim(conn)) is not None:
             native.append(held)
             self.complete(conn, held)
-        with self.mover(url, cutover=cutover, kinds=[self.kinds[0]]) as mover:
+        with self.mover(url, **keys) as mover:
             self.move_all(mover)
-        assert fewest <= len(self.ids(conn)) <= most
+        assert fewest <= len(self.ids(conn)) <= most, len(self.ids(conn))
         assert sorted([*native, *self.ids(conn)]) == sorted([*ids, *others])
         assert {one.due_in for one in self.moved(conn)} == {None}
 

@@ -17,11 +17,7 @@ begin
 {sample}
                ) s
                 where (s.run_at is null or s.run_at <= clock_timestamp()) and relay.bucket_of(s.key, s.id, null) < v_share) then
-      if %(zone)s::text is null then
-        new.{column} := v_end;
-      else
-        new.{column} := v_end at time zone %(zone)s::text;
-      end if;
+{delay}
     end if;
   end if;
   return new;
@@ -29,6 +25,14 @@ exception
   when others then
     return new;
 end
+
+-- name: delay
+-- The usual way to delay the new job until v_end. A library can have a statement `delay` of its own.
+if %(zone)s::text is null then
+  new.{column} := v_end;
+else
+  new.{column} := v_end at time zone %(zone)s::text;
+end if;
 
 -- name: installed
 -- The source of the trigger's function; no row: the native table has no such trigger.
@@ -49,6 +53,9 @@ as {body}
 
 -- name: trigger
 create trigger {trigger} before insert on {jobs} for each row execute function {function}()
+
+-- name: deferred_trigger
+create constraint trigger {trigger} after insert on {jobs} deferrable initially deferred for each row execute function {function}()
 
 -- name: roles
 -- Roles that can log in and insert jobs, and whose jobs get no head start.

@@ -11,8 +11,9 @@
 -- The reason why unfinished job j is always skipped, or null. Oban Pro marks in `meta` the jobs that only its workers and its engine can run.
 case when j.state::text = 'suspended' or j.meta @> '{{"on_hold": true}}' then 'Oban holds it back until something releases it'
      when j.attempt >= j.max_attempts then 'it has no attempt left'
-     when j.meta ?| array['workflow_id', 'sup_workflow_id', 'batch_id', 'chain', 'chain_id', 'chain_key', 'chunk', 'chunk_id']
+     when j.meta ?| array['workflow_id', 'sup_workflow_id', 'batch_id', 'chain', 'chunk', 'chunk_id']
      then 'it is a part of a workflow, batch, chain or chunk of Oban Pro'
+     when j.meta ?| array['chain_id', 'chain_key'] then 'its meta has chain_id or chain_key, which may mark a chain of Oban Pro'
      when j.meta @> '{{"encrypted": true}}' or j.meta @> '{{"decorated": true}}' then 'only Oban Pro can read its arguments'
      when j.meta @> '{{"recorded": true}}' or j.meta ?| array['signal', 'wait_until']
      then 'Oban Pro keeps its result, or a signal for it'
@@ -48,7 +49,9 @@ with recursive lanes(state, queue) as (
        from {jobs} j
       where j.state = l.state and j.queue = l.queue
         and {reason} is null
-        and j.scheduled_at <= case when %(scheduled)s or l.state = 'available' then 'infinity' else now() at time zone 'UTC' end
+        and j.scheduled_at <= case when %(scheduled)s or l.state = 'available' then 'infinity'
+                                   else (now() + %(head_start)s * interval '1 s') at time zone 'UTC' end  -- for the index
+        and (l.state = 'available' or {is_due})
         and (%(kinds)s::text[] is null or j.worker like any (%(kinds)s::text[]))
         and j.id <> all (%(staying)s::text[]::bigint[])
         and (%(share)s = 100 or relay.bucket_of(null, j.id::text, null) < %(share)s)
@@ -66,8 +69,22 @@ select j.id::text as id, j.queue, j.worker as kind, j.args::text as body, null::
  cross join lateral (select j.* from {jobs} j where j.id = f.id offset 0 for update skip locked) j
  where j.state in ('available', 'scheduled', 'retryable')
    and {reason} is null
-   and (j.state = 'available' or j.scheduled_at <= now() at time zone 'UTC' or %(scheduled)s)
+   and (j.state = 'available' or {is_due})
  limit %(limit)s
+
+-- name: delay
+-- Workers fetch an available job whatever its time is. The stager makes a scheduled one available when its time has come.
+if new.state = 'available' then
+  new.state := 'scheduled';
+end if;
+new.scheduled_at := v_end at time zone 'UTC';
+
+-- name: undelay
+-- `finish` would delete a scheduled job, and Oban would then accept a duplicate of a unique one. The stager cannot follow a job
+-- into a new row, so that one can be completed.
+with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j as job)
+insert into {jobs} ({written}) overriding system value
+select {written} from gone cross join pg_catalog.jsonb_populate_record(gone.job, '{{"state": "available"}}')
 
 -- name: complete
 -- For a role that may not delete: every job is completed. Oban's stager can bring back one that was not available yet.

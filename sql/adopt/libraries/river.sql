@@ -15,7 +15,9 @@ case when j.state = 'pending' then 'River holds it back until something releases
      when j.state <> 'available' and j.unique_key is not null
      then 'it is unique, and only River can make it available'
      when j.metadata = '{{}}' or jsonb_typeof(j.metadata) <> 'object' then null
-     when j.metadata ?| array['workflow_id', 'seq_key', 'batch_key'] then 'it is a part of a workflow, sequence or batch of River Pro'
+     when j.metadata ?| array['workflow_id', 'seq_key', 'river:batch_key']
+     then 'it is a part of a workflow, sequence or batch of River Pro'
+     when j.metadata ? 'river:partition' then 'it is in a partition, whose limit of concurrency only River Pro knows'
      when j.metadata ?| array['river:resumable_step', 'river:resumable_cursor'] then 'it has begun, and only River can resume it'
      when exists (select from jsonb_object_keys(j.metadata) k (name)
                    where starts_with(k.name, 'river:')
@@ -81,9 +83,11 @@ update {jobs} j
 
 -- name: restored
 -- River's cleaner reads the ids of completed jobs without a lock, waits for that of the rollback, and then deletes them whatever
--- their state is by then. It follows a row that was updated, but not one that was deleted and inserted.
+-- their state is by then. It follows a row that was updated, but not one that was deleted and inserted. River Pro's
+-- trigger on deletes writes to its tables of workflows, which the relay may not. It has a switch, and these jobs are in no workflow.
 with gone as (delete from {jobs} j where j.id = any (%(ids)s::text[]::bigint[]) returning j.*)
 insert into {jobs} ({written}) overriding system value select {written} from gone
+ where pg_catalog.set_config('river.skip_workflow_delete_enqueue', 'on', true) is not null
 
 -- name: sample
 -- No index has this order. The columns are computed after the limit, or they would be for every row that is sorted.

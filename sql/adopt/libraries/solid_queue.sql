@@ -25,7 +25,7 @@ with ready as materialized (
   select s.job_id
     from {scheduled} s
     join {jobs} j on j.id = s.job_id
-   where s.scheduled_at <= case when %(scheduled)s then 'infinity' else now() {zone_scheduled_scheduled_at} end
+   where {is_due}
      and {ordinary}
      and not exists (select from {pauses} p where p.queue_name = s.queue_name)
      and (%(queues)s::text[] is null or s.queue_name = any (%(queues)s::text[]))
@@ -46,6 +46,19 @@ select j.id::text as id, j.queue_name::text as queue, j.class_name::text as kind
   join {jobs} j on j.id = e.job_id
  where j.finished_at is null
  order by j.priority, j.id
+
+-- name: delay
+-- Turns the new job's ready execution into a scheduled one. This runs at the commit, because Solid Queue writes the execution after
+-- the job, and reads it back to see whether the job was enqueued (job/executable.rb, `successfully_dispatched`). Only a dispatcher
+-- can make the job ready again, so workers that run without one keep their jobs.
+if (select bool_or(p.kind = 'Dispatcher') or not bool_or(p.kind = 'Worker')
+      from {processes} p
+     where p.last_heartbeat_at > now() {zone_processes_last_heartbeat_at} - interval '5 minutes') is not false then
+  with was_ready as (delete from {ready} r where r.job_id = new.id returning r.job_id, r.queue_name, r.priority)
+  insert into {scheduled} (job_id, queue_name, priority, scheduled_at, created_at)
+  select w.job_id, w.queue_name, w.priority, v_end {zone_scheduled_scheduled_at}, now() {zone_scheduled_created_at}
+    from was_ready w;
+end if;
 
 -- name: finish
 -- Finishes like a job that succeeded, with `preserve_finished_jobs`: app/models/solid_queue/job/executable.rb, `finished!`.

@@ -9,9 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.oban import Oban
-from relay.adopt.transfer import move
-from tests.contract.adopt.stand_in import Conn, Described, StandIn, commit_under
+from relay.adopt.table_checks import problems
+from relay.adopt.transfer import MoveMode, move
+from tests.contract.adopt.stand_in import Conn, Described, StandIn, commit_under, places
 from tests.servers.base import wait_until
 
 MADE = """
@@ -89,6 +91,22 @@ class TestOban(StandIn, Described):
             commit_under(relay, url, lambda stager: stager.execute(STAGE))
         assert (self.ids(conn), self.claim(conn)) == (ids, None)
 
+    def test_the_share_is_kept_beside_an_idle_worker(self, url: str, conn: Conn) -> None:
+        self._check_head_start(url, conn, share=50, jobs=600, fewest=270, most=330)
+
+    def test_job_with_a_head_start_is_completed_and_no_stager_brings_it_back(self, url: str, conn: Conn) -> None:
+        """Oban looks for the duplicates of a unique job among the completed ones. The stager's clock is ahead."""
+        adoption = self.adoption(**self.give_head_start(url, conn, 100))
+        ids = self.add(conn, 2)
+        with psycopg.connect(url) as relay:
+            assert problems(relay, adoption.at) == []
+            assert move(relay, adoption, 10, (), MoveMode(may_return=True)).reserved == 2
+            commit_under(relay, url, lambda stager: stager.execute(STAGE.replace(NOW, "'infinity'")))
+            assert conn.execute("select state::text, attempt from oban_jobs").fetchall() == [("completed", 1)] * 2
+            assert restore(relay, adoption.at, places(conn)) == 2
+        conn.execute("update oban_jobs set scheduled_at = scheduled_at - interval '1 day'")
+        assert [self.claim(conn), self.claim(conn)] == ids, "without a relay, Oban runs them when their time has come"
+
     def test_pruner_that_waits_for_a_rollback_deletes_no_job(self, url: str, conn: Conn) -> None:
         # As Oban Pro adds it.
         conn.execute("alter table oban_jobs add uniq_key text generated always as (meta ->> 'uniq_key') stored")
@@ -126,14 +144,14 @@ class TestOban(StandIn, Described):
         assert mover.moved > 0
 
     def test_jobs_that_need_oban_or_oban_pro_stay(self, url: str, conn: Conn) -> None:
-        keys = ("workflow_id", "batch_id", "chain_id", "chunk", "encrypted", "decorated", "recorded", "on_hold")
+        keys = ("workflow_id", "batch_id", "chain", "chunk", "encrypted", "decorated", "recorded", "on_hold")
         ordinary = [{"cron": True}, {"structured": True, "encrypted": False, "on_hold": False}, None]
-        for meta in [*({key: True} for key in keys), *ordinary]:
+        for meta in [*({key: True} for key in keys), {"chain_id": 1}, *ordinary]:
             conn.execute("insert into oban_jobs (worker, meta) values ('a', %s)", [meta and json.dumps(meta)])
         conn.execute(
             "insert into oban_jobs (worker, state, attempt) values ('a', 'suspended', 0), ('a', 'scheduled', 20)"
         )
-        reasons = {"workflow": 4, "arguments": 2, "result": 1, "holds it back": 2, "no attempt": 1}
+        reasons = {"workflow": 4, "may mark": 1, "arguments": 2, "result": 1, "holds it back": 2, "no attempt": 1}
         self.check_skipped(url, conn, reasons, ordinary=3)
 
     def test_priority_tags_and_meta_travel_unless_they_are_the_default(self, url: str, conn: Conn) -> None:

@@ -22,6 +22,19 @@ create table river_queue (name text primary key, paused_at timestamptz);
 create table river_leader (leader_id text, elected_at timestamptz, expires_at timestamptz);
 create table river_migration as select 'main' as line, 6::bigint as version
 """
+PRO = """
+alter table river_job add workflow_id text, add workflow_task text,
+  add partition_key text generated always as (metadata ->> 'river:partition') stored;
+create table river_producer (); create table river_job_dead_letter (); create table river_workflow_worklist (at date);
+create function note_delete() returns trigger language plpgsql as $$
+begin
+  if current_setting('river.skip_workflow_delete_enqueue', true) = 'on' then return null; end if;
+  insert into river_workflow_worklist select now() where false;
+  return null;
+end $$;
+create trigger note_delete after delete on river_job for each statement execute function note_delete()
+"""
+"""What River Pro's migrations up to 7 add. Its trigger needs the right to insert, even if it inserts nothing."""
 # As in River, the cleaner chooses its jobs without a lock, and does not look at them again.
 CLEAN = "delete from river_job where id = any (array(select id from river_job where state = 'completed'))"
 
@@ -83,15 +96,29 @@ class TestRiver(StandIn, Described):
         assert self.ids(conn)[1:] == [paused]
 
     def test_jobs_that_need_river_or_river_pro_stay(self, url: str, conn: Conn) -> None:
-        keys = ("workflow_id", "seq_key", "batch_key", "river:resumable_step", "river:new", "river:log", "periodic")
-        for key in keys:
+        pro = ("workflow_id", "seq_key", "river:batch_key", "river:partition")
+        for key in (*pro, "river:resumable_step", "river:new", "river:log", "periodic", "batch_key"):
             conn.execute("insert into river_job (kind, metadata) values ('a', %s)", [json.dumps({key: "x"})])
         conn.execute(
             "insert into river_job (kind, state, unique_key, scheduled_at) values ('a', 'pending', null, now()),"
             " ('a', 'scheduled', 'k', now() + interval '1 day'), ('a', 'retryable', 'l', now())"
         )
-        reasons = {"River Pro": 3, "resume": 1, "not known": 1, "holds it back": 1, "unique": 2}
-        self.check_skipped(url, conn, reasons, ordinary=2)
+        reasons = {
+            "batch of River Pro": 3,
+            "partition": 1,
+            "resume": 1,
+            "not known": 1,
+            "holds it back": 1,
+            "unique": 2,
+        }
+        self.check_skipped(url, conn, reasons, ordinary=3)
+
+    def test_the_schema_of_river_pro_is_known_and_needs_no_further_grant(self, url: str, conn: Conn) -> None:
+        conn.execute(PRO)
+        self.test_library_is_found_and_knows_its_tables_and_columns(conn)
+        self.test_its_privileges_are_enough_to_count_move_and_roll_back(url, conn)
+        conn.execute("delete from river_job")
+        self.check_rollback_beside(url, conn, lambda cleaner: cleaner.execute(CLEAN))
 
     def test_priority_tags_and_metadata_travel_unless_they_are_the_default(self, url: str, conn: Conn) -> None:
         self.add(conn)

@@ -168,6 +168,29 @@ class TestSolidQueue(SolidQueueSide, LibraryContract):
         staying = {**dict.fromkeys(batched, "batch"), **dict.fromkeys((limited, blocked), "concurrency key")}
         self.assert_only_these_move(url, conn, self.add(conn, 2), staying)
 
+    def test_the_share_is_kept_beside_an_idle_worker(self, url, conn):
+        self._check_head_start(url, conn, share=50, jobs=600, fewest=270, most=330)
+
+    def test_a_head_start_begins_at_the_commit_and_needs_the_dispatcher_that_ends_it(self, url, conn):
+        def ready():
+            return [str(job) for (job,) in conn.execute("select job_id from solid_queue_ready_executions")]
+
+        def register(kind):
+            now = "now() at time zone 'UTC'"
+            columns = "kind, name, pid, last_heartbeat_at, created_at"
+            conn.execute(f"insert into solid_queue_processes ({columns}) values (%s, 'a', 1, {now}, {now})", [kind])
+
+        self.give_head_start(url, conn, 100)
+        register("Worker")
+        assert self.add(conn) == [self.claim(conn)]
+        register("Dispatcher")
+        with conn.transaction():
+            ids = self.add(conn)
+            assert ready() == ids, "by this, perform_all_later finds the jobs that it has enqueued"
+        assert self.claim(conn) is None
+        conn.execute("update solid_queue_scheduled_executions set scheduled_at = scheduled_at - interval '1 day'")
+        assert [self.claim(conn)] == ids, "it gets no second head start"
+
     def test_job_goes_back_after_the_clean_up_has_deleted_its_row(
         self, url: str, conn: psycopg.Connection[Any]
     ) -> None:

@@ -1,6 +1,7 @@
 """`relay adopt plan`, followed as it stands; and the rehearsal of `relay cutover start`."""
 
 import json
+import tomllib
 from uuid import uuid4
 
 import psycopg
@@ -9,6 +10,7 @@ from psycopg.conninfo import make_conninfo
 
 from tests.command import Command
 from tests.contract.adopt.test_solid_queue import TestSolidQueue as SolidQueueTables
+from tests.facts import Facts
 from tests.integration.adopt import procrastinate
 
 
@@ -26,6 +28,32 @@ def test_a_database_without_a_queue(database_url, tmp_path):
     done = relay.run("adopt", "plan")
     assert (done.returncode, "found no table of a known library" in done.stderr) == (3, True)
     assert 'the nearest is "oban"' in relay.run("adopt", "plan", "obna").stderr
+
+
+def test_it_builds_on_the_existing_file(database_url, tmp_path):
+    SolidQueueTables().create(database_url)
+    relay = Command(database_url, tmp_path)
+
+    def plan(text):
+        relay.configure(text)
+        (found,) = relay.json("adopt", "plan")["plans"]
+        return found, tomllib.loads(found["configuration"])
+
+    stream = '[sinks.solid_queue]\ntype = "redis-stream"\nurl = "${OUR_REDIS}"\n'
+    _, added = plan(stream)
+    assert added["sinks"] == {"solid_queue-2": {"type": "sidekiq", "retry": 0, "url": "${OUR_REDIS}"}}
+    assert "s3cret" not in str(plan(stream.replace("${OUR_REDIS}", "redis://:s3cret@redis")))
+
+    sidekiq = '[sinks.ours]\ntype = "sidekiq"\nurl = "${OUR_REDIS}"\n'
+    found, added = plan(sidekiq)
+    assert added == {
+        "adopt": {"solid_queue": {"library": "solid_queue", "sink": "ours"}},
+        "cutover": {"solid_queue": {}},
+    }
+    assert found["existing"][1] == Facts("retry = 0 ... [sinks.ours]")
+
+    found, added = plan(sidekiq + found["configuration"].replace(".solid_queue]", ".jobs]"))
+    assert (found["name"], added, "relay cutover start jobs" in found["commands"]) == ("jobs", {}, True)
 
 
 def test_its_configuration_and_grants_are_enough(database_url, role, redis_url, redis_client, tmp_path):
