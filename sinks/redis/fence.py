@@ -29,7 +29,7 @@ from sinks.redis.doctor import examine_server
 from sinks.redis.plan import Plan, Push
 from sinks.redis.sentinels import SentinelFence
 from sinks.redis.server import ServerFence
-from sinks.redis.slots import SlotFence
+from sinks.redis.slots import ClusterServers, SlotFence
 from sinks.redis.url import RedisOptions, parse
 from sinks.window import Load, Measured, Wanted
 
@@ -41,7 +41,7 @@ SAMPLE_JOBS = 500
 RedisOptionsT_co = TypeVar("RedisOptionsT_co", bound=RedisOptions, covariant=True)
 
 
-def memory_used(fence: ServerFence | SlotFence, key: str) -> float:
+def memory_used(fence: ServerFence | ClusterServers, key: str) -> float:
     """Return the fraction of its memory that the server of `key` uses. Raises `SinkUnavailable` if it is unknown."""
     lines = fence.read(key, request("INFO", "memory")).decode().splitlines()
     info = dict(line.split(":", 1) for line in lines if ":" in line)

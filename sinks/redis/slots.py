@@ -34,7 +34,28 @@ TAGS: Final = Tags()
 NO_ANSWER: Final = (redis.ConnectionError, redis.TimeoutError)
 
 
-class SlotFence:
+class ClusterServers:
+    """The servers of a Redis Cluster, with the methods of `ServerFence` that push nothing."""
+
+    def __init__(self, place: Location, config: SinkConfig[RedisOptions]) -> None:
+        self._cluster = Cluster(place, config)
+        self._config = config
+        self.largest_argument = LARGEST_ARGUMENT
+
+    def open(self) -> None:
+        self.largest_argument = check_server(self._cluster.learn())
+
+    def close(self) -> None:
+        self._cluster.drop()
+
+    def primaries(self, key: str | None) -> list[RedisConnection]:
+        return self._cluster.primaries(None if key is None else slot_of(key))
+
+    def read(self, key: str, packed: bytes) -> Any:
+        return self._cluster.call(slot_of(key), packed)[0]
+
+
+class SlotFence(ClusterServers):
     """Pushes a batch to a Redis Cluster, with one call of `fence.lua` for each slot.
 
     `name` returns a message's stream. Raises `BadOption` if the sink is ordered, but one key's streams can be in
@@ -49,9 +70,7 @@ class SlotFence:
                 '"orders", "orders:{key}" or "{{orders}}:{kind}"',
             )
         self._only_one_slot = one_slot(name, of_key=False)
-        self._cluster = Cluster(place, config)
-        self._config = config
-        self.largest_argument = LARGEST_ARGUMENT
+        super().__init__(place, config)
         self._token: UUID | None = None
         self._answers: dict[int, dict[int, str]] = {}
         """The script's replies for the current claim, by slot.
@@ -65,18 +84,6 @@ class SlotFence:
         """The nodes that did not answer during the last push. None stands for slots that no node serves."""
         self._slots: dict[UUID, list[int]] = {}
         """The slots that hold marks, by token, so that the marks can be deleted once the token is settled."""
-
-    def open(self) -> None:
-        self.largest_argument = check_server(self._cluster.learn())
-
-    def close(self) -> None:
-        self._cluster.drop()
-
-    def primaries(self, key: str | None) -> list[RedisConnection]:
-        return self._cluster.primaries(None if key is None else slot_of(key))
-
-    def read(self, key: str, packed: bytes) -> Any:
-        return self._cluster.call(slot_of(key), packed)[0]
 
     def push(self, batch: Batch, plan: Plan) -> dict[int, Outcome]:
         parts = plan.parts(slot_of)

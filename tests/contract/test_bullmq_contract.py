@@ -8,6 +8,7 @@ from sinks.base import SinkConfig
 from sinks.redis.bullmq.options import BullMqOptions
 from sinks.redis.bullmq.sink import BullMqSink
 from sinks.testing import Received, SinkContract
+from tests.redis_clusters import run_cluster
 from tests.redis_sinks import bullmq_jobs
 from tests.servers.proxy import FaultProxy
 
@@ -37,3 +38,34 @@ class TestBullMq(SinkContract):
         self.proxy.cut()
         yield
         self.proxy.resume()
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with run_cluster() as cluster:
+        yield cluster
+
+
+@pytest.mark.long
+class TestBullMqCluster(TestBullMq):
+    @pytest.fixture(autouse=True)
+    def _proxy(self, cluster):
+        cluster.clear()
+        self.cluster = cluster
+
+    def make(self, *, ordered=False):
+        options = BullMqOptions(url=self.cluster.url, queue=f"{{{{{self.cluster.stream(0)}}}}}{{header.queue:}}")
+        return BullMqSink(SinkConfig("jobs", options, ordered=ordered))
+
+    def received(self):
+        jobs = bullmq_jobs(self.cluster.clients[0], f"{{{self.cluster.stream(0)}}}")
+        return [Received(job_id, job[b"name"].decode(), job[b"data"]) for job_id, job in jobs]
+
+    @contextmanager
+    def outage(self):
+        for proxy in self.cluster.proxies:
+            proxy.refuse()
+            proxy.cut()
+        yield
+        for proxy in self.cluster.proxies:
+            proxy.resume()

@@ -3,6 +3,10 @@ const { Worker } = require("bullmq");
 const Redis = require("ioredis");
 
 const [url, queue, prefix] = process.argv.slice(2);
+const { protocol, host } = new URL(url.split(",")[0]);
+const connection =
+  protocol === "redis+cluster:" ? new Redis.Cluster([`redis://${host}`]) : new Redis(url, { maxRetriesPerRequest: null });
+const backoffStrategy = (attempts, type, error, job) => (type === "stepped" ? job.opts.backoff.step * attempts : -1);
 const worker = new Worker(
   queue,
   async (job) => {
@@ -10,6 +14,6 @@ const worker = new Worker(
     console.log(JSON.stringify({ id, name, data, opts, attemptsMade }));
     if (name === "fails once" && attemptsMade === 0) throw new Error("as asked");
   },
-  { connection: new Redis(url, { maxRetriesPerRequest: null }), prefix },
+  { connection, prefix, settings: { backoffStrategy } },
 );
 worker.on("error", (error) => console.error(error.message));

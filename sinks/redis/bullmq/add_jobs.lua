@@ -1,5 +1,6 @@
 -- Adds a batch of jobs. `jobs.py` puts the table `bullmq` before this text, with BullMQ's own scripts as functions.
 --
+-- KEYS[1]  Only on a cluster, where all jobs are for one queue: a key of it, by which Redis routes the call.
 -- ARGV[1]  JSON: for each script that the batch needs, a list of its name and its keys. They are not in KEYS, because
 --          Redis would then refuse the whole batch over one queue that the user may not write to.
 -- Then, for each job: the number of its script; its lane, or "" if it needs no order; the key of its hash; the three
@@ -16,12 +17,12 @@ end
 
 local existed, queued
 
--- What BullMQ's scripts get as `redis`. Their first LPUSH or ZADD is the one that queues the job.
+-- What BullMQ's scripts get as `redis`. Their first LPUSH, RPUSH or ZADD is the one that queues the job.
 local call = redis.call
 local watched = setmetatable({
   call = function(command, ...)
     local reply = call(command, ...)
-    queued = queued or command == 'LPUSH' or command == 'ZADD'
+    queued = queued or command == 'LPUSH' or command == 'RPUSH' or command == 'ZADD'
     return reply
   end,
 }, { __index = redis })

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Callable, Iterator
+from typing import Any, Final
 
-from sinks.doctor import Finding, Kind
+from sinks.doctor import NOT_CHECKED, Finding, Kind
 
 OLDEST_MAJOR: Final = 6
 
@@ -19,8 +19,13 @@ OLD_VERSION: Final = Kind(
 )
 
 
-def examine_version(queue: str, version: bytes | None) -> Iterator[Finding]:
-    """Yield a finding if `version`, which Node's `Queue` leaves in the queue's hash `meta`, is too old."""
-    found = re.match(rb"bullmq:([0-9]{1,4})\.", version or b"")
-    if found and int(found[1]) < OLDEST_MAJOR:
-        yield OLD_VERSION.found(f'queue "{queue}" was last opened by BullMQ {int(found[1])}')
+def examine_version(queue: str, read: Callable[..., Any]) -> Iterator[Finding]:
+    """Yield a finding if a queue is used by an old BullMQ, or may be. `read` runs a command on a key of the queue."""
+    # Node's `Queue` leaves its version there since 4.18 and 5.20. Workers and the clients of other languages do not.
+    version = re.match(rb"bullmq:([0-9]{1,4})\.", read("HGET", "meta", "version") or b"")
+    if version and int(version[1]) < OLDEST_MAJOR:
+        yield OLD_VERSION.found(f'queue "{queue}" was last opened by BullMQ {int(version[1])}')
+    elif read("EXISTS", "paused"):  # Only those versions keep the jobs of a paused queue in a list of their own.
+        yield OLD_VERSION.found(f'queue "{queue}" was paused by a BullMQ before {OLDEST_MAJOR}')
+    elif not version and read("EXISTS", "meta"):
+        yield NOT_CHECKED.found(f'the BullMQ version of queue "{queue}": it records none, as before 4.18 and 5.20')

@@ -18,7 +18,7 @@ from bullmq.backends import RedisBackend
 from bullmq.redis_connection import SCRIPT_DEFINITIONS, loadScript
 from pydantic import ValidationError
 
-from sinks.base import Message, SinkConfig, Unsendable
+from sinks.base import BadOption, Message, SinkConfig, Unsendable
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, JobOptions, is_queue_name
 from sinks.wire import destination_of, digits_kept, idempotency_key
 
@@ -70,6 +70,8 @@ class JobMaker:
     def __init__(self, config: SinkConfig[BullMqOptions]) -> None:
         self._config = config
         self._defaults = config.options.job_options.given()
+        if config.ordered and self._defaults.get("lifo"):
+            raise BadOption("job_options", 'options without lifo, which would break order = "key"')
 
     def queue_of(self, message: Message) -> str:
         """Return the name of a message's queue. Raises `Unsendable` if the template gives no valid one."""
@@ -90,7 +92,10 @@ class JobMaker:
         name = self.queue_of(message)
         queue = _queue(self._config.options.prefix, name)
         job_id = idempotency_key(message)
-        job = Job(queue, message.kind, None, {**self._options(message), "jobId": job_id})
+        given = self._options(message)
+        if 0 < given.get("sizeLimit", 0) < len(message.payload):  # Only Node's client checks this.
+            raise Unsendable(f"the payload has {len(message.payload)} bytes, and sizeLimit is {given['sizeLimit']}")
+        job = Job(queue, message.kind, None, {**given, "jobId": job_id})
         job.timestamp = now_ms
         scripts = queue.backend.scripts
         add = scripts.addPrioritizedJob if job.priority else scripts.addStandardJob
@@ -106,9 +111,9 @@ class JobMaker:
             except ValidationError as error:
                 place = "".join(f".{step}" for step in error.errors()[0]["loc"][:1])
                 raise Unsendable(f'header "{HEADER}{place}": not a job option that can be set, or not valid') from None
-            reorders = options.get("priority", 0) != self._defaults.get("priority", 0)
-            if reorders and self._config.ordered and message.key is not None:
-                raise Unsendable(f'header "{HEADER}.priority": it would break the order of the key')
+            for name in ("priority", "lifo") if self._config.ordered and message.key is not None else ():
+                if options.get(name, 0) != self._defaults.get(name, 0):
+                    raise Unsendable(f'header "{HEADER}.{name}": it would break the order of the key')
         if message.key is not None:
             options["outboxKey"] = message.key
         if headers:

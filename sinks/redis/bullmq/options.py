@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Self
 
-from pydantic import BaseModel, ConfigDict, Field, field_validator
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_validator, model_validator
 
-from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
+from sinks.redis.url import RedisOptions
 from sinks.template import Template
 
 QUEUE_NAMES: Final = 'a queue\'s name without ":" and control characters'
 
-Count = Annotated[int, Field(ge=0, lt=2**31)]
+
+def _whole(value: Any) -> Any:
+    """Return `3.0` as `3`: JavaScript knows no difference, and PostgreSQL's `extract` writes the former."""
+    return int(value) if isinstance(value, float) and value.is_integer() else value
+
+
+Count = Annotated[int, Field(ge=0, lt=2**53), BeforeValidator(_whole)]
+Amount = Count | Annotated[float, Field(ge=0, lt=2**53)]
+Text = Annotated[str, Field(max_length=1000)]
+Setting = Text | bool | Annotated[int, Field(gt=-(2**53), lt=2**53)] | Annotated[float, Field(gt=-(2**53), lt=2**53)]
 
 
 def is_queue_name(name: str) -> bool:
@@ -24,16 +33,29 @@ class _Strict(BaseModel):
 
 
 class Backoff(_Strict):
-    type: Literal["fixed", "exponential", "custom"]
-    delay: Count = 0
+    model_config = ConfigDict(extra="allow")
+    __pydantic_extra__: dict[str, Setting]
+
+    type: Annotated[str, Field(min_length=1)]
+    """`fixed`, `exponential`, or any name that the worker's `backoffStrategy` knows."""
+    delay: Amount = 0
     """Milliseconds."""
     jitter: Annotated[float, Field(ge=0, le=1)] | None = None
 
+    @model_validator(mode="after")
+    def _check_extra(self) -> Self:
+        # A worker's own strategy may read further settings. With a built-in one, they are typing mistakes.
+        if self.model_extra and self.type in {"fixed", "exponential"}:
+            raise ValueError("only the keys type, delay and jitter")
+        return self
+
 
 class KeepJobs(_Strict):
-    age: Count | None = None
+    age: Amount | None = None
     """Seconds."""
     count: Count | None = None
+    limit: Count | None = None
+    """The most jobs that one finished job removes for their age."""
 
 
 class JobOptions(_Strict):
@@ -41,11 +63,14 @@ class JobOptions(_Strict):
 
     attempts: Count | None = None
     backoff: Count | Backoff | None = None
-    priority: Annotated[int, Field(ge=0, lt=2**21)] | None = None
+    priority: Annotated[int, Field(ge=0, lt=2**21), BeforeValidator(_whole)] | None = None
+    lifo: bool | None = None
     removeOnComplete: bool | Count | KeepJobs | None = None
     removeOnFail: bool | Count | KeepJobs | None = None
     keepLogs: Count | None = None
     stackTraceLimit: Count | None = None
+    sizeLimit: Count | None = None
+    """Bytes of the job's data."""
 
     def given(self) -> dict[str, Any]:
         """Return the options that are set, as BullMQ's client takes them."""
@@ -55,7 +80,6 @@ class JobOptions(_Strict):
 class BullMqOptions(RedisOptions):
     """Configuration keys of `type = "bullmq"`."""
 
-    url: Annotated[RedisUrl, no_cluster("this sink")]
     queue: Template = Template("{header.queue:default}")
     """The template that gives each job's queue."""
     prefix: Annotated[str, Field(min_length=1)] = "bull"

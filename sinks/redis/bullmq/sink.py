@@ -7,15 +7,29 @@ Connections, fail-over and the table of errors are those of the other Redis sink
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 from redis.exceptions import NoScriptError
 
-from sinks.base import ARRIVED, DELIVERED, BadOption, Batch, Message, Outcome, Reject, Sink, SinkConfig, Unsendable
+from sinks.base import (
+    ARRIVED,
+    DELIVERED,
+    BadOption,
+    Batch,
+    Defer,
+    Message,
+    Outcome,
+    Reject,
+    Sink,
+    SinkConfig,
+    Unsendable,
+)
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
 from sinks.receipts import Receipt, digest
+from sinks.redis.bullmq.cluster import ClusterQueues
 from sinks.redis.bullmq.doctor import examine_version
 from sinks.redis.bullmq.jobs import SCRIPT, SHA, EncodedJob, JobMaker
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, is_queue_name
@@ -31,11 +45,13 @@ from sinks.redis.url import parse
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import json_text
 
-_CLUSTER_REFUSAL = "a node of a Redis Cluster: a sink for BullMQ needs one server, or Sentinel"
+_CLUSTER_REFUSAL = "a node of a Redis Cluster: its URL begins with redis+cluster://"
 
 
 class BullMqSink(Sink[BullMqOptions], Measured, Examined):
-    """The sink of `type = "bullmq"`. It adds each batch in one call of a script. The kind is the job's name."""
+    """The sink of `type = "bullmq"`. It adds each batch in one call of a script, or on a cluster in one for each queue.
+    The kind is the job's name.
+    """
 
     Options = BullMqOptions
     measures = frozenset({"depth", "memory", "queues"})
@@ -45,9 +61,13 @@ class BullMqSink(Sink[BullMqOptions], Measured, Examined):
         """Raises `ValueError` if redis-py does not know an option of `client`."""
         super().__init__(config)
         self._place = parse(config.options.url)
-        server = SentinelFence if self._place.kind == "sentinel" else ServerFence
-        self._server = server(self._place, config, _CLUSTER_REFUSAL)
         self._maker = JobMaker(config)
+        self._server: ServerFence | ClusterQueues
+        if self._place.kind == "cluster":
+            self._server = ClusterQueues(self._place, config, self._maker)
+        else:
+            server = SentinelFence if self._place.kind == "sentinel" else ServerFence
+            self._server = server(self._place, config, _CLUSTER_REFUSAL)
         self._open = False
 
     @classmethod
@@ -91,16 +111,39 @@ class BullMqSink(Sink[BullMqOptions], Measured, Examined):
                 outcomes[position] = Reject(str(error))
         if not jobs or batch.lost():
             return outcomes.complete()
-        statuses = self._add(self._arguments(batch, jobs))
+        if isinstance(self._server, ClusterQueues):
+            self._server.add(batch, jobs, outcomes, partial(self._add, batch, outcomes))
+        else:
+            replicas = self._server.find()
+            self._add(batch, outcomes, jobs, self._server.connection.call, replicas)
+            self._server.confirm(replicas)
+        return outcomes.complete()
+
+    def _add(
+        self,
+        batch: Batch,
+        outcomes: BatchOutcomes,
+        jobs: Mapping[int, EncodedJob],
+        call: Callable[..., list[Any]],
+        replicas: int,
+        *keys: str,
+    ) -> None:
+        """Add jobs in one call, and set their outcomes. `keys` is empty, or on a cluster has a key of their queue.
+        Raises `SinkUnavailable`.
+        """
+        statuses = self._run(call, [len(keys), *keys, *self._arguments(batch, jobs)], replicas)
         for (position, job), status in zip(jobs.items(), statuses, strict=True):
             if status and status != BEFORE:
-                outcomes[position] = outcome_of(status, job.queue)
+                outcome = outcome_of(status, job.queue)
+                # On a cluster, a node that is full or gives a slot away is not the whole broker.
+                outcomes[position] = (
+                    Defer(outcome.reason, job.queue) if keys and isinstance(outcome, Defer) else outcome
+                )
                 continue
             outcomes[position] = ARRIVED if status else DELIVERED
             if batch.receipts is not None:
                 message = batch.messages[position]
                 batch.receipts.by_id[message.id] = Receipt(job.queue, digest(message.data), job.id)
-        return outcomes.complete()
 
     def _arguments(self, batch: Batch, jobs: Mapping[int, EncodedJob]) -> list[Argument]:
         """Return the arguments of `add_jobs.lua` for `jobs`, which are given by their position in the batch."""
@@ -113,22 +156,20 @@ class BullMqSink(Sink[BullMqOptions], Measured, Examined):
             arguments += (number, lane, self._maker.key(job.queue, job.id), *job.arguments)
         return [json_text(list(scripts)), *arguments]
 
-    def _add(self, arguments: Sequence[Argument]) -> list[str]:
+    def _run(self, call: Callable[..., list[Any]], arguments: Sequence[Argument], replicas: int) -> list[str]:
         """Run the script, wait for the replicas, and return each job's status. Raises `SinkUnavailable`."""
-        replicas = self._server.find()
         wait = [request("WAIT", replicas, int(self.config.send_timeout * 500))] if replicas else []
-        call = self._server.connection.call
         try:
-            statuses, *confirmed = call(request("EVALSHA", SHA, 0, *arguments), *wait)
+            statuses, *confirmed = call(request("EVALSHA", SHA, *arguments), *wait)
         except NoScriptError:
-            statuses, *confirmed = call(request("EVAL", SCRIPT, 0, *arguments), *wait)
+            statuses, *confirmed = call(request("EVAL", SCRIPT, *arguments), *wait)
         if replicas:
             check_replicas(replicas, confirmed[0])
-        self._server.confirm(replicas)
         return [status.decode(errors="replace") for status in statuses]
 
     def check_window(self, wanted: Wanted) -> None:
-        if wanted.depth and not (wanted.queues or self.sole_destination):
+        by_queue = wanted.depth or (wanted.memory and self._place.kind == "cluster")
+        if by_queue and not (wanted.queues or self.sole_destination):
             raise BadOption("window.queues", 'the queues to count, such as ["default"], because messages choose theirs')
         if not all(map(is_queue_name, wanted.queues)):
             raise BadOption("window.queues", QUEUE_NAMES)
@@ -137,8 +178,11 @@ class BullMqSink(Sink[BullMqOptions], Measured, Examined):
         if not self._open:
             self.open()
         self._server.find()
-        depth = sum(map(self._depth, {*wanted.queues} or {self.sole_destination or ""})) if wanted.depth else None
-        return Load(depth, memory=memory_used(self._server, "") if wanted.memory else None)
+        queues = {*wanted.queues} or {self.sole_destination or ""}
+        depth = sum(map(self._depth, queues)) if wanted.depth else None
+        # On a cluster, the fullest of the queues' nodes counts.
+        keys = {self._maker.key(queue, "") if self._place.kind == "cluster" else "" for queue in queues}
+        return Load(depth, memory=max(memory_used(self._server, key) for key in keys) if wanted.memory else None)
 
     def _depth(self, queue: str) -> int:
         """Return the number of a queue's jobs that wait for a worker, also if it is paused, and are due."""
@@ -146,16 +190,18 @@ class BullMqSink(Sink[BullMqOptions], Measured, Examined):
         # A delayed job's score is its time in milliseconds, times 4096.
         due = (int(seconds) + 1) * 1000 * 4096
         # In the direction in which jobs move, so that one which moves meanwhile is not missed.
-        delayed = int(self._read("ZCOUNT", queue, "delayed", "-inf", due))
+        delayed = int(self._read(queue, "ZCOUNT", "delayed", "-inf", due))
         counts = (("LLEN", "paused"), ("ZCARD", "prioritized"), ("LLEN", "wait"))
-        return delayed + sum(int(self._read(command, queue, name)) for command, name in counts)
+        return delayed + sum(int(self._read(queue, command, name)) for command, name in counts)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         self.open()
-        yield from examine_server(self._server.connection, backlog, 1)
+        servers = self._server.primaries(self.sole_destination and self._maker.key(self.sole_destination, ""))
+        for connection in servers:
+            yield from examine_server(connection, backlog, 1 / len(servers))
         for queue in backlog.destinations:
-            yield from examine_version(queue, self._read("HGET", queue, "meta", "version"))
+            yield from examine_version(queue, partial(self._read, queue))
 
-    def _read(self, command: str, queue: str, name: str, *arguments: Argument) -> Any:
+    def _read(self, queue: str, command: str, name: str, *arguments: Argument) -> Any:
         key = self._maker.key(queue, name)
         return self._server.read(key, request(command, key, *arguments))

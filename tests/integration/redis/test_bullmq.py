@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from bullmq import Queue
 
-from sinks.base import DELIVERED, Defer, Reject, SinkConfig, SinkUnavailable
+from sinks.base import DELIVERED, Defer, Number, Reject, SinkConfig, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
 from sinks.redis.bullmq.options import BullMqOptions
@@ -15,12 +15,13 @@ from sinks.redis.bullmq.sink import BullMqSink
 from sinks.testing import batch, message
 from sinks.testing.messages import CLAIMED_US
 from sinks.window import Wanted
+from tests.facts import Facts
 from tests.redis_sinks import bullmq_jobs
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.bullmq_worker import run_worker
 from tests.servers.redis import DEFAULT_VERSION, run_redis, run_redis_sentinel
 
-COMMANDS = "evalsha eval ping exists del incr hget hmget hset hmset xadd lpush llen zadd"
+COMMANDS = "evalsha eval ping exists del incr hget hmget hset hmset xadd lpush rpush llen zadd"
 """As docs/sinks/bullmq.md lists them."""
 
 
@@ -49,7 +50,7 @@ def test_a_node_worker_runs_each_job_once_unless_it_was_removed_or_is_replayed(r
     removed = message(2, headers={"bullmq": {"removeOnComplete": True}})
     retried = message(3, kind="fails once", headers={"bullmq": {"priority": 5}})
     replay = kept._replace(headers={"relay.replay": 7})
-    defaults = {"attempts": 2, "backoff": {"type": "fixed", "delay": 1}}
+    defaults = {"attempts": 2, "backoff": {"type": "stepped", "step": 1}, "removeOnFail": {"age": 60, "limit": 5}}
     with (
         opened(redis_url, prefix="shop", job_options=defaults) as sink,
         run_worker(redis_url, "default", "shop") as ran,
@@ -65,7 +66,15 @@ def test_a_node_worker_runs_each_job_once_unless_it_was_removed_or_is_replayed(r
     assert json.loads(jobs[0]["opts"]["outboxHeaders"]) == kept.headers
 
 
-@pytest.mark.parametrize("options", [{}, {"priority": 3, "backoff": 10, "keepLogs": 1, "removeOnFail": {"age": 5}}])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {},
+        {"priority": 3, "backoff": 10, "keepLogs": 1, "removeOnFail": {"age": 5}},
+        {"backoff": {"type": "linear", "delay": Number("1.5"), "most": 9}, "removeOnComplete": {"age": 5, "limit": 2}},
+        {"attempts": 2**53 - 1, "lifo": True, "sizeLimit": 7, "removeOnFail": {"age": Number("86400.000000")}},
+    ],
+)
 def test_redis_has_what_the_client_s_own_add_leaves(redis_url, redis_client, options):
     one = message(1, payload=b'{"a":1}', headers={"bullmq": options})
 
@@ -86,6 +95,8 @@ def test_redis_has_what_the_client_s_own_add_leaves(redis_url, redis_client, opt
 
 def test_a_writer_cannot_choose_an_id_a_key_or_another_job(redis_url, redis_client):
     options = [{"jobId": "1"}, {"parent": {"id": "1"}}, {"lifo": True}, {"attempts": "3"}, {"priority": 1}, "text"]
+    options += [{"sizeLimit": 1}, {"attempts": 1.5}, {"backoff": {"type": "own", "step": 2**64}}]
+    options += [{"backoff": {"type": "own", "step": "\ud800"}}, {"backoff": {"type": "\ud800"}}]
     headers = [*({"bullmq": one} for one in options), {"queue": "a:wait"}, {"queue": ""}, {"queue": "a\n"}]
     with opened(redis_url, ordered=True) as sink:
         outcomes = send(sink, *(message(at, key=str(at), headers=one) for at, one in enumerate(headers)))
@@ -166,16 +177,23 @@ def test_a_window_counts_every_job_that_a_worker_would_take(redis_url, redis_cli
 def test_the_doctor_checks_the_server_and_bullmq_s_version(redis_url, redis_client):
     for queue, version in (("old", "bullmq:5.58.0"), ("new", "bullmq:6.9.0")):
         redis_client.hset(f"bull:{queue}:meta", "version", version)
+    # What versions before 4.18 and 5.20 leave: no version, and the jobs of a paused queue in a list of their own.
+    for queue in ("older", "paused"):
+        redis_client.hset(f"bull:{queue}:meta", "opts.maxLenEvents", 10000)
+    redis_client.lpush("bull:paused:paused", "1")
     with opened(redis_url) as sink:
-        findings = list(sink.examine(Backlog(destinations=("old", "new", "none")), 20))
-    assert [finding.kind.code for finding in findings] == ["redis_persistence", "bullmq_version"]
-    assert '"old"' in findings[1].what
+        _, *findings = sink.examine(Backlog(destinations=("old", "new", "none", "older", "paused")), 20)
+    assert [(finding.kind.code, finding.what) for finding in findings] == [
+        ("bullmq_version", Facts('"old"')),
+        ("not_checked", Facts('"older"')),
+        ("bullmq_version", Facts('"paused"')),
+    ]
 
 
-@pytest.mark.parametrize("priority", [0, 1])
-def test_a_job_that_is_queued_stays_whole_if_a_later_command_fails(redis_url, redis_client, priority):
+@pytest.mark.parametrize("options", [{}, {"priority": 1}, {"lifo": True}])
+def test_a_job_that_is_queued_stays_whole_if_a_later_command_fails(redis_url, redis_client, options):
     redis_client.set("bull:default:marker", "no sorted set")
-    one = message(1, headers={"bullmq": {"priority": priority}})
+    one = message(1, headers={"bullmq": options})
     with opened(redis_url) as sink:
         outcomes = send(sink, one) + send(sink, one)
     assert redis_client.llen("bull:default:wait") + redis_client.zcard("bull:default:prioritized") == 1

@@ -15,10 +15,13 @@ URL = 'url = "redis://redis/0"\n'
         (URL + 'queue = "{header.queue:a:b}"', "queue"),
         (URL + 'job_options = { jobId = "a" }', "job_options.jobId"),
         (URL + "job_options = { priority = 2097152 }", "job_options.priority"),
-        (URL + 'job_options = { backoff = { type = "linear" } }', "job_options.backoff"),
+        (URL + 'job_options = { backoff = { type = "fixed", dealy = 1 } }', "job_options.backoff"),
+        (URL + 'order = "key"\njob_options = { lifo = true }', "job_options"),
         (URL + "window = { depth = 10 }", "window.queues"),
         (URL + 'window = { depth = 10, queues = ["a:b"] }', "window.queues"),
-        ('url = "redis+cluster://redis"', "url"),
+        ('url = "redis+cluster://redis"\nqueue = "mail"', "prefix"),
+        ('url = "redis+cluster://redis"\nqueue = "{{mail}}"\nprefix = "{}"', "prefix"),
+        ('url = "redis+cluster://redis"\nwindow = { memory = "80%" }', "window.queues"),
     ],
 )
 def test_a_mistake_is_named_once(tmp_path, keys, key):
