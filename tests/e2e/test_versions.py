@@ -70,7 +70,11 @@ TESTS = {
         "tests/integration/kafka/test_records.py",
         "tests/integration/doctor/test_kafka.py",
     ],
-    "schema-registry": ["tests/unit/kafka/test_codecs.py", "tests/integration/kafka/test_schema_registry.py"],
+    "schema-registry": [
+        "tests/unit/kafka/test_codecs.py",
+        "tests/unit/kafka/test_event_types.py",
+        "tests/integration/kafka/test_schema_registry.py",
+    ],
     "aws-iam": ["tests/integration/test_rds_iam.py", "tests/integration/kafka/test_msk_iam.py"],
     "rabbitmq": ["tests/contract/test_rabbitmq_contract.py", "tests/integration/pipelined/test_rabbitmq.py"],
     "nats": ["tests/contract/test_nats_contract.py", "tests/integration/pipelined/test_nats.py"],
