@@ -5,7 +5,6 @@ from __future__ import annotations
 import tempfile
 import time
 from pathlib import Path
-from unittest.mock import patch
 
 from benchmarks.report import Report
 from benchmarks.stage import Stage, stage
@@ -44,11 +43,6 @@ def main() -> None:
 def cost(report: Report, here: Stage, postgres: int) -> None:
     rows, _ = drained(here, "rows", 1)
     report.add(f"yardstick: row claims, 1 worker, server CPU, PostgreSQL {postgres}", rows, "µs/message")
-    with patch("relay.claims.shard_reader.NEVER_COMPRESSED", 0):
-        general, _ = drained(here, "keys", 1)
-    report.add(
-        f"yardstick: shard claims by read_shards alone, server CPU, PostgreSQL {postgres}", general, "µs/message"
-    )
     for workers in (1, 2, 4):
         cpu, wal = drained(here, "keys", workers)
         what = f"shard claims, {workers} workers"

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, LiteralString, cast
 
 _NAME_LINE = re.compile(r"^-- *name: *(\w+)[ \t]*$", re.MULTILINE)
+_INCLUDE = re.compile(r"\{(\w+/\w+)\}")
 
 
 def shipped_folder(name: str) -> Path:
@@ -47,13 +48,15 @@ def read_statements(file: Path) -> Mapping[str, LiteralString]:
 
 @cache
 def statement(name: str) -> LiteralString:
-    """The text of a statement, with its comments: "settle/end_claim" is `end_claim` in `sql/settle.sql`.
+    """The text of a statement, with its comments: "settle/end_claim" is `end_claim` in `sql/settle.sql`. In that text,
+    `{topic/name}` stands for another statement.
 
     Raises:
         KeyError: the topic has no such statement.
     """
     topic, _, own_name = name.rpartition("/")
-    return read_statements(folder() / f"{topic}.sql")[own_name]
+    text: Any = _INCLUDE.sub(lambda found: statement(found[1]), read_statements(folder() / f"{topic}.sql")[own_name])
+    return cast(LiteralString, text)
 
 
 def statement_names(topic: str) -> list[str]:

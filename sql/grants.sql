@@ -60,6 +60,9 @@ begin
                               relay.keep_history, relay.open_claims, relay.claimed_since
        to relay_worker;
     grant execute on function relay.lagging_sequences to relay_worker;
+    grant execute on function relay.claim_rows, relay.claim_shards, relay.settle_delivered, relay.read_claimed, relay.size_of,
+                              relay.has_turns
+       to relay_worker;
     grant execute on function relay.like_of, relay.matches, relay.unclaimed, relay.withdraw, relay.set_run_at, relay.cancel,
                               relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,
                               relay.cancel_task
@@ -112,5 +115,6 @@ begin
     grant execute on function relay.first_delivery(text, text), relay.first_delivery(text, text, interval) to relay_consumer;
   end if;
   revoke usage on sequence relay.outbox_id_seq from public;
+  grant select on sequence relay.listeners to public;
 end
 $grants$

@@ -1,12 +1,14 @@
 -- Periodic jobs that any relay runs for all: reaping, promotion, expiry, partitions, replica identities.
 -- Run by relay/maintenance/.
 
+-- name: expired_claims
+select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c where c.locked_until < now()
+
 -- name: lock_expired_claim
 select token, sink, shards, counts, worker, ids
   from relay.claims
  where locked_until < now()
-   and token = any(array(select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c
-                          where c.locked_until < now()))
+   and token = any(array({maintenance/expired_claims}))
  order by locked_until
  limit 1
    for update skip locked
@@ -53,9 +55,8 @@ update relay.outbox
                    for update skip locked) due))
 
 -- name: next_due
--- Seconds until the next scheduled message, stuck key or probe is due; and the rows of relay.destinations, as JSON. They share
--- one statement because idle relays run it once a second. Relays keep far fewer than 1,000 rows for a sink, but earlier releases
--- had no limit.
+-- Seconds until the next scheduled message, stuck key or probe is due; and the rows of relay.destinations, as JSON. Relays keep far
+-- fewer than 1,000 rows for a sink, but earlier releases had no limit.
 select extract(epoch from least(
          (select min(run_at) from relay.outbox
            where run_at is not null and run_at < 'infinity'
@@ -150,8 +151,11 @@ select (select count(*) from moves) + (select count(*) from copies)
 -- Create and drop partitions of the history. Returns true if more is left to do.
 select relay.keep_history()
 
+-- name: wrong_identities
+-- The tables that need replica identity full and lack it. With `back`, also those that have it without need.
+select from relay.identities i where i.needs_full <> i.is_full and (i.needs_full or %(back)s)
+
 -- name: set_identities
 -- Set one wrong replica identity. Returns true, or false if the table is locked, or null if another session is at it. No row if
 -- all are right.
-select relay.set_identities(back => %(back)s)
- where exists (select from relay.identities i where i.needs_full <> i.is_full and (i.needs_full or %(back)s))
+select relay.set_identities(back => %(back)s) where exists ({maintenance/wrong_identities})

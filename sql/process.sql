@@ -1,7 +1,7 @@
 -- A relay process: its registration, the sinks that it may serve, notifications, and `--drain`. Run by relay/process/.
 
 -- name: known_sinks
-select name, shards, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end
+select name, shards, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end as paused
   from relay.sinks
 
 -- name: register
@@ -35,11 +35,46 @@ select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8,
    and r.seen_at > clock_timestamp() - interval '30 seconds'
    and s.said ->> 'destination' is not null
 
--- name: listen
-listen relay
+-- name: covered_sinks
+-- The sinks that a younger relay can deliver, and for which it listens or is busy.
+select s.name
+  from unnest(%(sinks)s::text[]) as s (name)
+ where exists (select from relay.live_relays r
+                where r.sinks -> s.name ->> 'watch' in ('listens', 'busy') and r.sinks -> s.name ->> 'waits' is null
+                  and not r.circuits ? s.name
+                  and (r.started_at, r.worker) > (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s))
 
--- name: listen_probe
+-- name: ready_sinks
+-- The sinks that have a ready message which is older than their number of seconds in `waits`.
+select s.name
+  from unnest(%(sinks)s::text[], %(waits)s::float8[]) as s (name, wait)
+ where (select k.paused_at is null and not k.resharding from relay.sinks k where k.name = s.name)
+   and (select true from relay.outbox o
+         where o.sink = s.name and o.run_at is null
+           and (s.wait = 0 or o.created_at not between now() - make_interval(secs => s.wait) and clock_timestamp())
+         order by o.shard, o.id
+         limit 1)
+
+-- name: poll
+-- All that an idle relay has to know each second: see relay/process/poll.py.
+select array_remove(array[case when exists ({maintenance/wrong_identities}) then 'replica_identity' end,
+                          case when exists ({handovers/list}) then 'handovers' end,
+                          case when exists ({maintenance/ended_holds}) then 'holds' end,
+                          case when ({maintenance/any_expired}) then 'expiry' end,
+                          case when (select min(w.nth) from relay.withdrawn w) is not null then 'withdrawals' end,
+                          case when exists ({maintenance/expired_claims}) then 'reaper' end], null),
+       array({process/ready_sinks}), array({process/covered_sinks}),
+       (select json_agg(json_build_array(known.name, known.shards, known.paused)) from ({process/known_sinks}) known),
+       next_due.*, open_xids.*
+  from ({maintenance/next_due}) next_due (seconds, destinations)
+ cross join ({claims/open_xids}) open_xids (server, claims, running, next_xid)
+
+-- name: listen
+listen relay;
 listen "$probe"
+
+-- name: unlisten
+unlisten *
 
 -- name: notify_probe
 -- Reading the usage of the notification queue also trims the queue; without that, a queue that was full once may stay full.

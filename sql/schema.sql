@@ -5,6 +5,32 @@ CREATE SCHEMA relay;
 
 COMMENT ON SCHEMA relay IS 'Outbox relay: messages on their way to a broker.';
 
+CREATE TYPE relay.claimed_message AS (
+	place tid,
+	id bigint,
+	kind text,
+	key text,
+	payload json,
+	body bytea,
+	headers jsonb,
+	message_id uuid,
+	attempt integer,
+	created_at timestamp with time zone,
+	prior_tokens uuid[],
+	max_attempts integer,
+	deaths smallint,
+	unread bigint,
+	destination text,
+	hold bigint,
+	expired boolean,
+	scheduled_for timestamp with time zone,
+	shard smallint,
+	send_limit bigint,
+	facts json
+);
+
+COMMENT ON TYPE relay.claimed_message IS 'A message of a new claim. The last row of a result is no message, and has only "facts".';
+
 CREATE FUNCTION relay.accept_debezium() RETURNS trigger
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -250,13 +276,7 @@ CREATE TABLE relay.outbox (
     hold bigint,
     claim_token uuid,
     priority text,
-    fair_group integer,
-    CONSTRAINT outbox_dedupe_key_check CHECK ((octet_length(dedupe_key) <= 1024)),
-    CONSTRAINT outbox_headers_check CHECK ((jsonb_typeof(headers) = 'object'::text)),
-    CONSTRAINT outbox_kind_check CHECK (((char_length(kind) >= 1) AND (char_length(kind) <= 255))),
-    CONSTRAINT outbox_max_attempts_check CHECK ((max_attempts > 0)),
-    CONSTRAINT payload_or_body CHECK (((payload IS NULL) <> (body IS NULL))),
-    CONSTRAINT priority_is_urgent_high_normal_or_low CHECK ((priority = ANY (ARRAY['urgent'::text, 'high'::text, 'normal'::text, 'low'::text])))
+    fair_group integer
 )
 WITH (fillfactor='45', autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='2000', autovacuum_vacuum_insert_scale_factor='0.1', autovacuum_analyze_scale_factor='0.1', autovacuum_vacuum_cost_delay='0', vacuum_truncate=off);
 ALTER TABLE ONLY relay.outbox ALTER COLUMN key SET STATISTICS 0;
@@ -350,6 +370,232 @@ begin
 end
 $$;
 
+CREATE FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) RETURNS SETOF relay.claimed_message
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    SET enable_sort TO 'off'
+    SET jit TO 'off'
+    SET plan_cache_mode TO 'force_generic_plan'
+    SET work_mem TO '64MB'
+    AS $$
+#variable_conflict use_variable
+declare
+  v_has_turns constant boolean := watch and relay.has_turns(sink);
+  v_at constant timestamptz := clock_timestamp();
+  v_places tid[];
+  v_ids bigint[];
+  v_unread bigint;
+  v_known uuid[];
+  v_taken bigint[];
+  v_last relay.claimed_message;
+begin
+  if with_returned then
+    after := least(after, (select o.id - 1 from relay.outbox o
+                            where o.sink = sink and o.shard = 0 and o.run_at is null and o.due_at is not null
+                            order by o.id
+                            limit 1));
+  end if;
+  -- A try is repeated if other workers took all its rows first.
+  for v_try in 1 .. case when v_has_turns or settled ->> 'ended' = 'false' then 0 else 10 end loop
+    -- `held` has the ids of existing claims. It goes through an array, which the planner takes for small and so hashes.
+    with claims as materialized (
+      select c.token, c.ids from relay.open_claims(server, since, earlier) c where c.sink = sink collate "C"
+    ), held as materialized (
+      select array(select id from (select unnest(c.ids) as id from claims c) claimed where id > after) as ids
+    )
+    select array_agg(counted.place), array_agg(counted.id), max(counted.size) filter (where counted.weights > bytes),
+           array(select c.token from claims c)
+      into v_places, v_ids, v_unread, v_known
+      from (select sized.*, row_number() over first_to_this as nth,
+                   sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
+              from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, apart) as size,
+                           apart or f.deaths >= 2 as is_alone
+                      from (select *
+                              from (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
+                                      from relay.outbox r
+                                     where chosen is null and r.sink = sink and r.shard = 0 and r.run_at is null and r.id > after
+                                       and r.id not in (select unnest(held.ids) from held)
+                                     order by r.id
+                                     limit messages
+                                       for update of r skip locked) oldest
+                             union all
+                            select in_turn.*
+                              from unnest(chosen) as wanted (place)
+                             cross join lateral (
+                                   select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
+                                     from relay.outbox r
+                                    where r.ctid = wanted.place and case when r.run_at is null then r.sink = sink and r.shard = 0 end
+                                      and r.id not in (select unnest(held.ids) from held)
+                                      for update of r skip locked) in_turn) f
+                     where (select s.paused_at is null and s.shards = 0 and not s.resharding from relay.sinks s where s.name = sink)
+                     limit messages) sized
+            window first_to_this as (rows unbounded preceding)) counted
+     where counted.nth = 1 or counted.weights <= bytes;
+    exit when v_ids is null;
+    -- A concurrent claim holds the same row locks. So once they are ours, a new snapshot shows what was claimed meanwhile.
+    v_taken := relay.claimed_since(sink, v_known, server, since, earlier);
+    if v_taken <> '{}' then
+      select array_agg(locked.place), array_agg(locked.id) into v_places, v_ids
+        from unnest(v_places, v_ids) as locked (place, id)
+       where locked.id not in (select unnest(v_taken));
+      continue when v_ids is null;
+    end if;
+    insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
+    values (token, sink, worker, v_at, clock_timestamp() + make_interval(secs => lease), v_ids);
+    return query select * from relay.read_claimed(sink, v_places, v_unread, false);
+    exit;
+  end loop;
+  v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns,
+                                    'seconds', date_part('epoch', clock_timestamp() - v_at));
+  return next v_last;
+end
+$$;
+
+COMMENT ON FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) IS 'Claim messages of an unordered sink, and return them.';
+
+CREATE FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, watermarks bigint[], watermarks_of double precision, wanted integer, besides smallint[], shards smallint[], uptos bigint[], key_uptos jsonb) RETURNS SETOF relay.claimed_message
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    SET enable_sort TO 'off'
+    SET jit TO 'off'
+    SET plan_cache_mode TO 'force_generic_plan'
+    SET work_mem TO '64MB'
+    AS $$
+#variable_conflict use_variable
+declare
+  v_server constant float8 := date_part('epoch', pg_postmaster_start_time());
+  v_last_id constant bigint := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
+  v_has_turns constant boolean := watch and relay.has_turns(sink);
+  v_by_id constant boolean := uptos is not null and key_uptos is null;
+  v_at timestamptz := clock_timestamp();
+  v_free smallint[] := shards;
+  v_locked smallint[];
+  v_next integer := 1;
+  v_each integer;
+  v_has_handover boolean;
+  v_last relay.claimed_message;
+begin
+  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+    raise exception using errcode = 'active_sql_transaction',
+      message = 'relay.claim_shards: expected isolation level read committed, got ' || current_setting('transaction_isolation');
+  end if;
+  if watermarks_of <> v_server or v_last_id < any (watermarks) then
+    watermarks := '{}';
+  end if;
+  if v_has_turns or settled ->> 'ended' = 'false' then
+    v_free := null;
+  elsif shards is null then
+    select array_agg(ready.shard order by ready.id) into v_free
+      from (select slice.shard,
+                   least((select o.id from relay.outbox o
+                           where o.sink = sink and o.shard = slice.shard and o.run_at is null
+                             and o.id > coalesce(watermarks[slice.shard + 1], 0)
+                           order by o.id
+                           limit 1),
+                         case when exists (select from relay.outbox o where o.sink = sink and o.run_at is null and o.due_at is not null)
+                              then (select o.id from relay.outbox o
+                                     where o.sink = sink and o.shard = slice.shard and o.run_at is null and o.due_at is not null
+                                     order by o.id
+                                     limit 1) end) as id
+              from generate_series(0, (select s.shards - 1 from relay.sinks s
+                                        where s.name = sink and s.paused_at is null and not s.resharding)) as slice (shard)
+             where slice.shard <> all (besides || array(select unnest(c.shards) from relay.open_claims(server, since, earlier) c
+                                                         where c.sink = sink collate "C"))
+            offset 0) ready
+     where ready.id is not null;
+  end if;
+
+  -- The read is repeated with further shards if other workers took all these first.
+  while v_next <= cardinality(v_free) loop
+    -- A shard that another worker is claiming is skipped, so there is no deadlock.
+    v_locked := '{}';
+    while v_next <= cardinality(v_free) and (shards is not null or cardinality(v_locked) < wanted) loop
+      if pg_try_advisory_xact_lock(hashtext('relay shard of ' || sink), v_free[v_next]) then
+        v_locked := v_locked || v_free[v_next];
+      elsif shards is not null then
+        v_locked := v_locked || (-1)::smallint;  -- It keeps its place, as `uptos` does.
+      end if;
+      v_next := v_next + 1;
+    end loop;
+    exit when v_locked = '{}';
+    v_each := case when v_by_id then 1 when shards is not null then messages else messages / cardinality(v_locked) + 1 end;
+    -- Another worker holds a shard's lock until its claim is visible, and this statement's snapshot is younger than our lock. So a
+    -- shard that is in no claim by now is ours, and the messages that its last owner delivered are gone. That one snapshot also
+    -- shows how far a stuck key may be sent. A message beyond that is returned, to be parked, but is not part of the claim.
+    return query
+    with picked as materialized (
+      select counted.shard, array_agg(counted.place) as places,
+             array_agg(counted.id) filter (where counted.must_wait is not true) as ids,
+             max(counted.size) filter (where counted.weights > bytes) as unread
+        from (select sized.*, row_number() over first_to_this as nth,
+                     sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
+                from (select o.ctid as place, o.id, slice.shard, slice.nth as slice,
+                             relay.size_of(o.key, o.payload, o.body, o.headers, apart) as size, apart or o.deaths >= 2 as is_alone,
+                             case when o.key is not null and exists (select from relay.stuck_keys k where k.sink = sink)
+                                  then (select o.id > k.upto from relay.stuck_keys k
+                                         where k.sink = sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key)
+                             end as must_wait
+                        from (select given.*, coalesce(uptos[given.nth], 9223372036854775807) as upto,
+                                     case when v_by_id then uptos[given.nth] - 1
+                                          else coalesce(watermarks[given.shard + 1], 0) end as watermark
+                                from unnest(v_locked) with ordinality as given (shard, nth)
+                               where given.shard < (select s.shards from relay.sinks s
+                                                     where s.name = sink and s.paused_at is null and not s.resharding)
+                                 and given.shard <> all (array(
+                                       select unnest(c.shards) from relay.open_claims(server, since, earlier) c
+                                        where c.sink = sink collate "C"))
+                              offset 0) slice
+                       cross join lateral (
+                             (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
+                                from relay.outbox r
+                               where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.due_at is not null
+                                 and r.id <= least(slice.watermark, slice.upto) and not v_by_id
+                                 and (key_uptos is null or r.id <= (key_uptos ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
+                               order by r.id
+                               limit v_each)
+                             union all
+                             (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
+                                from relay.outbox r
+                               where r.sink = sink and r.shard = slice.shard and r.run_at is null
+                                 and r.id > slice.watermark and r.id <= slice.upto
+                                 and (key_uptos is null or r.id <= (key_uptos ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
+                               order by r.id
+                               limit v_each)
+                             order by id
+                             limit v_each) o
+                       limit messages) sized
+              window first_to_this as (rows unbounded preceding)) counted
+       where (counted.nth = 1 or counted.weights <= bytes) and (not v_by_id or counted.nth = counted.slice)
+       group by counted.shard
+    ), claim as (
+      insert into relay.claims (token, sink, shards, counts, worker, claimed_at, locked_until, ids)
+      select token, sink, array_agg(p.shard), array_agg(coalesce(cardinality(p.ids), 0)), worker, v_at,
+             clock_timestamp() + make_interval(secs => lease), array(select unnest(q.ids) from picked q)
+        from picked p
+      having count(*) > 0
+    )
+    select m.*
+      from (select array(select unnest(p.places) from picked p) as places, (select max(p.unread) from picked p) as unread
+            offset 0) taken
+     cross join lateral relay.read_claimed(sink, taken.places, taken.unread, true) m;
+    if found then
+      -- This snapshot is younger than the messages, and they are younger than their routes, so it cannot miss a sink switch.
+      v_has_handover := exists (select from relay.handovers h where h.new_sink = sink);
+      exit;
+    end if;
+  end loop;
+  v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns,
+                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_handover', v_has_handover);
+  return next v_last;
+end
+$$;
+
+COMMENT ON FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, watermarks bigint[], watermarks_of double precision, wanted integer, besides smallint[], shards smallint[], uptos bigint[], key_uptos jsonb) IS 'Claim shards of an ordered sink, and return their first messages.';
+
 CREATE FUNCTION relay.claimed_since(sink text, known uuid[], server timestamp with time zone, since bigint, earlier bigint[]) RETURNS bigint[]
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -441,10 +687,7 @@ begin
   -- written by then, and would wait for each other.
   perform pg_advisory_xact_lock(hashtextextended('relay.compile_routes', 1));
 
-  select string_agg(format($if$
-    if %s then
-      new.sink := coalesce(new.sink operator(pg_catalog.||) ',', '') operator(pg_catalog.||) %L;
-    end if;$if$, t.condition, t.sink), '' order by t.sink)
+  select string_agg(format(E'\n      case when %s then %L end', t.condition, t.sink), ',' order by t.sink)
     into v_sinks
     from (select r.sink,
                  string_agg(format(case when r.lo = 0 and r.hi = 100 then 'new.kind operator(pg_catalog.~~) %L'
@@ -458,15 +701,16 @@ begin
    where exists (select from relay.routes r where r.lo > 0 or r.hi < 100);
   select 'case '
          || string_agg(format('when new.sink operator(pg_catalog.=) %L'
-                              ' then pg_catalog.abs((v_hash operator(pg_catalog.>>) 32) operator(pg_catalog.%%) %s)',
+                              ' then pg_catalog.abs((relay.hash_of(new.key, new.message_id) operator(pg_catalog.>>) 32)'
+                              ' operator(pg_catalog.%%) %s)::pg_catalog.int2',
                               s.name, s.shards), ' ' order by s.name)
-         || ' else 0 end'
+         || ' else 0::pg_catalog.int2 end'
     into v_shards
     from relay.sinks s where s.shards > 0;
   select format($if$
   if new.key is not null and new.due_at is null and new.sink operator(pg_catalog.=) any (array[%s]) then
     -- The id must be drawn under the lock: then ids of one key commit in their order. What comes back keeps its id.
-    perform pg_catalog.pg_advisory_xact_lock(v_hash);
+    perform pg_catalog.pg_advisory_xact_lock(relay.hash_of(new.key, null));
     new.id := pg_catalog.nextval('relay.outbox_id_seq'::pg_catalog.regclass);
   end if;$if$, string_agg(quote_literal(s.name), ', ' order by s.name))
     into v_strict
@@ -491,23 +735,77 @@ begin
 
   execute format('create or replace function relay.route() returns trigger language plpgsql as %L', format($route$
 declare
-  v_hash constant bigint := relay.hash_of(new.key, new.message_id);%s
+  v_broken pg_catalog.text;
+  v_listeners pg_catalog.int8;%s
 begin
-  if new.sink is null then%s
-    if new.sink is null then
+  -- The usual message passes this one test, which stands for all those below it.
+  if pg_catalog.num_nonnulls(new.sink, new.body, new.run_at, new.max_attempts, new.dedupe_key, new.priority)
+       operator(pg_catalog.>) 0
+     or new.payload is null or new.kind operator(pg_catalog.=) ''
+     or pg_catalog.octet_length(new.kind) operator(pg_catalog.>) 255
+     or pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object'
+  then
+    if new.shard is null and new.run_at operator(pg_catalog.=) 'infinity' then
+      raise exception using errcode = 'check_violation',
+        message = 'relay.outbox.run_at: expected a point in time or null, got infinity: such a message would never be sent';
+    end if;
+    if new.sink is not null then
+      if new.shard is null and not relay.names_sinks(new.sink) then
+        raise exception using errcode = 'check_violation', message = pg_catalog.format(
+          'sink: expected the name of a sink (at most 63 of a-z, 0-9, _, -), or several with commas between them, got %%L',
+          pg_catalog.left(new.sink, 100)),
+          hint = 'Leave it out where the routes should decide.';
+      end if;
+    end if;
+    v_broken := case
+      when new.kind is null then null  -- The column refuses it.
+      when pg_catalog.octet_length(new.dedupe_key) operator(pg_catalog.>) 1024 then 'outbox_dedupe_key_check'
+      when pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object' then 'outbox_headers_check'
+      when new.kind operator(pg_catalog.=) '' or pg_catalog.char_length(new.kind) operator(pg_catalog.>) 255
+      then 'outbox_kind_check'
+      when new.max_attempts operator(pg_catalog.<=) 0 then 'outbox_max_attempts_check'
+      when (new.payload is null) operator(pg_catalog.=) (new.body is null) then 'payload_or_body'
+      when new.priority operator(pg_catalog.<>) all ('{urgent,high,normal,low}'::pg_catalog.text[])
+      then 'priority_is_urgent_high_normal_or_low'
+    end;
+    if v_broken is not null then
+      raise exception using errcode = 'check_violation', schema = 'relay', table = 'outbox', constraint = v_broken,
+        message = pg_catalog.format('new row for relation "outbox" violates check constraint "%%s"', v_broken);
+    elsif tg_when operator(pg_catalog.=) 'AFTER' then
+      return null;
+    end if;
+  end if;
+
+  if new.sink is null or new.shard is null then
+    new.sink := coalesce(new.sink, pg_catalog.array_to_string(array[%s]::pg_catalog.text[], ','));
+    if new.sink operator(pg_catalog.=) '' then
       new.sink := 'unrouted';
     end if;
-  elsif not relay.names_sinks(new.sink) then
-    raise exception using errcode = 'check_violation', message = pg_catalog.format(
-      'sink: expected the name of a sink (at most 63 of a-z, 0-9, _, -), or several with commas between them, got %%L',
-      pg_catalog.left(new.sink, 100)),
-      hint = 'Leave it out where the routes should decide.';
+    new.shard := %s;%s%s
   end if;
-  new.shard := %s;%s%s
+
+  -- A role that may not read the sequence notifies always.
+  v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
+                      then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
+  if v_listeners operator(pg_catalog.>) 0 then
+    -- As a condition, the call needs no executor. NOTIFY takes a lock that all notifying commits share, and a transaction
+    -- that has notified cannot be prepared.
+    if (case when (v_listeners operator(pg_catalog.>>) 31)
+                   operator(pg_catalog.<) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) then false
+            when ((v_listeners operator(pg_catalog.>>) pg_catalog.abs(pg_catalog.hashtext(new.sink) operator(pg_catalog.%%) 31))
+                    operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
+                 and new.sink operator(pg_catalog.!~~) '%%,%%' then false
+            when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
+            when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
+                 or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
+            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null end)
+    then null;
+    end if;
+  end if;
   return new;
 end
-$route$, v_bucket, coalesce(v_sinks, ''), coalesce(v_shards, '0'),
-    coalesce(E'\n  new.fair_group := ' || v_groups || ';', ''), coalesce(v_strict, '')));
+$route$, v_bucket, v_sinks, coalesce(v_shards, '0'),
+    coalesce(E'\n    new.fair_group := ' || v_groups || ';', ''), coalesce(v_strict, '')));
 end
 $_$;
 
@@ -659,6 +957,20 @@ CREATE FUNCTION relay.group_of(new relay.outbox) RETURNS integer
     AS $$begin return null; end$$;
 
 COMMENT ON FUNCTION relay.group_of(new relay.outbox) IS 'The fair_group of a message. Compiled with relay.route(), which has a copy: writers cannot call this.';
+
+CREATE FUNCTION relay.has_turns(sink text) RETURNS boolean
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+begin
+  return (select true from relay.outbox t
+           where t.run_at is null and (t.priority <> 'normal' or t.fair_group is not null) and t.sink collate "C" = $1
+           order by coalesce(t.priority, 'normal') collate "C"
+           limit 1) is not null;
+end
+$_$;
+
+COMMENT ON FUNCTION relay.has_turns(sink text) IS 'Whether a ready message of the sink has a priority or a group.';
 
 CREATE FUNCTION relay.history_table(sink text, day date) RETURNS text
     LANGUAGE sql STABLE
@@ -1148,6 +1460,171 @@ $_$;
 
 COMMENT ON FUNCTION relay.publish_with_priority(kind text, payload json, priority text, key text, headers jsonb, message_id uuid, sink text, expires_at timestamp with time zone) IS 'As relay.publish, with the priority as its third argument.';
 
+CREATE TABLE relay.holds (
+    id bigint NOT NULL,
+    sink text,
+    kind text,
+    key text,
+    header text,
+    header_values jsonb[],
+    reason text NOT NULL,
+    role text DEFAULT SESSION_USER NOT NULL,
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    until timestamp with time zone DEFAULT 'infinity'::timestamp with time zone NOT NULL,
+    CONSTRAINT holds_check CHECK (((header IS NULL) = (header_values IS NULL)))
+);
+ALTER TABLE ONLY relay.holds ALTER COLUMN key SET STATISTICS 0;
+ALTER TABLE ONLY relay.holds ALTER COLUMN header_values SET STATISTICS 0;
+ALTER TABLE ONLY relay.holds ALTER COLUMN reason SET STATISTICS 0;
+
+COMMENT ON TABLE relay.holds IS 'Messages that an operator has stopped. All conditions of a row must match; null matches all.';
+
+COMMENT ON COLUMN relay.holds.id IS 'Its number.';
+
+COMMENT ON COLUMN relay.holds.sink IS 'Sink of the messages.';
+
+COMMENT ON COLUMN relay.holds.kind IS 'Pattern: * stands for any run of characters, ? for one.';
+
+COMMENT ON COLUMN relay.holds.key IS 'Ordering key.';
+
+COMMENT ON COLUMN relay.holds.header IS 'Name of a header.';
+
+COMMENT ON COLUMN relay.holds.header_values IS 'The header has one of these values.';
+
+COMMENT ON COLUMN relay.holds.reason IS 'Why, in the words of the operator.';
+
+COMMENT ON COLUMN relay.holds.role IS 'Who made it.';
+
+COMMENT ON COLUMN relay.holds.since IS 'Since when.';
+
+COMMENT ON COLUMN relay.holds.until IS 'When it ends. Relays then release its messages, and delete this row.';
+
+CREATE TABLE relay.stuck_keys (
+    sink text NOT NULL,
+    key_hash bigint NOT NULL,
+    key text NOT NULL,
+    upto bigint NOT NULL,
+    retry_at timestamp with time zone,
+    reason text,
+    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    key_digest bytea NOT NULL,
+    destination text,
+    hold bigint
+)
+WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
+ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN key SET STATISTICS 0;
+ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN reason SET STATISTICS 0;
+ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN destination SET STATISTICS 0;
+
+COMMENT ON TABLE relay.stuck_keys IS 'Keys of ordered sinks whose first message is not delivered yet.';
+
+COMMENT ON COLUMN relay.stuck_keys.sink IS 'Ordered sink.';
+
+COMMENT ON COLUMN relay.stuck_keys.key_hash IS 'Hash of the key, by which its waiting messages are found.';
+
+COMMENT ON COLUMN relay.stuck_keys.key IS 'The key.';
+
+COMMENT ON COLUMN relay.stuck_keys.upto IS 'Messages of the key with a higher id must wait.';
+
+COMMENT ON COLUMN relay.stuck_keys.retry_at IS 'When the next waiting message is let go; null = blocked until a person releases it.';
+
+COMMENT ON COLUMN relay.stuck_keys.reason IS 'Why its first message was not delivered.';
+
+COMMENT ON COLUMN relay.stuck_keys.since IS 'Since when.';
+
+COMMENT ON COLUMN relay.stuck_keys.key_digest IS 'Another hash of the key: it stands for it where the key is too long.';
+
+COMMENT ON COLUMN relay.stuck_keys.destination IS 'Unavailable destination of its first message; null = the message itself failed.';
+
+COMMENT ON COLUMN relay.stuck_keys.hold IS 'The hold that its first waiting message waits for.';
+
+CREATE FUNCTION relay.read_claimed(sink text, places tid[], unread bigint, ordered boolean) RETURNS SETOF relay.claimed_message
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ WITH holds AS MATERIALIZED (
+          SELECT h.id,
+             relay.like_of(h.kind) AS kind_like,
+             h.key,
+             h.header,
+             h.header_values
+            FROM relay.holds h
+           WHERE ((h.until > statement_timestamp()) AND (COALESCE(h.sink, read_claimed.sink) = read_claimed.sink))
+          LIMIT 100
+         )
+  SELECT o.ctid,
+     o.id,
+         CASE
+             WHEN (read_claimed.unread IS NULL) THEN o.kind
+             ELSE NULL::text
+         END AS "case",
+         CASE
+             WHEN (read_claimed.unread IS NULL) THEN o.key
+             ELSE NULL::text
+         END AS "case",
+         CASE
+             WHEN (read_claimed.unread IS NULL) THEN o.payload
+             ELSE NULL::json
+         END AS "case",
+         CASE
+             WHEN (read_claimed.unread IS NULL) THEN o.body
+             ELSE NULL::bytea
+         END AS "case",
+         CASE
+             WHEN (read_claimed.unread IS NULL) THEN o.headers
+             ELSE NULL::jsonb
+         END AS "case",
+     o.message_id,
+         CASE
+             WHEN (o.attempts > 0) THEN (LEAST(o.attempts, 2147483646) + 1)
+             ELSE NULL::integer
+         END AS "case",
+     o.created_at,
+     o.prior_tokens,
+     o.max_attempts,
+     o.deaths,
+     read_claimed.unread AS unread,
+     o.destination,
+         CASE
+             WHEN (NOT (EXISTS ( SELECT holds.id,
+                 holds.kind_like,
+                 holds.key,
+                 holds.header,
+                 holds.header_values
+                FROM holds))) THEN NULL::bigint
+             WHEN ( SELECT (count(*) = 100)
+                FROM holds) THEN relay.hold_of(read_claimed.sink, o.kind, o.key, o.headers)
+             ELSE ( SELECT h.id
+                FROM holds h
+               WHERE relay.matches(o.kind, o.key, o.headers, h.kind_like, h.key, h.header, h.header_values)
+              LIMIT 1)
+         END AS id,
+         CASE
+             WHEN (o.expires_at <= statement_timestamp()) THEN true
+             ELSE NULL::boolean
+         END AS "case",
+         CASE
+             WHEN ((o.due_at > o.created_at) AND (o.last_error IS NULL)) THEN o.due_at
+             ELSE NULL::timestamp with time zone
+         END AS "case",
+         CASE
+             WHEN read_claimed.ordered THEN o.shard
+             ELSE NULL::smallint
+         END AS "case",
+         CASE
+             WHEN (read_claimed.ordered AND (o.key IS NOT NULL) AND (EXISTS ( SELECT
+                FROM relay.stuck_keys k
+               WHERE (k.sink = read_claimed.sink)))) THEN ( SELECT k.upto
+                FROM relay.stuck_keys k
+               WHERE ((k.sink = read_claimed.sink) AND (k.key_hash = relay.hash_of(o.key, NULL::uuid)) AND (k.key = o.key)))
+             ELSE NULL::bigint
+         END AS "case",
+     NULL::json AS "json"
+    FROM relay.outbox o
+   WHERE (o.ctid = ANY (read_claimed.places));
+END;
+
+COMMENT ON FUNCTION relay.read_claimed(sink text, places tid[], unread bigint, ordered boolean) IS 'The messages at these ctids. With "unread", which is their size, their data is left out.';
+
 CREATE FUNCTION relay.read_properties(properties text) RETURNS jsonb
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -1206,24 +1683,78 @@ CREATE FUNCTION relay.route() RETURNS trigger
     LANGUAGE plpgsql
     AS $$
 declare
-  v_hash constant bigint := relay.hash_of(new.key, new.message_id);
+  v_broken pg_catalog.text;
+  v_listeners pg_catalog.int8;
 begin
-  if new.sink is null then
-    if new.sink is null then
+  -- The usual message passes this one test, which stands for all those below it.
+  if pg_catalog.num_nonnulls(new.sink, new.body, new.run_at, new.max_attempts, new.dedupe_key, new.priority)
+       operator(pg_catalog.>) 0
+     or new.payload is null or new.kind operator(pg_catalog.=) ''
+     or pg_catalog.octet_length(new.kind) operator(pg_catalog.>) 255
+     or pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object'
+  then
+    if new.shard is null and new.run_at operator(pg_catalog.=) 'infinity' then
+      raise exception using errcode = 'check_violation',
+        message = 'relay.outbox.run_at: expected a point in time or null, got infinity: such a message would never be sent';
+    end if;
+    if new.sink is not null then
+      if new.shard is null and not relay.names_sinks(new.sink) then
+        raise exception using errcode = 'check_violation', message = pg_catalog.format(
+          'sink: expected the name of a sink (at most 63 of a-z, 0-9, _, -), or several with commas between them, got %L',
+          pg_catalog.left(new.sink, 100)),
+          hint = 'Leave it out where the routes should decide.';
+      end if;
+    end if;
+    v_broken := case
+      when new.kind is null then null  -- The column refuses it.
+      when pg_catalog.octet_length(new.dedupe_key) operator(pg_catalog.>) 1024 then 'outbox_dedupe_key_check'
+      when pg_catalog.jsonb_typeof(new.headers) operator(pg_catalog.<>) 'object' then 'outbox_headers_check'
+      when new.kind operator(pg_catalog.=) '' or pg_catalog.char_length(new.kind) operator(pg_catalog.>) 255
+      then 'outbox_kind_check'
+      when new.max_attempts operator(pg_catalog.<=) 0 then 'outbox_max_attempts_check'
+      when (new.payload is null) operator(pg_catalog.=) (new.body is null) then 'payload_or_body'
+      when new.priority operator(pg_catalog.<>) all ('{urgent,high,normal,low}'::pg_catalog.text[])
+      then 'priority_is_urgent_high_normal_or_low'
+    end;
+    if v_broken is not null then
+      raise exception using errcode = 'check_violation', schema = 'relay', table = 'outbox', constraint = v_broken,
+        message = pg_catalog.format('new row for relation "outbox" violates check constraint "%s"', v_broken);
+    elsif tg_when operator(pg_catalog.=) 'AFTER' then
+      return null;
+    end if;
+  end if;
+
+  if new.sink is null or new.shard is null then
+    new.sink := coalesce(new.sink, pg_catalog.array_to_string(array[]::pg_catalog.text[], ','));
+    if new.sink operator(pg_catalog.=) '' then
       new.sink := 'unrouted';
     end if;
-  elsif not relay.names_sinks(new.sink) then
-    raise exception using errcode = 'check_violation', message = pg_catalog.format(
-      'sink: expected the name of a sink (at most 63 of a-z, 0-9, _, -), or several with commas between them, got %L',
-      pg_catalog.left(new.sink, 100)),
-      hint = 'Leave it out where the routes should decide.';
+    new.shard := 0;
   end if;
-  new.shard := 0;
+
+  -- A role that may not read the sequence notifies always.
+  v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
+                      then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
+  if v_listeners operator(pg_catalog.>) 0 then
+    -- As a condition, the call needs no executor. NOTIFY takes a lock that all notifying commits share, and a transaction
+    -- that has notified cannot be prepared.
+    if (case when (v_listeners operator(pg_catalog.>>) 31)
+                   operator(pg_catalog.<) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) then false
+            when ((v_listeners operator(pg_catalog.>>) pg_catalog.abs(pg_catalog.hashtext(new.sink) operator(pg_catalog.%) 31))
+                    operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
+                 and new.sink operator(pg_catalog.!~~) '%,%' then false
+            when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
+            when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
+                 or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
+            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null end)
+    then null;
+    end if;
+  end if;
   return new;
 end
 $$;
 
-COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: b3179728ab2682942302f7e49a9f85a1';
+COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: 4299d3e66935ba27f01c322e462a84b2';
 
 CREATE FUNCTION relay.route_special() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -1405,7 +1936,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 31$$;
+    AS $$select 33$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -1464,6 +1995,90 @@ $_$;
 
 COMMENT ON FUNCTION relay.set_run_at(places tid[], at timestamp with time zone) IS 'Reschedule unclaimed rows. A time that has come leaves parked messages where they are.';
 
+CREATE FUNCTION relay.settle_delivered(token uuid, places tid[], lowest bigint, bits bytea, ids bigint[], bytes bigint, destinations text, positions text) RETURNS json
+    LANGUAGE plpgsql STRICT
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    SET enable_sort TO 'off'
+    SET jit TO 'off'
+    SET plan_cache_mode TO 'force_generic_plan'
+    AS $$
+#variable_conflict use_variable
+declare
+  v_claim record;
+  v_needs_history boolean;
+  v_is_locked boolean := false;
+  v_deleted bigint;
+  v_bits constant bigint := 8 * length(bits)::bigint;
+begin
+  -- The database decides on the history, so that a relay with an older configuration leaves no gap.
+  delete from relay.claims c where c.token = token
+  returning c.sink, c.worker, c.claimed_at, c.shards, c.counts, c.ids,
+            (select s.history is not null from relay.sinks s where s.name = c.sink) as has_history
+    into v_claim;
+  if not found then
+    return '{"ended": false}';
+  end if;
+  v_needs_history := coalesce(v_claim.has_history, false);
+  -- The first pass trusts the ctids. If rows have moved, as by VACUUM FULL, a second one finds and locks them by id.
+  while places <> '{}' loop
+    if v_needs_history then
+      -- Only a row that was never updated still names the transaction that wrote it.
+      with batch as materialized (
+        select array_agg(o.id) as ids, array_agg(o.message_id) as message_ids, array_agg(o.kind) as kinds,
+               array_agg(o.key) as keys, array_agg(o.payload) as payloads, array_agg(o.body) as bodies,
+               array_agg(o.headers) as headers, array_agg(o.max_attempts) as max_attempts, array_agg(o.created_at) as created_ats,
+               array_agg(case when o.due_at is null and o.last_error is null then o.xmin end) as transactions,
+               jsonb_object_agg(o.id, jsonb_build_array(o.attempts, o.past_errors || o.last_error, o.prior_tokens))
+                 filter (where o.last_error is not null) as failures
+          from relay.outbox o
+         where o.ctid = any(places) and case when o.run_at is null then o.sink = v_claim.sink end
+      ), stored as (
+        insert into relay.history_batches (sink, claimed_at, worker, bytes, ids, message_ids, kinds, keys, payloads, bodies, headers,
+                                           max_attempts, created_ats, transactions, failures, destinations, positions)
+        select v_claim.sink, v_claim.claimed_at, v_claim.worker, bytes, batch.*,
+               case when not v_is_locked then string_to_array(nullif(destinations, ''), E'\n', '') end,
+               case when not v_is_locked then string_to_array(nullif(positions, ''), E'\n', '') end
+          from batch
+         where v_is_locked or batch.ids = ids
+      )
+      select not v_is_locked and batch.ids is distinct from ids into v_needs_history from batch;
+    end if;
+    if v_is_locked or (v_bits > 0 and not v_needs_history) then
+      -- A condition on id outside the CASE would tempt the planner to use an index.
+      delete from relay.outbox o
+       where o.ctid = any(places)
+         and case when v_is_locked then true
+                  when o.id >= lowest and o.id - lowest < v_bits and o.sink = v_claim.sink and o.run_at is null
+                  then get_bit(bits, o.id - lowest) = 1 end;
+      get diagnostics v_deleted = row_count;
+      exit when v_is_locked or v_deleted = cardinality(places);
+    end if;
+    -- The shard is given because by ids alone the planner reads a whole shard once statistics are stale.
+    places := array(
+      select found.place
+        from unnest(v_claim.ids,
+                    array(select s.shard from unnest(v_claim.shards, v_claim.counts) as s (shard, messages)
+                           cross join generate_series(1, s.messages))) as claimed (id, shard)
+       cross join lateral (
+             select o.ctid as place from relay.outbox o
+              where o.sink = v_claim.sink and o.shard = coalesce(claimed.shard, 0) and o.run_at is null and o.id = claimed.id
+                and case when v_bits = 0 then claimed.id in (select unnest(ids))
+                         when claimed.id >= lowest and claimed.id - lowest < v_bits
+                         then get_bit(bits, claimed.id - lowest) = 1 end
+              limit 1
+                for update) found);
+    v_is_locked := true;
+  end loop;
+  -- The server's start and the time show after a failover whether this commit was lost.
+  return json_build_object('ended', true, 'transaction', pg_current_xact_id()::text, 'has_history', v_claim.has_history,
+                           'server', date_part('epoch', pg_postmaster_start_time()), 'at', date_part('epoch', clock_timestamp()));
+end
+$$;
+
+COMMENT ON FUNCTION relay.settle_delivered(token uuid, places tid[], lowest bigint, bits bytea, ids bigint[], bytes bigint, destinations text, positions text) IS 'End a claim, and delete its delivered messages, after copying them to the history. If the claim is gone, nothing is written.';
+
 CREATE FUNCTION relay.shadow_job() RETURNS trigger
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -1483,6 +2098,12 @@ end
 $$;
 
 COMMENT ON FUNCTION relay.shadow_job() IS 'Trigger of "relay cutover shadow"; its argument is the adoption.';
+
+CREATE FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) RETURNS bigint
+    LANGUAGE sql STABLE PARALLEL SAFE
+    RETURN (CASE WHEN stored THEN ((COALESCE(octet_length(body), pg_column_size(payload)))::bigint + COALESCE(pg_column_size(headers), 0)) ELSE ((COALESCE(octet_length(body), CASE WHEN (pg_column_compression(payload) IS NULL) THEN pg_column_size(payload) ELSE octet_length((payload)::text) END))::bigint + COALESCE(octet_length((headers)::text), 0)) END + COALESCE(octet_length(key), 0));
+
+COMMENT ON FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) IS 'The bytes of a message. With "stored", as it is stored: that needs no decompression.';
 
 CREATE FUNCTION relay.store_batch() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -1505,6 +2126,31 @@ begin
   return null;
 end
 $_$;
+
+CREATE FUNCTION relay.sum_up_listeners() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET lock_timeout TO '200ms'
+    AS $$
+begin
+  -- Without the lock, two relays that register at once could each leave out the other's sinks until the next renewal.
+  begin
+    perform pg_advisory_xact_lock(hashtextextended('relay.sum_up_listeners', 1));
+  exception when lock_not_available then
+    null;
+  end;
+  -- Earlier releases have no `watch`: they listen for all their sinks.
+  perform setval('relay.listeners', coalesce(
+            (least(ceil(date_part('epoch', max(r.idle_until))), 4294967295)::bigint << 31)
+            | bit_or(coalesce(1::bigint << abs(hashtext(s.name) % 31), 2147483647)), 0))
+     from relay.relays r
+     left join lateral jsonb_each(r.sinks) as s (name, said) on true
+    where r.idle_until > clock_timestamp() and coalesce(s.said ->> 'watch', 'listens') = 'listens';
+  return null;
+end
+$$;
+
+COMMENT ON FUNCTION relay.sum_up_listeners() IS 'Sets the sequence relay.listeners from relay.relays.';
 
 CREATE FUNCTION relay.unclaimed(places tid[], wait boolean) RETURNS tid[]
     LANGUAGE plpgsql
@@ -2082,45 +2728,6 @@ COMMENT ON COLUMN relay.history.destination IS 'Topic, queue or stream; null = n
 
 COMMENT ON COLUMN relay.history."position" IS 'partition:offset, id in a stream, id in SQS, or jid; null = not known.';
 
-CREATE TABLE relay.holds (
-    id bigint NOT NULL,
-    sink text,
-    kind text,
-    key text,
-    header text,
-    header_values jsonb[],
-    reason text NOT NULL,
-    role text DEFAULT SESSION_USER NOT NULL,
-    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    until timestamp with time zone DEFAULT 'infinity'::timestamp with time zone NOT NULL,
-    CONSTRAINT holds_check CHECK (((header IS NULL) = (header_values IS NULL)))
-);
-ALTER TABLE ONLY relay.holds ALTER COLUMN key SET STATISTICS 0;
-ALTER TABLE ONLY relay.holds ALTER COLUMN header_values SET STATISTICS 0;
-ALTER TABLE ONLY relay.holds ALTER COLUMN reason SET STATISTICS 0;
-
-COMMENT ON TABLE relay.holds IS 'Messages that an operator has stopped. All conditions of a row must match; null matches all.';
-
-COMMENT ON COLUMN relay.holds.id IS 'Its number.';
-
-COMMENT ON COLUMN relay.holds.sink IS 'Sink of the messages.';
-
-COMMENT ON COLUMN relay.holds.kind IS 'Pattern: * stands for any run of characters, ? for one.';
-
-COMMENT ON COLUMN relay.holds.key IS 'Ordering key.';
-
-COMMENT ON COLUMN relay.holds.header IS 'Name of a header.';
-
-COMMENT ON COLUMN relay.holds.header_values IS 'The header has one of these values.';
-
-COMMENT ON COLUMN relay.holds.reason IS 'Why, in the words of the operator.';
-
-COMMENT ON COLUMN relay.holds.role IS 'Who made it.';
-
-COMMENT ON COLUMN relay.holds.since IS 'Since when.';
-
-COMMENT ON COLUMN relay.holds.until IS 'When it ends. Relays then release its messages, and delete this row.';
-
 ALTER TABLE relay.holds ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     SEQUENCE NAME relay.holds_id_seq
     START WITH 1
@@ -2182,6 +2789,15 @@ COMMENT ON COLUMN relay.ledger.destination IS 'Topic, queue or stream.';
 
 COMMENT ON COLUMN relay.ledger."position" IS 'partition:offset, id in a stream, id in SQS, or jid; null = the answer was lost.';
 
+CREATE SEQUENCE relay.listeners
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+COMMENT ON SEQUENCE relay.listeners IS 'A summary of relay.relays that writers read without a query. The low 31 bits stand for the sinks, by a hash, that a relay wants notifications for. The rest is the time until which that holds, in seconds since 1970.';
+
 CREATE TABLE relay.relays (
     worker text NOT NULL,
     started_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
@@ -2241,45 +2857,6 @@ CREATE VIEW relay.live_relays AS
           WHERE (a.pid = r.backend_pid)))));
 
 COMMENT ON VIEW relay.live_relays IS 'Relay processes that run now.';
-
-CREATE TABLE relay.stuck_keys (
-    sink text NOT NULL,
-    key_hash bigint NOT NULL,
-    key text NOT NULL,
-    upto bigint NOT NULL,
-    retry_at timestamp with time zone,
-    reason text,
-    since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    key_digest bytea NOT NULL,
-    destination text,
-    hold bigint
-)
-WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
-ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN key SET STATISTICS 0;
-ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN reason SET STATISTICS 0;
-ALTER TABLE ONLY relay.stuck_keys ALTER COLUMN destination SET STATISTICS 0;
-
-COMMENT ON TABLE relay.stuck_keys IS 'Keys of ordered sinks whose first message is not delivered yet.';
-
-COMMENT ON COLUMN relay.stuck_keys.sink IS 'Ordered sink.';
-
-COMMENT ON COLUMN relay.stuck_keys.key_hash IS 'Hash of the key, by which its waiting messages are found.';
-
-COMMENT ON COLUMN relay.stuck_keys.key IS 'The key.';
-
-COMMENT ON COLUMN relay.stuck_keys.upto IS 'Messages of the key with a higher id must wait.';
-
-COMMENT ON COLUMN relay.stuck_keys.retry_at IS 'When the next waiting message is let go; null = blocked until a person releases it.';
-
-COMMENT ON COLUMN relay.stuck_keys.reason IS 'Why its first message was not delivered.';
-
-COMMENT ON COLUMN relay.stuck_keys.since IS 'Since when.';
-
-COMMENT ON COLUMN relay.stuck_keys.key_digest IS 'Another hash of the key: it stands for it where the key is too long.';
-
-COMMENT ON COLUMN relay.stuck_keys.destination IS 'Unavailable destination of its first message; null = the message itself failed.';
-
-COMMENT ON COLUMN relay.stuck_keys.hold IS 'The hold that its first waiting message waits for.';
 
 CREATE VIEW relay.messages AS
  SELECT ctid AS place,
@@ -2799,6 +3376,8 @@ CREATE INDEX stuck_keys_on_hold ON relay.stuck_keys USING btree (hold) WHERE (ho
 
 CREATE TRIGGER accept INSTEAD OF INSERT ON relay.debezium_outbox FOR EACH ROW EXECUTE FUNCTION relay.accept_debezium();
 
+CREATE TRIGGER check_update AFTER UPDATE OF kind, payload, body, headers, max_attempts, dedupe_key, priority ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
+
 CREATE CONSTRAINT TRIGGER coalesce_duplicates AFTER INSERT ON relay.outbox DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((new.on_duplicate IS NOT NULL)) EXECUTE FUNCTION relay.coalesce_duplicates();
 
 CREATE TRIGGER compile AFTER INSERT OR DELETE OR UPDATE OF kind, sink, lo, hi OR TRUNCATE ON relay.routes FOR EACH STATEMENT EXECUTE FUNCTION relay.on_routes_changed();
@@ -2813,15 +3392,13 @@ CREATE TRIGGER mark_returned AFTER UPDATE OF priority, fair_group ON relay.outbo
 
 CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_relay();
 
-CREATE TRIGGER route_0_refuse BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((new.run_at = 'infinity'::timestamp with time zone) AND (new.shard IS NULL))) EXECUTE FUNCTION relay.refuse_infinity();
+CREATE TRIGGER route_1_match BEFORE INSERT ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
 
-CREATE TRIGGER route_1_match BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((new.sink IS NULL) OR (new.shard IS NULL))) EXECUTE FUNCTION relay.route();
-
-CREATE TRIGGER route_2_special BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((new.dedupe_key IS NOT NULL) OR (new.run_at IS NOT NULL) OR (new.sink ~~ '%,%'::text) OR (new.on_duplicate IS NOT NULL) OR (new.max_wait IS NOT NULL))) EXECUTE FUNCTION relay.route_special();
+CREATE TRIGGER route_2_special BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((num_nonnulls(new.dedupe_key, new.run_at, new.on_duplicate, new.max_wait) > 0) OR (new.sink ~~ '%,%'::text))) EXECUTE FUNCTION relay.route_special();
 
 CREATE TRIGGER store BEFORE INSERT ON relay.history_batches FOR EACH ROW EXECUTE FUNCTION relay.store_batch();
 
-CREATE TRIGGER wake AFTER INSERT ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.wake();
+CREATE TRIGGER sum_up_listeners AFTER INSERT OR DELETE OR UPDATE OR TRUNCATE ON relay.relays FOR EACH STATEMENT EXECUTE FUNCTION relay.sum_up_listeners();
 
 ALTER TABLE ONLY relay.paces
     ADD CONSTRAINT paces_sink_fkey FOREIGN KEY (sink) REFERENCES relay.sinks(name) ON DELETE CASCADE;

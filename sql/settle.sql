@@ -1,14 +1,15 @@
 -- The settle: one transaction that ends a claim and writes the outcome of each message. The statements are in the order in
 -- which `Queue.settle` runs them. Parking for a hold is in holds.sql, and for a destination in destinations.sql.
 
+-- name: settle_delivered
+-- The start of every settle, and all of the usual one. It ends the claim and deletes the delivered messages. If the claim was
+-- reaped, nothing may be written. The result has the transaction's id, for was_committed if the commit's response is lost.
+select relay.settle_delivered(%(ended)s::uuid, %(ctids)s, %(lowest)s::bigint, %(bits)s, %(ids)s, %(history_bytes)s::bigint,
+                              %(destinations)s, %(positions)s)
+
 -- name: end_claim
--- The first statement of every settle. No row means that the claim was reaped, and nothing may be written. It returns the
--- transaction id, for was_committed if the commit's response is lost, and whether the sink has a history: the database decides
--- that, so a relay with an older configuration leaves no gap. The server's start and the time show after a failover whether this
--- commit was lost (relay/maintenance/rewinds.py).
+-- End a claim of which nothing was sent, or whose messages the caller has dealt with.
 delete from relay.claims c where c.token = %(token)s
-returning pg_current_xact_id()::text, (select s.history is not null from relay.sinks s where s.name = c.sink),
-          date_part('epoch', pg_postmaster_start_time()), date_part('epoch', clock_timestamp())
 
 -- name: was_committed
 -- Whether a transaction has committed. No row if this server does not know it.
@@ -22,7 +23,7 @@ insert into relay.witnesses (worker) values (%(worker)s)
     on conflict (worker) do update set written_at = clock_timestamp()
 
 -- name: write_ledger
--- Before the delete: record the delivered messages of running cut-overs in the ledger.
+-- Before settle_delivered: record the delivered messages of running cut-overs in the ledger.
 insert into relay.ledger (at, id, created_at, key_hash, digest, message_id, adoption, sink, kind, destination, position)
 select statement_timestamp(), r.id, o.created_at, relay.hash_of(o.key, null), r.digest, o.message_id, o.adoption, %(sink)s,
        o.kind, r.destination, r.position
@@ -34,40 +35,6 @@ select statement_timestamp(), r.id, o.created_at, relay.hash_of(o.key, null), r.
         where f.sink = %(sink)s and f.shard = r.shard and f.run_at is null and f.id = r.id
         limit 1) o
  where o.adoption = any (array(select c.adoption from relay.cutovers c where c.finished_at is null))
-
--- name: write_history
--- Before the delete: copy the delivered messages to the history, as one row. Rows and receipts are both in ctid order. If other
--- rows are at these ctids by now, nothing is written; with null `ids` the caller has locked the rows, and that check is
--- skipped. Only a row that was never updated still names the transaction that wrote it.
-with batch as materialized (
-  select array_agg(o.id) as ids, array_agg(o.message_id) as message_ids, array_agg(o.kind) as kinds, array_agg(o.key) as keys,
-         array_agg(o.payload) as payloads, array_agg(o.body) as bodies, array_agg(o.headers) as headers,
-         array_agg(o.max_attempts) as max_attempts, array_agg(o.created_at) as created_ats,
-         array_agg(case when o.due_at is null and o.last_error is null then o.xmin end) as transactions,
-         jsonb_object_agg(o.id, jsonb_build_array(o.attempts, o.past_errors || o.last_error, o.prior_tokens))
-           filter (where o.last_error is not null) as failures
-    from relay.outbox o
-   where o.ctid = any(%(ctids)s) and case when o.run_at is null then o.sink = %(sink)s end
-), stored as (
-  insert into relay.history_batches (sink, claimed_at, worker, bytes, ids, message_ids, kinds, keys, payloads, bodies, headers,
-                                     max_attempts, created_ats, transactions, failures, destinations, positions)
-  select %(sink)s, to_timestamp(%(claimed)s), %(worker)s, %(bytes)s, batch.*,
-         string_to_array(%(destinations)s, E'\n', ''), string_to_array(%(positions)s, E'\n', '')
-    from batch
-   where batch.ids = coalesce(%(ids)s::bigint[], batch.ids)
-)
-select batch.ids = %(ids)s::bigint[] from batch
-
--- name: delete_delivered
--- Delete by ctid. A row may have moved since the claim, so the row at a ctid is deleted only if its id is in the bitmap `bits`
--- and it is still ready for this sink. With null `bits` the caller has locked the rows. A list of ids would double the
--- statement's cost, and a condition on id would tempt the planner to use an index.
-delete from relay.outbox
- where ctid = any(%(ctids)s)
-   and case when %(bits)s::bytea is null then true
-            when id between %(lowest)s::bigint and %(highest)s::bigint and sink = %(sink)s and run_at is null
-            then get_bit(%(bits)s::bytea, id - %(lowest)s::bigint) = 1
-            else false end
 
 -- name: lock_rows
 -- Lock the rows of a claim, and return their current ctids, for the statements below. The shard is given because by ids alone

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -27,7 +28,7 @@ EARLIEST, LATEST = -63_082_281_600_000_000, 252_455_616_000_000_000
 
 
 class Row(NamedTuple):
-    """A claimed row: the columns of `claim_rows` and `read_shards` in `sql/claims.sql`, in their order."""
+    """A claimed row: the columns of the type `relay.claimed_message`, in their order."""
 
     ctid: bytes
     """The row's physical address when it was claimed."""
@@ -61,8 +62,8 @@ class Row(NamedTuple):
     """None in an unordered sink."""
     send_limit: int | None = None
     """If the key is stuck, the highest message id of that key that may be sent (`upto` in `relay.stuck_keys`)."""
-    claimed_at: int | None = None
-    """The time of the claim; None in an ordered sink, whose claim is written after the read."""
+    facts: bytes | None = None
+    """None in a message. See `Answer.facts`."""
 
     @property
     def attempts(self) -> int:
@@ -95,11 +96,28 @@ class Row(NamedTuple):
         return self.deaths is not None and self.attempts > (self.max_attempts or max_attempts)
 
 
-def rows_of(found: Iterable[tuple[Any, ...]]) -> list[Row]:
-    """Return the result of a claim statement as rows, in id order. The server answers in the order of the heap, or
-    shard by shard.
-    """
-    return sorted(map(partial(tuple.__new__, Row), found), key=attrgetter("id"))
+class Answer(NamedTuple):
+    """The result of `relay.claim_rows` or `relay.claim_shards`."""
+
+    rows: list[Row]
+    """The claimed rows, in id order. There is no claim if there are none."""
+    facts: Mapping[str, Any]
+    """What the function says about the claim, and under `settled` about a settle in the same call."""
+    snapshot: Snapshot | None = None
+    """As in `Claim`."""
+    shares: NextShares | None = None
+    """As in `Claim`."""
+
+    @property
+    def has_looked(self) -> bool:
+        """False if the function took nothing because it saw a priority or a group, or the settle found no claim."""
+        return not self.facts["has_turns"] and (self.facts["settled"] is None or self.facts["settled"]["ended"])
+
+
+def answer_of(found: list[tuple[Any, ...]]) -> Answer:
+    """Read the result of a claim function. It has the messages in the order of the heap, and then its facts."""
+    facts = json.loads(found.pop()[-1])
+    return Answer(sorted(map(partial(tuple.__new__, Row), found), key=attrgetter("id")), facts)
 
 
 def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
@@ -161,6 +179,8 @@ class Claim:
     """The sink's receipts, for the ledger and the history; None if neither is kept."""
     shares: NextShares | None = None
     """Set if priority and fairness chose the messages, in a sink with a rate or a window."""
+    is_inferred: bool = False
+    """True if the response to its settle was lost, and only the absence of its messages shows that it committed."""
     ordered: bool = False
     """True for a claim of an ordered sink, which owns whole shards. The fields below are used only then."""
     shards: tuple[int, ...] = ()
@@ -171,9 +191,7 @@ class Claim:
     stuck: bool = False
     """True if one of its keys is in `relay.stuck_keys`."""
     snapshot: Snapshot | None = None
-    """The watermarks from which its shards were read."""
-    more: Mapping[int, int] = field(default_factory=dict)
-    """The claimed shards that may hold further due messages, each with a lower bound of their ids."""
+    """The watermarks from which its shards were read. None if other keys were skipped: then they must not advance."""
 
     @property
     def ids(self) -> list[int]:
@@ -201,8 +219,9 @@ class LostClaim(Exception):
     """
 
 
-def claim_of(rows: list[Row], token: UUID, settings: SinkSettings, claimed_us: int) -> Claim:
-    """Build a claim from rows in id order. Those that must die without a send are listed in `Claim.unsent`."""
+def claim_of(answer: Answer, token: UUID, settings: SinkSettings) -> Claim:
+    """Build a claim from an answer with rows. Those that must die without a send are listed in `Claim.unsent`."""
+    rows = answer.rows
     unsent: dict[int, str] = {}
     if any(map(attrgetter("deaths"), rows)):
         unsent = {row.id: EXHAUSTED for row in rows if row.is_exhausted(settings.max_attempts)}
@@ -212,7 +231,9 @@ def claim_of(rows: list[Row], token: UUID, settings: SinkSettings, claimed_us: i
         unsent.update((row.id, too_large(row.size, limit)) for row in rows if row.size > limit)
     unsent.update({row.id: EXPIRED for row in rows if row.expired})
     messages = messages_of(rows, unsent)
-    return Claim(token, settings.name, rows, messages, claimed_us, size_of(rows), unsent, ordered=settings.ordered)
+    claim = Claim(token, settings.name, rows, messages, round(answer.facts["at"] * 1e6), size_of(rows), unsent)
+    claim.ordered, claim.snapshot, claim.shares = settings.ordered, answer.snapshot, answer.shares
+    return claim
 
 
 def too_large(size: int, largest: int) -> str:

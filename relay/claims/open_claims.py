@@ -11,13 +11,11 @@ one again after a crash. Another server might, and `relay.open_claims` ignores a
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from relay.database.connection import Database
 from relay.statements import statement
-
-ADVANCE_EVERY = 16
-"""The number of settles, or of empty claims, after which a worker advances its bound."""
 
 
 class OpenClaims:
@@ -47,7 +45,10 @@ class OpenClaims:
 
         With that delay, few transactions below the bound are still running, and each of them costs an index probe.
         """
-        ((server, claims, running, next_xid),) = self._database.query(statement("claims/open_xids"), self.params())
+        self.saw(*self._database.query(statement("claims/open_xids"), self.params())[0])
+
+    def saw(self, server: str, claims: Sequence[int], running: Sequence[int], next_xid: int) -> None:
+        """Do what `advance` does, with a result of its statement that the caller got."""
         if server != self._params["server"]:
             self._reset(server)
         since = self._newest

@@ -6,27 +6,26 @@ A claim changes no message. So a message whose attempt does not count needs no w
 
 from __future__ import annotations
 
+import json
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from itertools import cycle
 from typing import Any, NamedTuple
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import psycopg
 
 from relay.claims.batch_size import BatchSizer
 from relay.claims.circuit import Circuit
-from relay.claims.claim import Claim, LostClaim, Row
-from relay.claims.ctid import Ctids, bits_of, lock_rows
+from relay.claims.claim import Answer, Claim, LostClaim, Row, answer_of, claim_of
+from relay.claims.ctid import lock_rows
+from relay.claims.delivered import NO_SETTLE, settle_params
 from relay.claims.destinations import Destinations
-from relay.claims.history import write_history
 from relay.claims.large_messages import read
-from relay.claims.open_claims import ADVANCE_EVERY, OpenClaims
+from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
 from relay.claims.priority.turns import Turns
-from relay.claims.scan_floor import ScanFloor
 from relay.claims.searches import Found
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
@@ -38,6 +37,11 @@ from relay.errors import SchemaMismatch
 from relay.statements import statement
 from sinks.base import Outcome
 from sinks.receipts import Receipt, Receipts, digest
+
+UPKEEP_MESSAGES = 1024
+"""The number of messages after which a worker advances the bounds behind which its claims skip dead rows."""
+CLAIM_MESSAGES = 32
+"""The number of messages that each claim counts as, towards `UPKEEP_MESSAGES`."""
 
 
 class Mismatch(NamedTuple):
@@ -57,10 +61,8 @@ class SharedState:
         self.destinations = Destinations()
         self.start_hint = StartHint()
         """The start of the next scan in an unordered sink."""
-        self.scan_floor = ScanFloor(settings.name)
-        """The start of its full scans."""
-        self.watermarks = Watermarks(settings.name, settings.shards)
-        """The start of each shard's next read in an ordered sink."""
+        self.watermarks = Watermarks(settings.name, settings.shards or 1)
+        """The start of each shard's next read. In an unordered sink that is busy, the start of its full scans."""
         self.mismatch: Mismatch | None = None
         """Set while no worker may claim, because the schema would refuse its settle."""
         self.last_settles: dict[float, float] = {}
@@ -74,6 +76,13 @@ class SharedState:
         """
         mismatch = self.mismatch and self.mismatch.reason
         return mismatch or self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
+
+
+class NextClaim(NamedTuple):
+    """The arguments of `Queue.claim`, for a claim that a settle makes in the same call."""
+
+    limit: int
+    token: UUID
 
 
 class _AlreadyEnded(Exception):
@@ -101,10 +110,14 @@ class Queue(ABC):
         self._worker = worker
         self._sizer = BatchSizer(settings.batch_messages, settings.batch_bytes)
         self._open_claims = OpenClaims(database)
-        watermarks = self.shared.watermarks if settings.ordered else self.shared.scan_floor.watermarks
-        self._turns = Turns(database, settings, self._open_claims, watermarks)
-        self._settles, self._empty_claims = (cycle(range(ADVANCE_EVERY - 1, -1, -1)) for _ in range(2))
-        """Countdowns to the next advance of `_open_claims`."""
+        self._watermarks = self.shared.watermarks
+        self._turns = Turns(database, settings, self._open_claims, self._watermarks)
+        self._until_upkeep = 0
+        """The messages that are left of `UPKEEP_MESSAGES`."""
+        self._ahead: Answer | None = None
+        """The claim that the last settle made, until `claim` returns it."""
+        self._unanswered: UUID | None = None
+        """The token of the last claim that a single call tried to settle. A lost response leaves no transaction id."""
         self._last_end: tuple[UUID, str] | None = None
         """The claim token and the transaction id of the last try to end a claim."""
         self._last_end_at: dict[float, float] = {}
@@ -117,12 +130,45 @@ class Queue(ABC):
         """The queue's connection, for the worker's other statements."""
         return self._database
 
-    @abstractmethod
+    @property
+    def can_claim_ahead(self) -> bool:
+        """True if the next claim takes the oldest messages, so that a plain settle can make it in the same call."""
+        return not (self._turns.is_choosing or self._sizer.apart)
+
+    @property
+    def has_backlog(self) -> bool:
+        """True if the last claim may have left messages for other workers."""
+        return self._turns.has_backlog
+
+    @property
+    def is_ahead(self) -> bool:
+        """True if the last settle made the next claim, or found none. Call `claim` at once, with the same arguments."""
+        return self._ahead is not None
+
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         """Claim up to `limit` due messages, or return None if there are none.
 
         `token` identifies the claim, and must never have been used. By default it is random.
         """
+        token, limit = token or uuid4(), min(limit, self._sizer.limit)
+        answer, self._ahead = self._ahead, None
+        was_ahead = answer is not None
+        try:
+            answer = answer or self._claim_chosen(limit, token) or self._claim_oldest(limit, token, NO_SETTLE, None)
+        except BaseException:
+            self._sizer.failed()
+            raise
+        if answer.facts["has_turns"]:
+            self._turns.use()
+            return self.claim(limit, token)
+        if not answer.rows:
+            self._sizer.took(0, 0)
+            if not was_ahead:
+                self._keep_up(0)  # Other workers may be busy meanwhile, and leave dead rows behind.
+            return None
+        claim = self._claim_of(answer, token)
+        self._sizer.took(len(answer.rows), claim.size)
+        return claim
 
     @abstractmethod
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
@@ -130,11 +176,40 @@ class Queue(ABC):
         messages, but the first ones of their keys.
         """
 
-    def _found_nothing(self) -> None:
-        """Note an empty claim. Other workers may be busy meanwhile, and leave ended claims behind."""
-        self._sizer.took(0, 0)
-        if not next(self._empty_claims):
+    @abstractmethod
+    def until_recheck(self, since: float) -> float | None:
+        """After an empty claim, return the seconds until a further one would see all that was committed by `since`, a
+        `time.monotonic()`. Return None if a claim has seen that already.
+        """
+
+    @abstractmethod
+    def _claim_chosen(self, limit: int, token: UUID) -> Answer | None:
+        """Claim the messages that priority and fairness choose. Return None if there is no choice, or none was free."""
+
+    @abstractmethod
+    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> Answer:
+        """Claim the oldest messages. The same call first runs the `settle` of a claim that was all `delivered`."""
+
+    def _call(self, name: str, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None) -> Answer:
+        """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
+        settings = self._settings
+        usual = {"sink": settings.name, "worker": self._worker, "lease": settings.lease, "bytes": settings.batch_bytes}
+        params = NO_SETTLE | usual | {"apart": self._sizer.apart, "watch": False} | self._open_claims.params() | params
+        if conn is None:
+            return answer_of(self._database.query(statement(name), params))
+        return answer_of(conn.execute(statement(name), params, binary=True).fetchall())
+
+    def _claim_of(self, answer: Answer, token: UUID) -> Claim:
+        return claim_of(answer, token, self._settings)
+
+    def _keep_up(self, messages: int) -> None:
+        """Count a claim of so many messages, and after `UPKEEP_MESSAGES` advance the bounds that skip dead rows."""
+        self._until_upkeep -= CLAIM_MESSAGES + messages
+        if self._until_upkeep <= 0:
+            self._until_upkeep = UPKEEP_MESSAGES
             self._open_claims.advance()
+            if self._settings.ordered or self.shared.start_hint.is_busy:
+                self._watermarks.advance(self._database)
 
     def ask_for_receipts(self, claim: Claim) -> None:
         """Set `claim.receipts` to an empty collection for the sink to fill, if the settle will need one: the sink has a
@@ -173,22 +248,45 @@ class Queue(ABC):
         """Return what the settle must write for the sink's outcomes."""
         return decide(claim, outcomes, self._settings, self.shared.destinations)
 
-    def settle(self, claim: Claim, settlement: Settlement) -> None:
+    def is_one_call(self, claim: Claim, settlement: Settlement) -> bool:
+        """Return whether `settle` needs one call: all is delivered, no cut-over runs, and it is the first try."""
+        has_ledger = claim.receipts is not None and claim.receipts.ledger is not None
+        return settlement.is_plain and not has_ledger and self._unanswered != claim.token
+
+    def settle(self, claim: Claim, settlement: Settlement, then: NextClaim | None = None) -> None:
         """End the claim and write its outcomes, in one transaction.
+
+        Args:
+            then: a claim to make in the same call, if `is_one_call`. `is_ahead` tells afterwards whether it was made.
 
         Raises:
             LostClaim: the claim is gone, as after its lease ran out. Nothing was written.
         """
-        if not next(self._settles):
-            self._open_claims.advance()  # Here it sees at least this claim.
+        self._keep_up(len(claim.rows))  # Here it sees at least this claim.
+        params = settle_params(claim, settlement.delivered, has_history=self._has_history)
+        if self.is_one_call(claim, settlement):
+            self._unanswered = claim.token
+            self._settle_plain(claim, params, then)
+        else:
+            self._settle_in_steps(claim, settlement, params)
+        self.shared.last_settles.update(self._last_end_at)
+
+    def _settle_plain(self, claim: Claim, params: dict[str, Any], then: NextClaim | None) -> None:
+        if then is None:
+            answer, settled = None, json.loads(self._database.query(statement("settle/settle_delivered"), params)[0][0])
+        else:
+            answer = self._claim_oldest(min(then.limit, self._sizer.limit), then.token, params, claim)
+            settled = answer.facts["settled"]
+        if not self._note_end(claim.token, settled):
+            self._unanswered = None
+            raise LostClaim
+        self._ahead = answer
+
+    def _settle_in_steps(self, claim: Claim, settlement: Settlement, params: dict[str, Any]) -> None:
         with self._database.transaction() as conn, suppress(_AlreadyEnded):
-            self._end(conn, claim.token)
-            if claim.receipts is not None:
-                _write_receipts(conn, claim, claim.receipts, settlement.delivered)
-            if settlement.delivered and self._has_history:
-                write_history(conn, claim, settlement.delivered, self._worker)
-            if settlement.delivered:
-                _delete(conn, claim.sink, settlement.delivered)
+            _write_ledger(conn, claim, settlement.delivered)
+            self._end(conn, claim, params)
+            _write_in_doubt(conn, claim, settlement.delivered)
             _write_undelivered(conn, claim, settlement, self._settings)
             for hold, rows in settlement.on_hold.items():
                 park_on_hold(conn, lock_rows(conn, claim.sink, rows), hold)
@@ -198,7 +296,6 @@ class Queue(ABC):
             write_destinations(conn, claim.sink, settlement.destinations, settlement.unknown)
             if settlement.progressed:
                 unpark_keys(conn, claim.sink, settlement.progressed)
-        self.shared.last_settles.update(self._last_end_at)
 
     def release(self, claim: Claim, *, unknown: bool, reason: str | None, died: bool = False) -> None:
         """End a claim without outcomes and without counting an attempt, so that its messages are due again. Raises as
@@ -210,50 +307,44 @@ class Queue(ABC):
             died: the sink crashed, and one of the messages may be the cause. It raises the `deaths` of each.
         """
         with self._database.transaction() as conn, suppress(_AlreadyEnded):
-            self._end(conn, claim.token)
+            self._end(conn, claim, settle_params(claim, (), has_history=False))
             if unknown or died:
                 _release(conn, claim, claim.rows, reason=reason, unknown=unknown, died=died)
-            elif claim.receipts is not None:
-                _write_receipts(conn, claim, claim.receipts, ())
+            else:
+                _write_in_doubt(conn, claim, ())
 
     def close(self) -> None:
         self._database.close()
 
-    def _end(self, conn: psycopg.Connection[Any], token: UUID) -> None:
-        """Delete the claim's row, as the first statement of a settle.
+    def _end(self, conn: psycopg.Connection[Any], claim: Claim, params: dict[str, Any]) -> None:
+        """Delete the claim's row, and the messages that `params` name as delivered.
 
         Raises:
             LostClaim: another relay has reaped the claim.
             _AlreadyEnded: an earlier try of this settle has committed.
         """
-        row = conn.execute(statement("settle/end_claim"), {"token": token}).fetchone()
-        if row is not None:
-            self._last_end, self._has_history = (token, row[0]), bool(row[1])
-            self._last_end_at = {row[2]: row[3]}
-        elif self._last_end is not None and self._last_end[0] == token and _is_committed(conn, self._last_end[1]):
-            conn.execute(statement("settle/await_standby"), {"worker": self._worker})
-            raise _AlreadyEnded
-        else:
-            raise LostClaim
-
-
-def _is_committed(conn: psycopg.Connection[Any], transaction: str) -> bool:
-    row = conn.execute(statement("settle/was_committed"), {"transaction": transaction}).fetchone()
-    return bool(row and row[0])
-
-
-def _delete(conn: psycopg.Connection[Any], sink: str, rows: Sequence[Row]) -> None:
-    """Delete delivered messages. The cheapest way is by the ctids of the claim; rows that have moved are
-    found by id.
-    """
-    ids = [row.id for row in rows]
-    where = {"sink": sink, "lowest": min(ids), "highest": max(ids)}
-    bits = bits_of(ids)
-    if bits is not None:
-        there = {"ctids": Ctids([row.ctid for row in rows]), "bits": bits}
-        if conn.execute(statement("settle/delete_delivered"), where | there).rowcount == len(ids):
+        ((settled,),) = conn.execute(statement("settle/settle_delivered"), params, binary=True)
+        if self._note_end(claim.token, json.loads(settled)):
             return
-    conn.execute(statement("settle/delete_delivered"), where | {"ctids": lock_rows(conn, sink, rows), "bits": None})
+        if self._last_end is not None and self._last_end[0] == claim.token:
+            was_committed = conn.execute(statement("settle/was_committed"), {"transaction": self._last_end[1]})
+            is_done = was_committed.fetchone() == (True,)
+        else:
+            # If the claim was reaped instead, and another relay dealt with the messages, they are done all the same.
+            is_done = self._unanswered == claim.token and not lock_rows(conn, claim.sink, claim.rows)
+            claim.is_inferred = is_done
+        if not is_done:
+            raise LostClaim
+        conn.execute(statement("settle/await_standby"), {"worker": self._worker})
+        raise _AlreadyEnded
+
+    def _note_end(self, token: UUID, settled: Mapping[str, Any]) -> bool:
+        """Keep what `relay.settle_delivered` returned. Return False if it found no claim."""
+        if not settled["ended"]:
+            return False
+        self._last_end, self._has_history = (token, settled["transaction"]), bool(settled["has_history"])
+        self._last_end_at = {settled["server"]: settled["at"]}
+        return True
 
 
 def _write_undelivered(
@@ -289,24 +380,29 @@ def _release(conn: psycopg.Connection[Any], claim: Claim, rows: Sequence[Row], *
     conn.execute(statement("settle/release"), usual | facts | {"ctids": lock_rows(conn, claim.sink, rows)})
 
 
-def _write_receipts(conn: psycopg.Connection[Any], claim: Claim, receipts: Receipts, delivered: Sequence[Row]) -> None:
-    """During a cut-over, write the delivered messages to the ledger. Store the claim's token with those in doubt, so
-    that a rollback does not return them to the source table.
-    """
-    if receipts.ledger is None:
+def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequence[Row]) -> None:
+    """During a cut-over, write the delivered messages to the ledger."""
+    if claim.receipts is None or claim.receipts.ledger is None or not delivered:
         return
-    if delivered:
-        found = [receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
-        entries = {
-            "sink": claim.sink,
-            "ids": _ids(delivered),
-            "shards": [row.shard or 0 for row in delivered],
-            "digests": [one.digest for one in found],
-            "destinations": [one.destination for one in found],
-            "positions": [one.position and sanitize(one.position) for one in found],
-        }
-        conn.execute(statement("settle/write_ledger"), entries)
-    in_doubt = receipts.in_doubt.difference(_ids(delivered))
+    found = [claim.receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
+    entries = {
+        "sink": claim.sink,
+        "ids": _ids(delivered),
+        "shards": [row.shard or 0 for row in delivered],
+        "digests": [one.digest for one in found],
+        "destinations": [one.destination for one in found],
+        "positions": [one.position and sanitize(one.position) for one in found],
+    }
+    conn.execute(statement("settle/write_ledger"), entries)
+
+
+def _write_in_doubt(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequence[Row]) -> None:
+    """During a cut-over, store the claim's token with the messages in doubt, so that a rollback does not return them to
+    the source table.
+    """
+    if claim.receipts is None or claim.receipts.ledger is None:
+        return
+    in_doubt = claim.receipts.in_doubt.difference(_ids(delivered))
     if rows := [row for row in claim.rows if row.id in in_doubt and not row.prior_tokens]:
         _release(conn, claim, rows, unknown=True)
 

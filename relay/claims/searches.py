@@ -69,6 +69,11 @@ class Searches:
         self._failed_searches = 0
         self._not_before = 0.0
 
+    @property
+    def is_planned(self) -> bool:
+        """True if `take` may return a search."""
+        return self._next is not None
+
     def take(self) -> Search | None:
         """Return the search that the next claim must make, if any."""
         search, self._next = self._next, None

@@ -72,6 +72,8 @@ class Settlement:
     """The reason why the whole sink is unavailable; None if it is not."""
     destinations: dict[str, DestinationResult] = field(default_factory=dict)
     """The result for each destination that failed, was probed or recovered, by name."""
+    is_plain: bool = False
+    """True in the usual case: all messages are delivered, and nothing else is to be written."""
 
     def failed(self) -> list[Failed]:
         """Return the messages whose attempt failed and that will be retried."""
@@ -85,7 +87,7 @@ def decide(claim: Claim, outcomes: Sequence[Outcome], settings: SinkSettings, de
     found = destinations.results(claim, outcomes)
     special = claim.waiting or claim.stuck or found
     if not special and all(outcome is DELIVERED for outcome in outcomes):
-        return Settlement(delivered=claim.rows)
+        return Settlement(delivered=claim.rows, is_plain=True)
     decision = _Decision(claim, settings, destinations.sole)
     decision.settlement.destinations = found
     for row, outcome in zip(claim.rows, outcomes, strict=True):

@@ -9,86 +9,43 @@ is always safe: newer messages that are still ready lie above it.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
-from functools import partial
-from itertools import chain
+import time
+from collections import Counter
+from collections.abc import Sequence
 from typing import Any
-from uuid import UUID, uuid4
+from uuid import UUID
 
 import psycopg
 
-from relay.claims.claim import Claim, claim_of
+from relay.claims.claim import Answer, Claim
 from relay.claims.ctid import Ids
 from relay.claims.priority.overtaking import Overtaking
+from relay.claims.priority.shares import Candidate
 from relay.claims.priority.turns import CHOICES
-from relay.claims.queue import Queue, SharedState
+from relay.claims.queue import NextClaim, Queue, SharedState
 from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
-from relay.claims.shard_reader import KeyLimits, ShardRead, ShardReader
+from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.statements import statement
 
 
 class ShardQueue(Queue):
-    """The queue of an ordered sink."""
+    """The queue of an ordered sink. With a small backlog, a claim takes all free shards that have messages. With a
+    large one, it takes a share of them.
+    """
 
     def __init__(
         self, database: Database, settings: SinkSettings, worker: str, shared: SharedState | None = None
     ) -> None:
         super().__init__(database, settings, worker, shared)
-        self._watermarks = self.shared.watermarks
-        self._reader = ShardReader(settings, self._watermarks, self._open_claims)
-        self._overtaking = Overtaking(settings, self._turns, self._reader, self._watermarks)
-        self._connections = 0
-
-    def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
-        token, limit = token or uuid4(), min(limit, self._sizer.limit)
-        self._watermarks.advance(self._database)
-        held: set[int] = set()
-        for _ in range(0 if self._sizer.apart else CHOICES):
-            choice = self._turns.choose(limit, held=held)
-            held = choice.view.held if choice else set()
-            if not (choice and choice.messages):
-                break
-            if claim := self._claim(partial(self._overtaking.read, choice=choice), token):
-                return claim
-        was_used = self._turns.is_used
-        claim = self._claim(partial(self._read_oldest, limit=limit, held=held), token, watch=self._turns.is_watching)
-        if self._turns.is_used != was_used:
-            return self.claim(limit, token)
-        if claim is None:
-            self._found_nothing()
-        return claim
-
-    def _read_oldest(self, conn: psycopg.Connection[Any], limit: int, held: set[int]) -> ShardRead | None:
-        reading = self._reader.read(conn, limit, apart=self._sizer.apart)
-        self._turns.oldest(reading.rows if reading else [], limit, more=bool(reading and reading.more))
-        # A shard that was `held` during the choice, and has become free, is left to the next choice.
-        return None if reading and held and any(row.shard in held for row in reading.rows) else reading
-
-    def _claim(
-        self, read: Callable[[psycopg.Connection[Any]], ShardRead | None], token: UUID, *, watch: bool = False
-    ) -> Claim | None:
-        """Claim the rows that `read` returns, in its transaction. `watch` is `Turns.is_watching`."""
-        try:
-            with self._database.transaction() as conn:
-                if self._database.connections != self._connections:
-                    self._connections = self._database.connections
-                    self._watermarks.forget()
-                if (reading := read(conn)) is None:
-                    return None
-                claim = self._claim_of(reading, token)
-                if not self._insert_claim(conn, claim, watch):
-                    self._turns.use()
-                    return None
-        except BaseException:
-            self._sizer.failed()
-            raise
-        finally:
-            self._reader.done()
-        self._sizer.took(len(reading.rows), claim.size)
-        return claim
+        self._overtaking = Overtaking(settings, self._turns, self._watermarks)
+        self._wanted = settings.shards
+        """The number of shards that the next claim takes."""
+        self._held: set[int] = set()
+        """Shards that others held during the last choice. If they have become free, the next choice gets them."""
+        self._asked_at = 0.0
 
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
         shards: dict[int, int] = {}
@@ -96,8 +53,79 @@ class ShardQueue(Queue):
         for one in found:  # The newest comes first.
             shards.setdefault(one.shard, one.id)
             keys.setdefault(one.key_hash, one.id)
-        only = KeyLimits(shards, json.dumps(keys))
-        return self._claim(partial(self._reader.read_keys, only=only, limit=len(found)), token)
+        only = {"shards": list(shards), "uptos": Ids(shards.values()), "key_uptos": json.dumps(keys)}
+        self._watermarks.follow(self._database)
+        answer = self._claim_shards(len(found), token, self._watermarks.snapshot, only)
+        return self._claim_of(answer, token) if answer.rows else None
+
+    def until_recheck(self, since: float) -> float | None:
+        return None if self._asked_at > since else 0.0
+
+    def _claim_chosen(self, limit: int, token: UUID) -> Answer | None:
+        def claim_ids(wanted: Sequence[Candidate]) -> Answer:
+            only = {"shards": [one.shard for one in wanted], "uptos": Ids([one.id for one in wanted])}
+            return self._claim_shards(len(wanted), token, self._watermarks.snapshot, only, conn)
+
+        self._held = set()
+        for _ in range(0 if self._sizer.apart else CHOICES):
+            choice = self._turns.choose(limit, held=self._held)
+            self._held = choice.view.held if choice else set()
+            if not (choice and choice.messages):
+                break
+            with self._database.transaction() as conn:
+                answer = self._overtaking.claim(conn, choice, claim_ids)
+            if answer is not None:
+                return answer
+        return None
+
+    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> Answer:
+        self._watermarks.follow(self._database)
+        # Take the watermarks before the read, which may or may not see what commits from here on.
+        self._asked_at, snapshot = time.monotonic(), self._watermarks.snapshot
+        if delivered is not None and delivered.snapshot is not None:
+            # The claim is made only if that settle succeeds.
+            snapshot = snapshot.raised(delivered.snapshot, _last_ids(delivered))
+        which = {"wanted": min(self._wanted, limit), "besides": list(self._held), "watch": self._turns.is_watching}
+        self._held = set()
+        answer = self._claim_shards(limit, token, snapshot, settle | which)
+        deep = sum(count >= answer.facts["each"] for count in Counter([row.shard for row in answer.rows]).values())
+        if not deep:
+            self._wanted = self._settings.shards
+        else:
+            # If a few shards hold most of what waits, every other claim takes only so many, and more of each.
+            self._wanted = (
+                share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
+            )
+        self._turns.oldest(answer.rows, limit, more=deep > 0)
+        return answer._replace(snapshot=snapshot)
+
+    def _claim_shards(
+        self,
+        limit: int,
+        token: UUID,
+        snapshot: Snapshot,
+        params: dict[str, Any],
+        conn: psycopg.Connection[Any] | None = None,
+    ) -> Answer:
+        usual = {"token": token, "messages": limit, "wanted": 0, "besides": None}
+        usual |= dict.fromkeys(("shards", "uptos", "key_uptos"))
+        watermarks = {"watermarks": Ids(snapshot.after), "watermarks_of": snapshot.server}
+        answer = self._call("claims/claim_shards", usual | watermarks | params, conn)
+        self._watermarks.met(answer.facts["server"])
+        if answer.facts["last_id"] < snapshot.commit_horizon:  # The sequence was set back.
+            self._watermarks.forget()
+        return answer
+
+    def _claim_of(self, answer: Answer, token: UUID) -> Claim:
+        claim = super()._claim_of(answer, token)
+        claim.shards = tuple({row.shard or 0 for row in claim.rows})
+        claim.stuck = bool([row for row in claim.rows if row.send_limit is not None])
+        if claim.unread is None and (claim.stuck or claim.unsent):
+            _leave_out(claim)
+        if answer.facts["has_handover"]:
+            asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
+            claim.handed_over = dict(self._database.query(statement("handovers/waiting"), asked))
+        return claim
 
     def read(self, claim: Claim, largest: int) -> None:
         super().read(claim, largest)
@@ -105,48 +133,24 @@ class ShardQueue(Queue):
             claim.waiting.append(claim.rows[0])
             claim.drop_messages()
 
-    def settle(self, claim: Claim, settlement: Settlement) -> None:
-        self._watermarks.ready.busy(claim.shards)
-        try:
-            super().settle(claim, settlement)
-            whole = len(settlement.delivered) == len(claim.rows) and not (claim.waiting or claim.unsent)
-            if whole and claim.snapshot is not None:
-                self._watermarks.acknowledge(claim.snapshot, {row.shard or 0: row.id for row in claim.rows})
-            self._watermarks.ready.add(claim.more)
-        finally:
-            self._watermarks.ready.done(claim.shards)
+    def settle(self, claim: Claim, settlement: Settlement, then: NextClaim | None = None) -> None:
+        super().settle(claim, settlement, then)
+        if len(settlement.delivered) == len(claim.rows) and claim.snapshot is not None:
+            self._watermarks.acknowledge(claim.snapshot, _last_ids(claim))
 
-    def _claim_of(self, reading: ShardRead, token: UUID) -> Claim:
-        claim = claim_of(reading.rows, token, self._settings, reading.locked_us)
-        claim.snapshot, claim.more, claim.shares = reading.snapshot, reading.more, reading.shares
-        claim.shards = tuple({row.shard or 0 for row in reading.rows})
-        claim.stuck = bool([row for row in reading.rows if row.send_limit is not None])
-        if claim.unread is None and (claim.stuck or claim.unsent):
-            _leave_out(claim)
-        return claim
 
-    def _insert_claim(self, conn: psycopg.Connection[Any], claim: Claim, watch: bool) -> bool:
-        """Insert the claim's row. Locked shards without messages are not part of it, and are free after the commit.
-        With `watch`, return False instead if a message of the sink has a priority or a group.
-        """
-        ids: dict[int, list[int]] = {shard: [] for shard in claim.shards}
-        for row in claim.rows:
-            ids[row.shard or 0].append(row.id)
-        noted = {
-            "token": claim.token,
-            "sink": claim.sink,
-            "worker": self._worker,
-            "lease": self._settings.lease,
-            "shards": list(ids),
-            "counts": [len(of_shard) for of_shard in ids.values()],
-            "ids": Ids(chain.from_iterable(ids.values())),
-            "watch": watch,
-        }
-        inserted = conn.execute(statement("claims/claim_shards"), noted).fetchone()
-        if inserted == (True,):
-            asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
-            claim.handed_over = dict(conn.execute(statement("handovers/waiting"), asked).fetchall())
-        return inserted is not None
+def share(shards: int, workers: int) -> int:
+    """Return the number of shards that a claim takes of a large backlog.
+
+    It is small enough that other relays find free shards, and large enough that few claims read each heap page. Of 64
+    shards, one worker takes 16, each of four workers 8, and each of sixteen 2.
+    """
+    return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
+
+
+def _last_ids(claim: Claim) -> dict[int, int]:
+    """Return, by shard, the id up to which a claim has all due messages. It is empty if some were left out."""
+    return {} if claim.waiting or claim.unsent else {row.shard or 0: row.id for row in claim.rows}
 
 
 def _leave_out(claim: Claim) -> None:

@@ -4,6 +4,9 @@ While a session holds an old snapshot, vacuum cannot remove delivered messages f
 end reads all of them. So a worker goes on after the last id that was claimed. Ids commit out of order and messages come
 back, so this is only a hint: a full scan runs periodically, and usually takes at most 5 % of the time. Ordered sinks
 need more than a hint: see `watermarks.py`.
+
+A busy sink scans many times a second, so even its full scans start at a watermark. A quiet sink does without, and so
+finds at once what somebody made ready by hand.
 """
 
 from __future__ import annotations
@@ -16,9 +19,14 @@ from typing import NamedTuple
 FULL_SCAN_SHARE = 0.05
 """The largest fraction of the time that full scans may take."""
 LONGEST_PAUSE_S = 5.0
-"""The longest time between two full scans. A slow claim may only have waited, for a lock or a standby, and messages
+"""The longest time between two full scans. A slow claim may only have waited, for a lock or the disk, and messages
 that came back meanwhile wait for the next full scan.
 """
+BUSY_MESSAGES = 1000
+"""The number of messages after which a sink is busy, if no pause between them lasted `BUSY_PAUSE_S` seconds."""
+BUSY_PAUSE_S = 1.0
+OTHERS_SCAN_S = 0.01
+"""The seconds after which a worker asks again while another one runs the full scan."""
 
 
 class Scan(NamedTuple):
@@ -40,6 +48,28 @@ class StartHint:
         self._after = 0
         self._highest = 0
         self._full_scan_at = 0.0
+        self._full_scan_started = -math.inf
+        self._messages = 0
+        self._claimed_at = 0.0
+
+    @property
+    def is_busy(self) -> bool:
+        """True if full scans should start at the watermark."""
+        return self._messages >= BUSY_MESSAGES
+
+    def claimed(self, messages: int) -> None:
+        """Note the size of a claim, also of an empty one."""
+        now = time.monotonic()
+        if now - self._claimed_at > BUSY_PAUSE_S:
+            self._messages = 0
+        if messages:
+            self._messages, self._claimed_at = self._messages + messages, now
+
+    def until_full_scan(self, since: float) -> float | None:
+        """Return the seconds until a full scan is due; None if one has begun after `since`, a `time.monotonic()`."""
+        if self._full_scan_started > since:
+            return None
+        return OTHERS_SCAN_S if self._full_scan_at == math.inf else max(self._full_scan_at - time.monotonic(), 0.0)
 
     def start(self) -> Scan:
         """Return where a claim must scan: from the beginning if a full scan is due. Call `found` or `failed` next."""
@@ -50,14 +80,14 @@ class StartHint:
                 self._full_scan_at = math.inf  # one at a time
             return Scan(0 if is_full else self._after, is_full, now)
 
-    def found(self, scan: Scan, last: int | None) -> None:
+    def found(self, scan: Scan, last: int | None, seconds: float) -> None:
         """Move the start of the next scan to after `last`, the highest id that `scan` claimed (None if it found
-        nothing). After a full scan, also schedule the next full one.
+        nothing). After a full scan, also schedule the next full one, by the `seconds` that it took the server.
         """
         with self._lock:
             if scan.is_full:
-                now = time.monotonic()
-                self._full_scan_at = now + min((now - scan.started) * (1 / FULL_SCAN_SHARE - 1), LONGEST_PAUSE_S)
+                self._full_scan_started = scan.started
+                self._full_scan_at = time.monotonic() + min(seconds * (1 / FULL_SCAN_SHARE - 1), LONGEST_PAUSE_S)
             if last is not None:
                 self._highest = max(self._highest, last)
             if scan.is_full and last is not None:

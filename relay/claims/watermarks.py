@@ -15,8 +15,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import NamedTuple
+from weakref import WeakKeyDictionary
 
 from relay.claims.start_hint import LONGEST_PAUSE_S
 from relay.database.connection import Database
@@ -30,62 +31,6 @@ SHARE = 0.1
 """The largest fraction of the time that advancing the watermarks may take."""
 
 
-class ReadyShards:
-    """A cache of the shards that hold ready messages, so that not every claim searches all shards. Thread-safe.
-
-    Shards with the lowest ids come first: shards that are read at the same pace share heap pages. The cache is only a
-    hint. If another relay has emptied or claimed a shard, the read finds that out.
-    """
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._ready: dict[int, int] = {}
-        """A lower bound of the ready ids in each shard."""
-        self._busy: set[int] = set()
-        """Shards that a worker is claiming or settling. During the send, the row in `relay.claims` protects them."""
-        self._turn = 0
-
-    def is_time_to_search(self, every: int) -> bool:
-        """Return True for one call in `every`: that claim also searches the shards outside the cache."""
-        with self._lock:
-            self._turn += 1
-            return self._turn % every == 0
-
-    def cached(self) -> list[int]:
-        """Return the cached and the busy shards, which a search can skip."""
-        with self._lock:
-            return [*self._ready, *self._busy]
-
-    def pop(self, shards: int) -> list[int]:
-        """Take up to `shards` shards out of the cache, and mark them as busy until `done`."""
-        with self._lock:
-            taken = sorted(self._ready, key=self._ready.__getitem__)[:shards]
-            for shard in taken:
-                del self._ready[shard]
-            self._busy.update(taken)
-            return taken
-
-    def busy(self, shards: Iterable[int]) -> None:
-        """Mark these shards as being claimed or settled, so that searches skip them until `done`."""
-        with self._lock:
-            self._busy.update(shards)
-
-    def done(self, shards: Iterable[int]) -> None:
-        """Clear the mark of `pop` or `busy`, so that searches can find these shards again."""
-        with self._lock:
-            self._busy.difference_update(shards)
-
-    def add(self, ready: Mapping[int, int] | Iterable[tuple[int, int]]) -> None:
-        """Add shards with ready messages, each with a lower bound of their ids."""
-        with self._lock:
-            self._ready.update(ready)
-
-    def clear(self) -> None:
-        """Empty the cache."""
-        with self._lock:
-            self._ready.clear()
-
-
 class Snapshot(NamedTuple):
     """The watermarks of a sink at one moment."""
 
@@ -95,6 +40,23 @@ class Snapshot(NamedTuple):
     """The id up to which no new message can appear, because all transactions that drew such ids have ended."""
     generation: int
     """The number of resets before this snapshot."""
+    server: float = 0.0
+    """The start time of the server whose ids these are, in seconds since 1970; 0 until one was met."""
+
+    def raised(self, read_from: Snapshot, last: Mapping[int, int]) -> Snapshot:
+        """Return these watermarks as they are once each shard in `last` is delivered up to its id there.
+
+        Args:
+            read_from: the watermarks from which those messages were read. None rises beyond their commit horizon.
+        """
+        if read_from.generation != self.generation:
+            return self
+        after = list(self.after)
+        for shard, message_id in last.items():
+            # Leave a watermark that was lowered meanwhile: it points to a message that this read missed.
+            if shard < len(after) and after[shard] >= read_from.after[shard]:
+                after[shard] = max(after[shard], min(message_id, read_from.commit_horizon))
+        return self._replace(after=tuple(after))
 
 
 class Watermarks:
@@ -107,7 +69,6 @@ class Watermarks:
 
     def __init__(self, sink: str, shards: int) -> None:
         self.snapshot = Snapshot((0,) * shards, 0, 0)
-        self.ready = ReadyShards()
         self._sink = sink
         self._changing = threading.Lock()
         """The lock for replacing `snapshot`. Readers need none."""
@@ -119,39 +80,32 @@ class Watermarks:
         """The transactions that were writing then, and still are. They may commit ids up to `_candidate`."""
         self._generation = 0
         """The generation that `_candidate` belongs to."""
-        self._started_us = 0
-        """The server's start time, in microseconds."""
+        self._connections: WeakKeyDictionary[Database, int] = WeakKeyDictionary()
         self._advance_at = self._scan_at = 0.0
         self._full_scan_at = time.monotonic() + FULL_SCAN_INTERVAL_S
 
-    def acknowledge(self, snapshot: Snapshot, last: Mapping[int, int]) -> None:
-        """Raise the watermark of each shard in `last` to its id there, but not beyond the commit horizon. Call it after
-        a settle that delivered all due messages up to these ids.
-
-        Args:
-            snapshot: the one from which the messages were read.
-        """
+    def acknowledge(self, read_from: Snapshot, last: Mapping[int, int]) -> None:
+        """Raise the watermarks as `Snapshot.raised` says. Call it after that settle has committed."""
         with self._changing:
-            if snapshot.generation != self.snapshot.generation:
-                return
-            after = list(self.snapshot.after)
-            for shard, message_id in last.items():
-                # Leave a watermark that was lowered meanwhile: it points to a message that this read missed.
-                if shard < len(after) and after[shard] >= snapshot.after[shard]:
-                    after[shard] = max(after[shard], min(message_id, snapshot.commit_horizon))
-            self.snapshot = self.snapshot._replace(after=tuple(after))
+            self.snapshot = self.snapshot.raised(read_from, last)
 
-    def forget(self) -> None:
-        """Reset all watermarks to 0, because the server may have changed."""
+    def forget(self, server: float | None = None) -> None:
+        """Reset all watermarks to 0, because the server may have changed. `server` is the new one, if it is known."""
         with self._changing:
-            self.snapshot = Snapshot((0,) * len(self.snapshot.after), 0, self.snapshot.generation + 1)
-        self.ready.clear()
+            old = self.snapshot
+            self.snapshot = Snapshot((0,) * len(old.after), 0, old.generation + 1, server or old.server)
         self._advance_at = self._scan_at = 0.0
 
-    def met(self, started_us: int) -> None:
-        """Remember the database server's start time, in microseconds. If it has changed, reset all watermarks to 0."""
-        before, self._started_us = self._started_us, started_us
-        if before not in (0, started_us):
+    def met(self, server: float) -> None:
+        """Reset all watermarks to 0 if the server's start time, in seconds since 1970, is not the one before."""
+        if server != self.snapshot.server:
+            self.forget(server)
+
+    def follow(self, database: Database) -> None:
+        """Connect, and reset all watermarks to 0 if this connection is new to them. Raises as connecting does."""
+        database.connection()
+        if self._connections.get(database) != database.connections:
+            self._connections[database] = database.connections
             self.forget()
 
     def advance(self, database: Database) -> None:
@@ -169,8 +123,9 @@ class Watermarks:
             return
         # Read the last id before the writers: then each id up to it belongs to a writer or to an ended transaction.
         # The next statement sees the rows of an ended one, because a transaction gives up its locks last.
-        drawn, started_us = database.query(statement("claims/last_id"))[0]
-        self.met(started_us)
+        drawn, server = database.query(statement("claims/last_id"))[0]
+        self.follow(database)
+        self.met(server)
         generation = self.snapshot.generation
         if generation != self._generation:
             self._candidate, self._writers, self._generation = 0, set(), generation
@@ -209,7 +164,7 @@ class Watermarks:
                 return
             if not everywhere:
                 found = list(map(max, found, self.snapshot.after))
-            self.snapshot = Snapshot(tuple(found), commit_horizon, generation)
+            self.snapshot = self.snapshot._replace(after=tuple(found), commit_horizon=commit_horizon)
         self._scan_at = now + SCAN_INTERVAL_S
         if everywhere:
             self._full_scan_at = now + max(FULL_SCAN_INTERVAL_S, (time.monotonic() - now) / SHARE)

@@ -56,20 +56,25 @@ class Reaper(Job):
     name = "reaper"
     interval_s = 0.5
 
-    def __init__(self, database: Database, metrics: Metrics) -> None:
+    def __init__(self, database: Database, metrics: Metrics, open_claims: OpenClaims | None = None) -> None:
         super().__init__(database)
         self._metrics = metrics
-        self._open_claims = OpenClaims(database)
+        self._open_claims = open_claims or OpenClaims(database)
         self._connections = max(database.connections, 1)
         self._has_paused = False
 
-    def run(self) -> Result:
-        self._open_claims.advance()
+    def skip(self) -> Result:
         # The run after a pause always reaps, however often the connection breaks.
         if self.database.connections != self._connections and not self._has_paused:
             self._has_paused = True
             return Result(next_run_s=GRACE_S)
         self._connections, self._has_paused = self.database.connections, False
+        return Result()
+
+    def run(self) -> Result:
+        self._open_claims.advance()
+        if (pause := self.skip()).next_run_s is not None:
+            return pause
         freed = 0
         for _ in range(MAX_CLAIMS):
             if (claim := reap(self.database, self._open_claims)) is None:

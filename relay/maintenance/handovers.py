@@ -52,7 +52,7 @@ class Handovers(Job):
     max_interval_s = 60.0  # A run reads the old sink's backlog.
 
     def run(self) -> Result:
-        return Result(next_run_s=0 if advance(self.database) >= MAX_KEYS else None)
+        return Result(next_run_s=0 if advance(self.database) else None)
 
 
 def follow_consumers(

@@ -41,6 +41,10 @@ class Job(ABC):
     def run(self) -> Result:
         """Do one batch of work. Raises as `Database.query` does."""
 
+    def skip(self) -> Result:
+        """Stand in for `run` when the scheduler's poll has shown that there is no work."""
+        return Result()
+
     def interval_after(self, took_s: float) -> float:
         """Return the seconds until the next run, after one that took `took_s` seconds and left no work."""
         if self.max_interval_s is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Any
 
 import psycopg
@@ -15,6 +15,7 @@ from relay.errors import ActionRequired, RelayError
 from relay.outage_retries import Backoff
 from relay.process.context import Context
 from relay.process.shutdown import Shutdown
+from relay.process.watches import Watches
 from relay.statements import statement
 
 log = structlog.get_logger("relay")
@@ -29,6 +30,8 @@ PROBE_TIMEOUT_S = 5.0
 """Seconds that a probe may take to arrive."""
 SHORTEST_GAP_S, LONGEST_GAP_S = 0.001, 0.05
 """The bounds of the pause between two wake-ups, in seconds. It doubles while wake-ups lead to no claim."""
+CHECK_INTERVAL_S = 0.2
+"""Seconds between checks whether the relay stops, or begins or ends to stand by."""
 CLAIM_CHECK_INTERVAL_S = 0.005
 """Seconds between checks whether the last wake-up led to a claim."""
 
@@ -37,11 +40,11 @@ class WakeUps:
     """Limits how often notifications wake the workers in vain: any role that can connect can send them.
 
     Args:
-        wake: wakes the workers.
+        wake: wakes the workers of these sinks.
         claims: returns the number of claims that they have made.
     """
 
-    def __init__(self, wake: Callable[[], None], claims: Callable[[], int], shutdown: Shutdown) -> None:
+    def __init__(self, wake: Callable[[Collection[str]], None], claims: Callable[[], int], shutdown: Shutdown) -> None:
         self._wake = wake
         self._claims = claims
         self._shutdown = shutdown
@@ -51,12 +54,12 @@ class WakeUps:
         self._fruitless = 0
         """The number of wake-ups in a row that led to no claim."""
 
-    def now(self) -> None:
-        """Wake the workers. If the previous wake-up led to no claim, double the pause that `wait` keeps."""
+    def now(self, sinks: Collection[str]) -> None:
+        """Wake these sinks' workers. If the previous wake-up led to no claim, double the pause that `wait` keeps."""
         self._fruitless = self._fruitless + 1 if self._claims() == self._before else 0
         self._before = self._claims()
         self._at = time.monotonic()
-        self._wake()
+        self._wake(sinks)
 
     def wait(self) -> bool:
         """Wait until the pause is over, or the last wake-up has led to a claim. Return whether there was any wait."""
@@ -72,23 +75,26 @@ class WakeUps:
 
 
 class Listener:
-    """Runs LISTEN, and wakes the workers on each notification.
+    """Runs LISTEN, and wakes the workers of the sinks that a notification names.
 
     A firewall, or a pooler in transaction mode, can drop notifications without an error. So the listener regularly
-    sends itself a probe, on a channel of its own.
+    sends itself a probe, on a channel of its own. While the relay stands by for all its sinks, it keeps its connection
+    but listens to nothing.
 
     Args:
-        wake: wakes the workers; also called after each new connection.
         claims: as in `WakeUps`.
     """
 
-    def __init__(self, context: Context, wake: Callable[[], None], claims: Callable[[], int]) -> None:
+    def __init__(self, context: Context, watches: Watches, claims: Callable[[], int]) -> None:
+        self._watches = watches
         self._database = context.database("listener", listen=True)
         self._probe = f"relay_probe_{secrets.token_hex(4)}"
-        self._wake_ups = WakeUps(wake, claims, context.shutdown)
+        self._has_probe_arrived = False
+        self._wake_ups = WakeUps(watches.wake, claims, context.shutdown)
         self._metrics = context.metrics
         self._shutdown = context.shutdown
         self.is_listening = False
+        """True if the last probe arrived."""
 
     def run(self) -> None:
         backoff = Backoff(0.5, 30.0)
@@ -106,9 +112,8 @@ class Listener:
         conn = self._database.connection()
         if self._database.pooled:
             raise ActionRequired("a pooler does not forward notifications: set listen_url to a direct connection")
-        conn.execute(statement("process/listen"))
-        conn.execute(statement("process/listen_probe").replace("$probe", self._probe).encode())
         while not self._shutdown.is_set():
+            conn.execute(statement("process/listen").replace("$probe", self._probe).encode(), prepare=False)
             self._send_probe(conn)
             if not self.is_listening:
                 log.info("notifications arrive", code="notifications_available")
@@ -116,10 +121,15 @@ class Listener:
             self._metrics.listener_up.set(1)
             backoff.reset()
             # What was committed while nobody listened was not heard.
-            self._wake_ups.now()
-            self._receive_for(conn, PROBE_INTERVAL_S)
+            self._watches.wake_all()
+            while self._receive_for(conn, PROBE_INTERVAL_S):
+                self._send_probe(conn)
+            conn.execute(statement("process/unlisten"))
+            while not (self._watches.wants_notifications or self._shutdown.is_set()):
+                self._receive(conn, CHECK_INTERVAL_S)  # It raises if the connection breaks.
 
     def _send_probe(self, conn: psycopg.Connection[Any]) -> None:
+        self._has_probe_arrived = False
         row = conn.execute(statement("process/notify_probe"), {"channel": self._probe}).fetchone()
         usage, _, is_read_only = row or (0.0, None, False)
         self._check_queue_usage(usage)
@@ -128,8 +138,9 @@ class Listener:
             raise ActionRequired("the server is read-only, so nobody writes messages there")
         deadline = time.monotonic() + PROBE_TIMEOUT_S
         while time.monotonic() < deadline and not self._shutdown.is_set():
-            # Other notifications can be dropped here: the workers are woken right after the probe.
-            if self._probe in self._receive(conn, 0.2):
+            if sinks := self._receive(conn, CHECK_INTERVAL_S):
+                self._wake_ups.now(sinks)
+            if self._has_probe_arrived:
                 return
         if not self._shutdown.is_set():
             raise ActionRequired("notifications do not arrive: is listen_url a direct connection?")
@@ -143,19 +154,26 @@ class Listener:
                 usage=round(usage, 2),
             )
 
-    def _receive_for(self, conn: psycopg.Connection[Any], seconds: float) -> None:
+    def _receive_for(self, conn: psycopg.Connection[Any], seconds: float) -> bool:
+        """Pass notifications on for so many seconds. Return False as soon as they are no longer wanted."""
         deadline = time.monotonic() + seconds
-        while time.monotonic() < deadline and not self._shutdown.is_set():
-            if self._receive(conn, 0.5):
+        while self._watches.wants_notifications and not self._shutdown.is_set():
+            if time.monotonic() >= deadline:
+                return True
+            if sinks := self._receive(conn, CHECK_INTERVAL_S):
                 if self._wake_ups.wait():
                     # One wake-up is for all that came meanwhile.
-                    while self._receive(conn, 0.0) and time.monotonic() < deadline:
-                        pass
-                self._wake_ups.now()
+                    while (more := self._receive(conn, 0.0)) and time.monotonic() < deadline:
+                        sinks |= more
+                    sinks |= more
+                self._wake_ups.now(sinks)
+        return False
 
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
-        """Return the channels of the notifications that have come, after waiting up to `seconds` for the first."""
-        return {notification.channel for notification in conn.notifies(timeout=seconds, stop_after=1)}
+        """Return the sinks that the notifications so far are for, after waiting up to `seconds` for the first."""
+        arrived = list(conn.notifies(timeout=seconds, stop_after=1))
+        self._has_probe_arrived |= any(one.channel == self._probe for one in arrived)
+        return self._watches.named_by({one.payload for one in arrived if one.channel != self._probe})
 
     def _fall_back_to_polling(self, backoff: Backoff, reason: str) -> None:
         if self.is_listening or backoff.failures == 0:

@@ -16,6 +16,7 @@ from relay.database.migrations import newest_version
 from relay.errors import RelayError
 from relay.maintenance.job import Job, Result
 from relay.process.context import Context
+from relay.process.sleep import Watch
 from relay.statements import statement
 from relay.timers import Interval
 
@@ -35,6 +36,7 @@ class SinkRegistration(NamedTuple):
     """
     waits: str | None
     """The reason why this relay does not serve the sink; None if it does."""
+    watch: Watch = Watch.POLLS
 
 
 class Registration(NamedTuple):
@@ -91,7 +93,7 @@ class Registrar(Job):
 
     Args:
         sinks: returns the state of each sink.
-        is_idle: returns whether the relay waits for work and receives notifications.
+        watches: returns how the relay watches each sink that it serves.
         wake: wakes the workers.
     """
 
@@ -104,16 +106,17 @@ class Registrar(Job):
         adoptions: Adoptions,
         *,
         sinks: Callable[[], Mapping[str, SinkRegistration]],
-        is_idle: Callable[[], bool],
+        watches: Callable[[], Mapping[str, Watch]],
         wake: Callable[[], None],
     ) -> None:
         super().__init__(database)
         self._context = context
         self._adoptions = adoptions
         self._sinks = sinks
-        self._is_idle = is_idle
+        self._watches = watches
         self._wake = wake
         self._written: tuple[object, ...] | None = None
+        self._watched: Mapping[str, Watch] = {}
         self._since: Mapping[str, float] = {}
         self._renew_timer = Interval(RENEW_INTERVAL_S)
 
@@ -122,13 +125,15 @@ class Registrar(Job):
         return Result()
 
     def register(self) -> Mapping[str, float]:
-        """Write this relay's row if it has changed or is due for renewal, and then wake the workers if the relay is
-        idle. Return, by sink name, when the sink's destination was first registered, in seconds since 1970.
+        """Write this relay's row if it has changed or is due for renewal, and wake the workers if a watch has
+        changed. Return, by sink name, when the sink's destination was first registered, in seconds since 1970.
         """
         unavailable = {name: shared.unavailable for name, shared in list(self._context.sinks.items())}
         circuits = {name: reason for name, reason in unavailable.items() if reason is not None}
-        idle, sinks = self._is_idle(), self._sinks()
-        state = (idle, circuits, sinks, self._adoptions.waits(), self.database.connections)
+        watches = self._watches()
+        sinks = {name: one._replace(watch=watches.get(name, Watch.POLLS)) for name, one in self._sinks().items()}
+        idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
+        state = (circuits, sinks, self._adoptions.waits(), self.database.connections)
         if state != self._written or self._renew_timer.is_due():
             relay = (self._context.relay_name, socket.gethostname(), version("outbox-relay"))
             registration = Registration(
@@ -137,8 +142,9 @@ class Registrar(Job):
             self._since = register(self.database, registration)
             self._written = state
             self._renew_timer.restart()
-            if idle:
-                # Messages that committed before writers could see this registration sent no notification.
+            if watches != self._watched:
+                # Messages that were written before this registration sent no notification.
+                self._watched = watches
                 self._wake()
         return self._since
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import structlog
 
+from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import error_location
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError
@@ -29,8 +30,10 @@ from relay.maintenance.stuck_keys import StuckKeyRetries
 from relay.maintenance.withdrawals import Withdrawals
 from relay.outage_retries import Backoff
 from relay.process.context import Context
+from relay.process.poll import Poll
 from relay.process.registration import Registrar
 from relay.process.supervisor import Supervisor
+from relay.process.watches import Watches
 from relay.statements import statement
 from relay.timers import Interval
 
@@ -50,13 +53,14 @@ class Supervision(Job):
     name = "supervisor"
     interval_s = 2.0
 
-    def __init__(self, database: Database, supervisor: Supervisor, registrar: Registrar) -> None:
+    def __init__(self, database: Database, supervisor: Supervisor, registrar: Registrar, poll: Poll) -> None:
         super().__init__(database)
+        self._poll = poll
         self._supervisor = supervisor
         self._registrar = registrar
 
     def run(self) -> Result:
-        self._supervisor.reconcile(self._registrar.register)
+        self._supervisor.reconcile(self._registrar.register, self._poll.answer and self._poll.answer.sinks)
         return Result()
 
 
@@ -72,11 +76,7 @@ class ScheduledJob:
 
 
 class Scheduler:
-    """Runs the periodic jobs of one process in rounds, on one connection.
-
-    Args:
-        wake: wakes the workers.
-    """
+    """Runs the periodic jobs of one process in rounds, on one connection."""
 
     def __init__(
         self,
@@ -84,17 +84,20 @@ class Scheduler:
         database: Database,
         supervisor: Supervisor,
         registrar: Registrar,
-        wake: Callable[[], None],
+        watches: Watches,
     ) -> None:
         self._database = database
         self._shutdown = context.shutdown
         self._registrar = registrar
-        self._wake = wake
+        self._wake = watches.wake_all
+        open_claims = OpenClaims(database)
+        self._poll = poll = Poll(database, context.relay_name, watches, open_claims)
         probes = DestinationProbes(
             database, lambda: {name: shared.destinations for name, shared in list(context.sinks.items())}
         )
-        self._next_due = NextDue(database, probes)
+        self._next_due = NextDue(database, probes, lambda: poll.answer and poll.answer.next_due)
         jobs: Sequence[Job] = (
+            poll,
             ReplicaIdentity(database),
             registrar,
             RewindWatch(
@@ -102,12 +105,12 @@ class Scheduler:
             ),
             LedgerRetention(database),
             HistoryRetention(database),  # Before the workers start: a settle needs today's partition.
-            Supervision(database, supervisor, registrar),
+            Supervision(database, supervisor, registrar, poll),
             Handovers(database),
             HoldRelease(database),
             Expiry(database, context.metrics, supervisor.is_in_database),
             Withdrawals(database),
-            Reaper(database, context.metrics),
+            Reaper(database, context.metrics, open_claims),
             Rerouting(database),
             self._next_due,
             StuckKeyRetries(database, self._next_due),
@@ -143,12 +146,14 @@ class Scheduler:
         Raises:
             RelayError: the database cannot be reached.
         """
-        results = []
+        results, started_round = [], time.monotonic()
+        self._poll.answer = None
         for scheduled in self.jobs.values():
             started = time.monotonic()
             results.append(self._run_if_due(scheduled))
             if time.monotonic() - started > SLOW_RUN_S:
                 # A locked table makes many jobs wait for their time-out, one after the other.
+                self._poll.answer = None
                 results += [self._run_if_due(self.jobs[name]) for name in (Registrar.name, Supervision.name)]
         freed = any(result.freed for result in results)
         if freed:
@@ -159,7 +164,10 @@ class Scheduler:
         self._min_wait_s = min(2 * self._min_wait_s, MAX_WAIT_S) if is_stalled else MIN_WAIT_S
         if any(result.next_run_s == 0 for result in results):
             return MIN_WAIT_S
+        # Counted from the last poll, unless that is overdue, so that other rounds do not put it off.
         longest = MAX_WAIT_S * random.uniform(0.8, 1.0)
+        if self._poll.asked_at < started_round and (since_poll := time.monotonic() - self._poll.asked_at) < longest:
+            longest -= since_poll
         return longest if due is None else min(max(due, self._min_wait_s), longest)
 
     def _run_if_due(self, scheduled: ScheduledJob) -> Result:
@@ -167,7 +175,8 @@ class Scheduler:
             return Result()
         job, started = scheduled.job, time.monotonic()
         try:
-            result = job.run()
+            is_idle = self._poll.answer is not None and job.name in self._poll.answer.idle_jobs
+            result = job.skip() if is_idle else job.run()
         except Exception as error:  # noqa: BLE001 - a bug in one job must not stop the others either
             took_s = time.monotonic() - started
             # If this fails too, it is an outage and ends the round: each further job would wait for its own time-out.

@@ -73,6 +73,11 @@ class Sender:
             self._check_secrets()
         return limit if limit and (self._open or self._opened()) else 0
 
+    def usual_allowance(self) -> int:
+        """Return what `allowance` would, or 0 if that has to probe, open the sink or check its secrets first."""
+        is_usual = self._open and self._circuit.reason is None and not self._secrets_timer.is_due()
+        return self._circuit.allowance(self, self._settings.batch_messages) if is_usual else 0
+
     def send(self, batch: Batch, lease: Lease) -> SendResult:
         """Send a batch. If the outcome is unknown, ask a fenced sink again under the same token, for up to one lease.
 

@@ -28,7 +28,6 @@ from relay.config.settings import Settings
 from relay.database.schema import check_version
 from relay.errors import DatabaseUnavailable, RelayError
 from relay.outage_retries import Stopped, retrying
-from relay.process.activity import Activity
 from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.health import Health
@@ -38,6 +37,7 @@ from relay.process.processes import ABORT_SIGNAL, EXIT_TIMEOUT_S, STOP_SIGNALS, 
 from relay.process.registration import Registrar
 from relay.process.scheduler import Scheduler
 from relay.process.supervisor import Supervisor
+from relay.process.watches import Watches
 from relay.process.worker import new_queue
 from relay.telemetry.combined_metrics import CombinedMetrics
 from relay.telemetry.http import HttpServer
@@ -88,15 +88,16 @@ class Service:
         self._context = Context(settings)
         self._database = self._context.database("maintenance")
         self._supervisor = Supervisor(settings, load, self._context, self._database, only)
+        self._watches = Watches(self._supervisor.workers_by_sink, self._supervisor.is_in_database)
+        self._wake = self._watches.wake_all
         self._adoptions = Adoptions(settings, self._context.database, self._context.shutdown.wait, self._wake, only)
         self._shutdown = self._context.shutdown
         self._signals: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         """Stop signals, and None for any other: a `get` that a signal interrupts at its time-out never times out."""
         listens = settings.database.notify
-        self._listener = Listener(self._context, self._wake, self._supervisor.claims) if listens else None
+        self._listener = Listener(self._context, self._watches, self._supervisor.claims) if listens else None
         self._had_terminal = os.isatty(0)
         self._waiting = self._drained = self._stop_signalled = False
-        self._activity = Activity()
         self._health = health = Health(self._context, self._supervisor, self._parent.children)
         address, origin = (http, "--http") if http else (settings.http.address, "http.address")
         serves = address and not self._link
@@ -200,10 +201,10 @@ class Service:
             self._database,
             self._adoptions,
             sinks=supervisor.registrations,
-            is_idle=self._is_idle,
+            watches=lambda: self._watches.update(can_listen=self._can_listen()),
             wake=self._wake,
         )
-        scheduler = Scheduler(context, self._database, supervisor, registrar, self._wake)
+        scheduler = Scheduler(context, self._database, supervisor, registrar, self._watches)
         self._health.outage = lambda: scheduler.outage
         self._maintenance_thread = self._thread("maintenance", scheduler.run)
         for name, run in self._adoptions.threads():
@@ -294,11 +295,6 @@ class Service:
         self._health.threads.append(thread)
         return thread
 
-    def _wake(self) -> None:
-        for worker in self._supervisor.workers:
-            worker.wake()
-
-    def _is_idle(self) -> bool:
-        """Return whether writers should notify this relay: it receives notifications, and is not busy claiming."""
-        is_busy = self._activity.is_busy(self._supervisor.workers, self._supervisor.claims())
-        return not is_busy and self._listener is not None and self._listener.is_listening
+    def _can_listen(self) -> bool:
+        # A relay that drains is about to end, so no other should stand by for it.
+        return self._listener is not None and self._listener.is_listening and not self._drain

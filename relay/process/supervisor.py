@@ -8,7 +8,7 @@ The configuration is reloaded on SIGHUP, and when the sinks in the database have
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import structlog
@@ -144,6 +144,9 @@ class Supervisor:
     def workers(self) -> list[Worker]:
         return [worker for group in self._groups() for worker in group.workers]
 
+    def workers_by_sink(self) -> dict[str, Sequence[Worker]]:
+        return {sink.name: group.workers for sink in self.sinks if (group := sink.group) is not None}
+
     def is_in_database(self, name: str) -> bool:
         """Return whether `relay.sinks` had a sink of this name at the last `reconcile`."""
         return name in (self._known_shards or ())
@@ -179,14 +182,17 @@ class Supervisor:
         """Make the next `reconcile` read the configuration again. Safe to call in a signal handler."""
         self._reload_requested = True
 
-    def reconcile(self, register: Callable[[], Mapping[str, float]]) -> None:
+    def reconcile(
+        self, register: Callable[[], Mapping[str, float]], known: Mapping[str, KnownSink] | None = None
+    ) -> None:
         """Reload the configuration if that was requested or the database's sinks have changed. Then stop the workers of
         sinks that may not be served or have changed, and start those that are missing.
 
         Args:
             register: writes this relay's registration, and returns since when it has each sink's destination.
+            known: the result of `known_sinks`, if the caller has just read it.
         """
-        known = known_sinks(self._database)
+        known = known_sinks(self._database) if known is None else known
         shards = {name: sink.shards for name, sink in known.items()}
         if self._reload_requested or self._known_shards not in (None, shards):
             self._reload_requested = False

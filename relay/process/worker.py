@@ -5,15 +5,14 @@ In each round the `Engine`:
 1. claims no more than the circuit, the rate limit and the batch limits allow: the oldest messages or, if those keep
    failing, others;
 2. sends, and asks a fenced sink again if the outcome is unknown;
-3. settles the outcomes. If the database refuses, it retries the settle, never the send, and claims nothing meanwhile;
+3. settles the outcomes, and usually makes the next claim in the same call. If the database refuses, it retries the
+   settle, never the send, and claims nothing meanwhile;
 4. releases a claim that it could not try, without counting an attempt;
 5. releases a claim that the schema does not let it settle, and claims nothing until the schema has changed.
 """
 
 from __future__ import annotations
 
-import random
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -27,31 +26,25 @@ from relay.claims.claim import Claim, LostClaim
 from relay.claims.held_messages import park_ahead
 from relay.claims.outcomes import batch_of, describe_error, error_location, merge_outcomes, not_sent, sanitize
 from relay.claims.pools import Pooling
-from relay.claims.queue import Mismatch, Queue, SharedState
+from relay.claims.queue import Mismatch, NextClaim, Queue, SharedState
 from relay.claims.row_queue import RowQueue
 from relay.claims.searches import Search, Searches, find
 from relay.claims.settlement import Settlement
 from relay.claims.shard_queue import ShardQueue
 from relay.config.settings import SinkSettings
-from relay.database.connection import Database
-from relay.errors import DatabaseUnavailable, RelayError, SchemaMismatch
-from relay.liveness import expect_progress_within
+from relay.database.connection import Database, us_since_1970
+from relay.errors import RelayError, SchemaMismatch
 from relay.process.database_calls import DatabaseCalls
 from relay.process.leases import Lease, Leases
 from relay.process.sender import Sender, SendResult
 from relay.process.shutdown import Shutdown
+from relay.process.sleep import LONGEST_S, Sleep
 from relay.rate_limits.limiter import Limiter
 from relay.telemetry.logs import log_settlement
 from relay.telemetry.metrics import Metrics
 from sinks.base import ClaimRevoked, Defer, Outcome, Retry, Sink, SinkUnavailable
 
 log = structlog.get_logger("relay")
-
-
-SHORTEST_S = 0.001
-LONGEST_S = 1.0
-IDLE_SHARE = 0.25
-"""The pause after an empty claim, as a fraction of the time since the worker last had work."""
 
 
 def new_queue(database: Database, sink: SinkSettings, worker: str, shared: SharedState | None = None) -> Queue:
@@ -66,26 +59,18 @@ class Worker:
     def __init__(self, engine: Engine, shutdown: Shutdown) -> None:
         self.engine = engine
         self._shutdown = shutdown
-        self._wake = threading.Event()
-        self._busy_at = time.monotonic()
+        self.sleep = Sleep()
         self.idle = False
         """True if the last round claimed nothing."""
         self.worked_s = 0.0
         """The seconds of all rounds that had a batch."""
-        self._longest_s = LONGEST_S
-
-    def limit_pause(self, seconds: float) -> None:
-        """Set the longest pause after an empty claim, and end a pause that may be longer."""
-        before, self._longest_s = self._longest_s, seconds
-        if seconds < before:
-            self.wake()
 
     def wake(self) -> None:
         """End the worker's sleep: there may be work."""
-        self._wake.set()
+        self.sleep.wake()
 
     def run(self) -> None:
-        while not self._shutdown.is_set():
+        while not self._shutdown.is_set() or self.engine.queue.is_ahead:
             try:
                 self.round()
             except Exception:
@@ -96,20 +81,20 @@ class Worker:
 
     def round(self) -> None:
         """Run the engine once. If it claimed nothing, sleep until the next try is due or `wake` is called."""
-        self._wake.clear()
         started = time.monotonic()
-        wait = self.engine.run_once()
-        if wait == 0.0:
-            self._busy_at = time.monotonic()
-            self.worked_s += self._busy_at - started
-            self.idle = False
+        wait = self.engine.run_once(claims_ahead=True)
+        self.idle = wait != 0.0
+        if not self.idle:
+            self.worked_s += time.monotonic() - started
+            self.sleep.worked(self.engine.waited_s)
             return
-        self.idle = True
+        woken_at = self.sleep.begin()
+        if self._shutdown.is_set():
+            return
         if wait is None:
-            idle_for = time.monotonic() - self._busy_at
-            wait = min(max(SHORTEST_S, idle_for * IDLE_SHARE), self._longest_s) * random.uniform(0.75, 1.0)
-        expect_progress_within(wait)
-        self._wake.wait(wait)
+            self.sleep.until_work(self.engine.until_recheck(woken_at))
+        elif woken_at < started:
+            self.sleep.wait(wait)
 
 
 class Engine:
@@ -134,7 +119,7 @@ class Engine:
         self._shared = queue.shared
         self._settings = queue.shared.settings
         self.name = self._settings.name
-        self._queue = queue
+        self.queue = queue
         paced = self._settings.rate or self._settings.window
         self._pacer = Limiter(queue.database, self._settings, metrics) if paced else None
         self._sender = Sender(queue.shared, sink, shutdown, renew, self._pacer)
@@ -153,6 +138,9 @@ class Engine:
         self._settled: list[UUID] = []
         """Tokens of settled claims. The next batch passes them on, so that the broker can delete their fence records.
         """
+        self._claims_ahead = False
+        self._next: tuple[NextClaim, float] | None = None
+        """The claim that the last settle asked for, and the `time.monotonic()` before that."""
         self._unconfirmed: UUID | None = None
         """The token of a claim that was requested, and whose response was lost."""
         self._sink_counts = {"clients_replaced": 0, "messages_dropped": 0}
@@ -161,6 +149,10 @@ class Engine:
         """`time.monotonic()` when the last claim was received."""
         self.claimed = 0
         """The number of non-empty claims so far."""
+        self.waited_s = 0.0
+        """The age of the last claim's oldest message at that claim, in seconds."""
+        self.on_backlog: Callable[[], None] = lambda: None
+        """Called when a claim may have left messages for other workers."""
 
     @property
     def database_error(self) -> str | None:
@@ -172,34 +164,54 @@ class Engine:
         """False while the schema is the cause of `database_error`."""
         return self._calls.schema_fits
 
-    def run_once(self) -> float | None:
+    def until_recheck(self, since: float) -> float | None:
+        """After a round without work, return the most seconds until the next; None if it can wait for new messages.
+
+        Args:
+            since: the `time.monotonic()` of the last news of a message.
+        """
+        seconds = self.queue.until_recheck(since)
+        return seconds if self._shared.circuit.reason is None else min(LONGEST_S, seconds or LONGEST_S)
+
+    def run_once(self, *, claims_ahead: bool = False) -> float | None:
         """Claim, send and settle one batch. Return 0 after a batch, and None if nothing was due. If the circuit, a
         rate, a window or a database error prevented the claim, return the seconds to wait.
+
+        Args:
+            claims_ahead: let the settle make the next claim. The caller then calls this again at once after a batch.
         """
-        self._search = search = self._searches.take()
-        self._is_probe = self._shared.circuit.reason is not None
-        limit = min(self._timer.limit, self._sender.allowance(continues_probe=search is not None and search.is_probe))
-        if limit == 0:
-            return self._shared.circuit.wait()
-        asked_at = time.monotonic()
+        self._claims_ahead, search = claims_ahead, None
+        if self._next is not None and self.queue.is_ahead:
+            (limit, token), asked_at = self._next
+            self._search, self._is_probe = None, False
+        else:
+            self._search = search = self._searches.take()
+            self._is_probe = self._shared.circuit.reason is not None
+            continues_probe = search is not None and search.is_probe
+            if not (limit := min(self._timer.limit, self._sender.allowance(continues_probe=continues_probe))):
+                return self._shared.circuit.wait()
+            token, asked_at = None, time.monotonic()
         try:
-            if self._shared.mismatch is not None:
-                self._calls.call(self._queue.refuse_mismatch, "claim")
+            if self._shared.mismatch is not None and token is None:
+                self._calls.call(self.queue.refuse_mismatch, "claim")
             if self._pacer is not None:
                 allowance = self._calls.call(partial(self._pacer.allowance, limit), "pace")
                 if not (limit := allowance.messages):
                     return self._sender.paced(allowance)
-            claim = self._calls.call(lambda: self._claim(limit), "claim")
+            claim = self._calls.call(lambda: self._claim(limit, token), "claim")
         except RelayError:
             return self._calls.wait()
         if claim is None and search is not None:
             self._searches.after_search(search, 0)
-            return self.run_once()
+            return self.run_once(claims_ahead=claims_ahead)
         if claim is None:
             self._sender.nothing_to_send()
             return None
         self.claimed += 1
         self._claimed_at = time.monotonic()
+        self.waited_s = (claim.claimed_us - us_since_1970(claim.rows[0].created_at)) / 1e6 if claim.rows else 0.0
+        if self.queue.has_backlog:
+            self.on_backlog()
         with self._leases.holding(claim, self._settings.lease, asked_at) as lease, self._traces.batch(claim, asked_at):
             self._metrics.took("claim", self.name, asked_at)
             try:
@@ -218,30 +230,43 @@ class Engine:
 
     def close(self) -> None:
         self._sender.close()
-        self._queue.close()
+        self.queue.close()
 
-    def _claim(self, limit: int) -> Claim | None:
-        if self._unconfirmed is not None:
-            # The claim may exist although its response was lost. None of its messages was sent.
-            self._queue.abandon(self._unconfirmed)
-            self._unconfirmed = None
-        token = self._sender.sink.new_token()
-        try:
-            claim = self._queue.claim(limit, token) if self._search is None else self._find(self._search, limit, token)
-        except DatabaseUnavailable:
-            self._unconfirmed = token
-            raise
+    def _claim(self, limit: int, token: UUID | None) -> Claim | None:
+        """Make a claim or, with `token`, take the one that the last settle made."""
+        if token is None:
+            if self._unconfirmed is not None:
+                # The claim may exist although its response was lost. None of its messages was sent.
+                self.queue.abandon(self._unconfirmed)
+            token = self._sender.sink.new_token()
+        self._unconfirmed = token  # If a step fails, the next round gives the claim back.
+        claim = self.queue.claim(limit, token) if self._search is None else self._find(self._search, limit, token)
         if claim is not None:
-            self._unconfirmed = token  # If the next step fails, the next round gives the claim back.
-            self._queue.ask_for_receipts(claim)
-            self._unconfirmed = None
+            self.queue.ask_for_receipts(claim)
+        self._unconfirmed = None
         return claim
+
+    def _next_claim(self) -> NextClaim | None:
+        """Return the claim that the coming settle may make in the same call; None unless it would be a usual one."""
+        is_troubled = self._shared.unavailable or self._searches.is_planned or self._unconfirmed is not None
+        if (
+            is_troubled
+            or self._pacer
+            or self._shutdown.is_set()
+            or not (self._claims_ahead and self.queue.can_claim_ahead)
+        ):
+            return None
+        if not (limit := min(self._timer.limit, self._sender.usual_allowance())):
+            return None
+        self._next = NextClaim(limit, self._sender.sink.new_token()), time.monotonic()
+        self._unconfirmed = self._next[0].token
+        return self._next[0]
 
     def _find(self, search: Search, limit: int, token: UUID) -> Claim | None:
         started = time.monotonic()
         try:
-            found = find(self._queue.database, self.name, search, limit)
-            return self._queue.claim_found(found, token) if found else None
+            found = find(self.queue.database, self.name, search, limit)
+            return self.queue.claim_found(found, token) if found else None
         finally:
             self._searches.claimed(time.monotonic() - started)
 
@@ -275,7 +300,7 @@ class Engine:
             self._lost(claim, "the lease ran out during the send")
             return
         if not batch.messages:
-            self._settle(claim, self._queue.decide(claim, merge_outcomes(claim, (), decided)))
+            self._settle(claim, self.queue.decide(claim, merge_outcomes(claim, (), decided)))
             return
         self._settled.clear()
         outcomes = self._timer.end(answer.outcomes)
@@ -286,15 +311,15 @@ class Engine:
             self._sender.answered(outcomes)
             self._searches.after_batch(self._search, outcomes)
         # Where an answer was unknown, a copy of the request may still be under way: its fence record must stay.
-        if self._settle(claim, settlement) and answer.certain:
+        if self._settle(claim, settlement) and answer.certain and not claim.is_inferred:
             self._settled.append(claim.token)
 
     def _decide(self, claim: Claim, outcomes: Sequence[Outcome]) -> Settlement:
         if self._shutdown.is_set():  # The sink may have deferred messages only because of that.
-            return self._queue.decide(claim, outcomes)
+            return self.queue.decide(claim, outcomes)
         pooling = Pooling(self._shared.destinations, claim, outcomes)
         pooling.note_evidence(claimed_at=self._claimed_at, probe=self._is_probe, search=self._search is not None)
-        return self._queue.decide(claim, pooling.pooled())
+        return self.queue.decide(claim, pooling.pooled())
 
     def _unavailable(self, claim: Claim, decided: Mapping[int, Outcome], error: SinkUnavailable) -> None:
         """End a claim whose whole batch failed. Usually that is an outage. If refusals are known to depend on the
@@ -335,11 +360,11 @@ class Engine:
     def _read(self, claim: Claim) -> bool:
         """Fetch the data of a message that was claimed without it. Return False if that failed and ended the claim."""
         largest = min(self._settings.message_bytes, self._sender.sink.largest or self._settings.message_bytes)
-        failed = self._calls.read(claim.messages[0].id, lambda: self._queue.read(claim, largest))
+        failed = self._calls.read(claim.messages[0].id, lambda: self.queue.read(claim, largest))
         if failed is None:
             return True
         if failed.is_message_error and claim.messages[0].kind:
-            self._settle(claim, self._queue.decide(claim, [Retry(sanitize(failed.reason))]))
+            self._settle(claim, self.queue.decide(claim, [Retry(sanitize(failed.reason))]))
         else:
             self._release(claim, unknown=False, reason=failed.reason)
         self._shutdown.wait(failed.wait)
@@ -348,7 +373,8 @@ class Engine:
     def _settle(self, claim: Claim, settlement: Settlement) -> bool:
         """Write a settlement, and count and log it. Return False if the claim was lost."""
         answered_at = time.monotonic()
-        if not self._write(lambda: self._queue.settle(claim, settlement)):
+        then = self._next_claim() if self.queue.is_one_call(claim, settlement) else None
+        if not self._write(lambda: self.queue.settle(claim, settlement, then)):
             self._lost(claim, "it was gone at the settle")
             return False
         self._metrics.took("settle", self.name, answered_at)
@@ -356,11 +382,11 @@ class Engine:
         log_settlement(self.name, settlement, self._shared.destinations)
         if settlement.on_hold and self._pacer is not None:
             with suppress(RelayError):  # Later claims park them too.
-                park_ahead(self._queue.database, self._settings, claim.rows[0].id)
+                park_ahead(self.queue.database, self._settings, claim.rows[0].id)
         return True
 
     def _release(self, claim: Claim, *, unknown: bool, reason: str) -> None:
-        if not self._write(lambda: self._queue.release(claim, unknown=unknown, reason=sanitize(reason))):
+        if not self._write(lambda: self.queue.release(claim, unknown=unknown, reason=sanitize(reason))):
             self._lost(claim, "it was gone at the release")
 
     def _crashed(self, claim: Claim, error: BaseException) -> None:
@@ -378,11 +404,11 @@ class Engine:
             where=place,
         )
         if len(claim.messages) == 1:
-            settlement = self._queue.decide(claim, [Retry(reason)])
+            settlement = self.queue.decide(claim, [Retry(reason)])
             settlement.unknown = claim.token
-            self._write(lambda: self._queue.settle(claim, settlement))
+            self._write(lambda: self.queue.settle(claim, settlement))
         else:
-            self._write(lambda: self._queue.release(claim, unknown=True, reason=reason, died=True))
+            self._write(lambda: self.queue.release(claim, unknown=True, reason=reason, died=True))
 
     def _give_back(self, claim: Claim, reason: str) -> None:
         """Release a claim that the schema does not let this relay settle, and stop the sink's claims in this process
@@ -390,7 +416,7 @@ class Engine:
         """
         self._shared.mismatch = Mismatch(reason, None)
         with suppress(RelayError, LostClaim):
-            self._queue.release(claim, unknown=True, reason="its relay could not settle it: the schema does not fit")
+            self.queue.release(claim, unknown=True, reason="its relay could not settle it: the schema does not fit")
         log.warning("claim given back", code="claim_given_back", sink=self.name, count=len(claim.messages))
 
     def _write(self, write: Callable[[], None]) -> bool:

@@ -29,6 +29,8 @@ class WorkerGroup:
         self.destination = destination
         self.lease = lease
         self.workers = workers
+        for worker in workers:
+            worker.engine.on_backlog = self._wake_sleepers
         self._shutdown = shutdown
         # Any of them may call the broker, twice within a lease.
         self._threads = [shutdown.thread(f"sink {worker.engine.name}", worker.run, slack=lease) for worker in workers]
@@ -36,6 +38,11 @@ class WorkerGroup:
     def add(self, name: str, run: Callable[[], None]) -> None:
         """Add a thread that calls `run`, to be started by `start`. `run` must return at the group's shutdown signal."""
         self._threads.append(self._shutdown.thread(name, run, slack=self.lease))
+
+    def _wake_sleepers(self) -> None:
+        for worker in self.workers:
+            if worker.sleep.is_asleep:
+                worker.wake()
 
     def start(self) -> None:
         for thread in self._threads:

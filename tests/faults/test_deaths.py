@@ -170,7 +170,7 @@ def test_a_message_that_always_takes_too_long_to_read_runs_out_of_attempts(
     relay_database_url: str, order: str, error: type[Exception]
 ) -> None:
     with served(relay_database_url, order) as here:
-        database = here.engines[0]._queue.database
+        database = here.engines[0].queue.database
         database.__class__ = Troubled
         database.error = lambda: error("no answer")
         (slow,) = write(here, 1, "to_json(repeat(md5('x'), 200000))", key="'a'")
@@ -228,7 +228,7 @@ def test_a_settle_whose_answer_was_lost_counts_once_and_as_no_lost_claim(
 
     sent: list[int] = []
     with served(relay_database_url, order) as here:
-        database = here.engines[0]._queue.database
+        database = here.engines[0].queue.database
         database.__class__ = Forgetful
         memory.intercept("main", decide)
         ids = write(here, 2)

@@ -101,13 +101,13 @@ class Woken:
         self.stopping = Waits()
         self.wake_ups = WakeUps(self.wake, lambda: self.claims, self.stopping)
 
-    def wake(self) -> None:
+    def wake(self, sinks) -> None:
         self.woken += 1
         self.claims += self.fruitful
 
     def hear(self) -> None:
         self.wake_ups.wait()
-        self.wake_ups.now()
+        self.wake_ups.now({"main"})
 
 
 def test_wake_ups_get_rarer_while_nothing_comes_of_them() -> None:

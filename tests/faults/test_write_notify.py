@@ -8,8 +8,10 @@ from contextlib import suppress
 import psycopg
 import pytest
 from psycopg import Connection
+from psycopg.types.json import Jsonb
 
 from relay import Event, enqueue, publish, publish_many
+from tests.servers.base import wait_until
 from tests.servers.postgres import every_postgres, migrate, new_cluster, new_database
 
 IDLE = "insert into relay.relays (worker, idle_until) values ('idle', now() + interval '1 hour')"
@@ -52,7 +54,7 @@ def test_only_a_relay_that_waits_is_woken(conn: Connection, listener: Connection
     publish(conn, "one", 1)
     enqueue(conn, "two", 1, dedupe_key="d")
     conn.commit()
-    assert heard(listener) == [""]
+    assert heard(listener) == ["unrouted"]
     listener.execute(BUSY)
     publish(conn, "it polls", 1)
     conn.commit()
@@ -69,7 +71,7 @@ def test_a_setting_switches_it_off(conn: Connection, listener: Connection) -> No
     conn.execute("reset relay.notify")
     publish(conn, "k", 1)
     conn.commit()
-    assert heard(listener) == [""]
+    assert heard(listener) == ["unrouted"]
 
 
 @every_postgres
@@ -83,7 +85,7 @@ def test_a_notification_holds_nothing_that_grows_with_the_data(conn: Connection,
     statement = "insert into relay.outbox (kind, payload) select 'plain', '1' from generate_series(1, 2000)"
     conn.execute(statement)
     conn.commit()
-    assert heard(listener) == [""]
+    assert heard(listener) == ["a,b", "b"]
     assert conn.execute("select count(*) from relay.outbox").fetchone() == (2 * 4002,)
 
 
@@ -120,3 +122,35 @@ def test_a_full_queue_of_notifications(small_queue: str) -> None:
             with psycopg.connect(url) as fresh:
                 publish(fresh, "switched off", 1)
             assert conn.execute("select count(*) from relay.outbox").fetchone() == (201,)
+
+
+def test_a_notification_names_the_sinks_and_is_sent_only_for_those_that_a_relay_listens_for(conn, listener) -> None:
+    watches = {"quiet": {"watch": "listens"}, "busy": {"watch": "busy"}, "older": {}, "others": {"watch": "stands_by"}}
+    listener.execute(IDLE)
+    listener.execute("update relay.relays set sinks = %s", [Jsonb(watches)])
+    for sink in ("quiet", "busy", "quiet", "older", "others"):
+        publish(conn, "k", 1, sink=sink)
+    conn.commit()
+    assert heard(listener) == ["quiet", "older"]
+    publish(conn, "k", 1, sink="busy,quiet")
+    conn.commit()
+    assert "busy,quiet" in heard(listener)
+
+
+def test_notifications_end_when_the_registration_of_a_dead_relay_has_run_out(conn, listener) -> None:
+    listener.execute("insert into relay.relays (worker, idle_until) values ('dead', now() + interval '0.1 s')")
+
+    def is_silent():
+        publish(conn, "k", 1)
+        conn.commit()
+        return heard(listener) == []
+
+    wait_until(is_silent)
+
+
+def test_a_writer_that_may_not_read_the_summary_of_listeners_notifies_always(conn, listener) -> None:
+    listener.execute("revoke all on sequence relay.listeners from public")
+    conn.execute("set role relay_writer")
+    publish(conn, "k", 1)
+    conn.commit()
+    assert heard(listener) == ["unrouted"]

@@ -23,9 +23,9 @@ from tests.servers import forked
 from tests.servers.base import LOCALHOST, Server, autocommit, free_port, run_server, wait_until
 
 NO_POLLING = """
-from relay.process import worker
-worker.SHORTEST_S = worker.LONGEST_S = 3600.0
-from relay.process import listener, registration
+from relay.process import listener, registration, sleep, watches
+sleep.SHORTEST_S = sleep.LONGEST_S = 3600.0
+watches.Watches.waits = lambda _: {}
 listener.PROBE_INTERVAL_S = registration.RENEW_INTERVAL_S = registration.NOTIFY_FOR_S = 3600.0
 """
 QUICK: Mapping[str, Any] = {

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -11,9 +12,16 @@ from psycopg.sql import Literal
 
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
-from relay.statements import folder, read_statements
+from relay.statements import folder, read_statements, statement
 
 PARAMETER = re.compile(r"%\((\w+)\)s")
+AUTO_EXPLAIN = """
+load 'auto_explain';
+set local auto_explain.log_min_duration = 0; set local auto_explain.log_nested_statements = on;
+set local auto_explain.log_analyze = on; set local auto_explain.log_buffers = on;
+set local auto_explain.log_timing = off; set local auto_explain.log_format = json;
+set local auto_explain.log_level = notice
+"""
 QUICK_NODES = ("Index Scan", "Index Only Scan", "Tid Scan", "ModifyTable")
 
 
@@ -49,6 +57,9 @@ class ExplainedDatabase(Database):
     generic: bool = False
     """Explain the plan that is made for any parameters, not that for the ones at hand."""
 
+    nested: bool = False
+    """Also explain the statements inside functions, under the name of the call. The server needs `auto_explain`."""
+
     def __init__(self, url: str, *, pooled: bool = False) -> None:
         super().__init__(url, pooled=pooled)
         self.plans: list[Plan] = []
@@ -58,20 +69,32 @@ class ExplainedDatabase(Database):
         conn = super().connection()
         if new:
             database = self
-            files = {text: name for path in folder().rglob("*.sql") for name, text in read_statements(path).items()}
+            files = {
+                statement(f"{path.relative_to(folder()).with_suffix('')}/{name}"): name
+                for path in folder().rglob("*.sql")
+                for name in read_statements(path)
+            }
 
             class Explaining(psycopg.Cursor[Any]):
                 def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
                     if query in files:
-                        database.plans.append(database._explain(conn, files[query], query, params))
+                        database.plans += database._explain(conn, files[query], query, params)
                     return super().execute(query, params, **options)
 
             conn.cursor_factory = Explaining
         return conn
 
-    def _explain(self, conn: psycopg.Connection[Any], name: str, query: str, params: Any) -> Plan:
+    def _explain(self, conn: psycopg.Connection[Any], name: str, query: str, params: Any) -> list[Plan]:
+        notices: list[str] = []
+
+        def note(notice: psycopg.errors.Diagnostic) -> None:
+            notices.append(notice.message_primary or "")
+
+        conn.add_notice_handler(note)
         with conn.transaction(force_rollback=True):
             cursor = psycopg.Cursor(conn)
+            if self.nested:
+                cursor.execute(AUTO_EXPLAIN, prepare=False)
             explain = "explain (analyze, buffers, timing off, format json) "
             if self.generic and params:
                 cursor.execute("set local plan_cache_mode = force_generic_plan")
@@ -84,8 +107,10 @@ class ExplainedDatabase(Database):
                 cursor.execute("deallocate explained")
             else:
                 row = cursor.execute((explain + query).encode(), params, prepare=False).fetchone()
+        conn.remove_notice_handler(note)
         assert row
-        return Plan(name, row[0][0]["Plan"])
+        inner = [json.loads(text.partition("plan:")[2]) for text in notices if text.startswith("duration:")]
+        return [Plan(name, plan["Plan"]) for plan in (row[0][0], *inner)]
 
 
 def _literal(value: Any, conn: psycopg.Connection[Any]) -> str:

@@ -14,6 +14,7 @@ from relay.admin.apply import apply
 from relay.admin.status import read_status
 from relay.claims import held_messages, parking, searches
 from relay.claims.claim import Claim
+from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import ON_HOLD
 from relay.claims.parking import count_waiting, unpark_due_destinations
 from relay.claims.priority import ordinary_rows
@@ -34,7 +35,7 @@ from relay.statements import statement
 from sinks.base import ARRIVED, DELIVERED, Defer, Outcome, Reject, Retry
 from tests.harness.maintenance import tidy
 from tests.harness.plans import ExplainedDatabase, Plan
-from tests.servers.postgres import every_postgres
+from tests.servers.postgres import OLDEST_VERSION, every_postgres
 
 BATCH = 50
 STATISTICS = [
@@ -98,9 +99,9 @@ update relay.outbox set expires_at = case when id % 1000 = 0 then now() else now
 """
 
 HOT = {
-    *("claim_rows", "find_shards", "lock_shards", "claim_shards", "read_shards", "read_small_shards", "watermarks"),
+    *("claim_rows", "lock_shards", "claim_shards", "watermarks", "poll"),
     *("writers", "read_head", "read_size", "read_message", "extend_claims"),
-    *("end_claim", "write_history", "delete_delivered", "lock_rows", "retry", "release", "dead", "note_arrived"),
+    *("end_claim", "settle_delivered", "lock_rows", "retry", "release", "dead", "note_arrived"),
     *("stick_keys", "wait_messages", "lock_stuck_keys", "lock_due_keys", "lock_waiting", "unpark_waiting"),
     *("park", "mark_unavailable", "lock_due", "lock_parked", "unpark", "lock_keys", "reschedule", "lock"),
     *("register_orphans", "lock_expired_claim", "reap_rows", "promote", "next_due", "unrouted_part"),
@@ -169,6 +170,19 @@ def test_nor_through_a_pooler_where_nothing_can_be_set(
     check_amounts(database.plans)
 
 
+@pytest.mark.parametrize("postgres", [OLDEST_VERSION, pytest.param(15, marks=pytest.mark.long)], indirect=True)
+@pytest.mark.parametrize("statistics", STATISTICS)
+def test_nor_does_a_statement_inside_a_function(relay_database_url: str, settings: Settings, statistics: str) -> None:
+    fill(relay_database_url, statistics)
+    with closing(ExplainedDatabase(relay_database_url)) as database:
+        database.nested = True
+        walk(database, settings)
+    names = [plan.name for plan in database.plans]
+    assert names.count("claim_shards") > 3 * names.count("lock_shards") > 0
+    check_ways(database.plans)
+    check_amounts(database.plans)
+
+
 def check_ways(plans: list[Plan]) -> None:
     assert {(plan.name, *plan.slow_nodes("outbox")) for plan in plans if plan.slow_nodes("outbox")} == set()
 
@@ -177,8 +191,13 @@ def check_amounts(plans: list[Plan]) -> None:
     assert {plan.name for plan in plans} >= HOT
     bounded = [plan for plan in plans if plan.name not in COUNTS_ALL]
     assert {(plan.name, plan.most_rows) for plan in bounded if plan.most_rows > MOST_ROWS} == set()
-    costly = [plan for plan in bounded if plan.most_pages > PAGES + PAGES_A_ROW * plan.most_rows]
+    costly = [plan for plan in bounded if plan.most_pages > PAGES + PAGES_A_ROW * rows_of(plan)]
     assert {(plan.name, plan.most_pages, plan.most_rows) for plan in costly} == set()
+
+
+def rows_of(plan: Plan) -> float:
+    """A settle returns one row, but copies a batch to the history and deletes it."""
+    return max(plan.most_rows, 2 * BATCH if plan.name == "settle_delivered" else 0)
 
 
 def walk(database: Database, settings: Settings) -> None:
@@ -211,6 +230,8 @@ def walk(database: Database, settings: Settings) -> None:
     note_turns(database, settings)
     assert promote(database, 10 * BATCH) == 10 * BATCH
     database.query(statement("maintenance/next_due"))
+    asked = {"worker": "a worker", "sinks": ["rows", "keys"], "waits": [0.0, 0.05], "back": False}
+    database.query(statement("process/poll"), asked | OpenClaims(database).params())
     is_drained(database, ["rows", "keys"])
     known_sinks(database)
     register(database, Registration("a worker", "host", "1", 30.0, {}, {"rows": SinkRegistration("there", None)}))

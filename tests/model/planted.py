@@ -33,29 +33,29 @@ class Plant:
 
 
 # A settle ends its claim, or, in the copy, whichever claim has its messages by now.
-END = "            self._end(conn, claim.token)\n"
-END_ANY = """\
-            anybody = "delete from relay.claims where sink = %s and ids && %s::bigint[]"
-            conn.execute(anybody, [claim.sink, claim.ids])
+END = "delete from relay.claims c where c.token = token\n"
+END_ANY = """delete from relay.claims c where c.token = (
+  select a.token from relay.claims a
+   where a.token = token or (lowest = any(a.ids) and a.sink = (select o.sink from relay.outbox o where o.id = lowest))
+   order by a.token = token desc limit 1)
 """
 
+INSERTS = "sql/migrations/0032_inserts.sql"
+CLAIMS = "sql/migrations/0033_claims.sql"
 WAITING = "sql/migrations/0016_waiting.sql"
 CONSUMERS = "sql/migrations/0022_consumers.sql"
 TURNS = "sql/migrations/0024_turns.sql"
 
 PLANTS: Mapping[str, Plant] = {
     "settle without token": Plant(
-        [
-            ("relay/claims/queue.py", f"{END}            if claim", f"{END_ANY}            if claim"),
-            ("relay/claims/queue.py", f"{END}            if unknown", f"{END_ANY}            if unknown"),
-        ],
+        [(CLAIMS, END, END_ANY)],
         frozenset({"lost", "second copies"}),
         ("stream", "jobs"),
         ("freeze", "freeze", "freeze redis"),
         {"lease": "2s", "send_timeout": "1s"},
     ),
     "no second look": Plant(
-        [("sql/claims.sql", " and o.id not in (select unnest(since.ids) from since)", "")],
+        [(CLAIMS, "if v_taken <> '{}' then", "if false then")],
         frozenset({"second copies"}),
         ("stream", "jobs"),
         ("look",),
@@ -92,7 +92,7 @@ PLANTS: Mapping[str, Plant] = {
         ("kill", "freeze", "disturb redis"),
     ),
     "strict without a lock": Plant(
-        [(TURNS, "perform pg_catalog.pg_advisory_xact_lock(v_hash);", "")],
+        [(INSERTS, "perform pg_catalog.pg_advisory_xact_lock(relay.hash_of(new.key, null));", "")],
         frozenset({"out of order"}),
         ("stream_strict",),
         ("look",),
@@ -133,14 +133,14 @@ PLANTS: Mapping[str, Plant] = {
         parts=("waiting",),
     ),
     "hold only at the command": Plant(
-        [("sql/claims.sql", "when not exists (table holds)", "when true", 3)],
+        [(CLAIMS, "when not exists (table holds)", "when true")],
         frozenset({"held and sent"}),
         ("stream", "jobs_keys"),
         ("hold",),
         parts=("waiting",),
     ),
     "expiry only by the sweep": Plant(
-        [("sql/claims.sql", "expires_at <= statement_timestamp()", "id < 0", 3)],
+        [(CLAIMS, "expires_at <= statement_timestamp()", "id < 0")],
         frozenset({"expiry"}),
         ("stream", "jobs_keys"),
         ("look",),

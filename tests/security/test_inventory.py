@@ -29,6 +29,8 @@ PUBLIC_MAY_CALL = {
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"
     "timestamp with time zone,text,interval)",
 }
+PUBLIC_MAY_READ = ("listeners",)
+"""Every insert reads it. It tells whether relays listen, which any role can see by listening too."""
 WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",
@@ -109,7 +111,9 @@ def test_who_may_do_what_to_tables(world: World) -> None:
          where c.relnamespace = 'relay'::regnamespace and g.grantee <> c.relowner
     """
     rows = world.rows(granted)
-    assert {row for row in rows if row[1] in ("public", "relay_consumer") or row[3]} == set()
+    assert {row for row in rows if row[1] in ("public", "relay_consumer") or row[3]} == {
+        (*PUBLIC_MAY_READ, "public", "SELECT", False)
+    }
     assert {row[:3] for row in rows if row[1] == "relay_writer"} == {
         ("debezium_outbox", "relay_writer", "INSERT"),
         ("head_starts", "relay_writer", "SELECT"),
@@ -202,5 +206,5 @@ def test_a_role_without_rights_reaches_nothing(world: World, role: str) -> None:
            and case when c.relkind = 'S' then has_sequence_privilege(%s, c.oid, 'usage, select, update') end
     """
     name = world.names[role]
-    assert world.rows(query, name, name, name) == []
+    assert world.rows(query, name, name, name) == [PUBLIC_MAY_READ]
     assert world.rows("select has_schema_privilege(%s, 'relay', 'usage, create')", name) == [(False,)]

@@ -12,17 +12,17 @@ from __future__ import annotations
 
 import json
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import islice, takewhile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 import psycopg
 
+from relay.claims.claim import Answer
 from relay.claims.ctid import Ids
 from relay.claims.priority.choice import Choice
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
 from relay.claims.priority.turns import Turns
-from relay.claims.shard_reader import ShardRead, ShardReader
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.statements import statement
@@ -41,20 +41,27 @@ Chains = Mapping[int, deque[int]]
 class Overtaking:
     """The claims of one worker of an ordered sink that follow the choice of `Turns`."""
 
-    def __init__(self, settings: SinkSettings, turns: Turns, reader: ShardReader, watermarks: Watermarks) -> None:
+    def __init__(self, settings: SinkSettings, turns: Turns, watermarks: Watermarks) -> None:
         self._settings = settings
         self._turns = turns
-        self._reader = reader
         self._watermarks = watermarks
 
-    def read(self, conn: psycopg.Connection[Any], choice: Choice) -> ShardRead | None:
-        """Lock the free shards of the chosen messages, and read the first messages of their keys. Return None if there
+    def claim(
+        self, conn: psycopg.Connection[Any], choice: Choice, claim_ids: Callable[[Sequence[Candidate]], Answer]
+    ) -> Answer | None:
+        """Lock the free shards of the chosen messages, and claim the first messages of their keys. Return None if there
         are none. Shards that another worker has locked are added to `choice.view.held`.
+
+        Args:
+            claim_ids: claims these messages in the transaction of `conn`, up to the first that has changed or does
+                not fit.
         """
         chosen = choice.messages if self._turns.is_exact(choice) else list(self._affordable(choice))
         shards = list(dict.fromkeys([one.shard for one in chosen]))
-        locked, locked_us = self._reader.lock(conn, shards)
-        choice.view.held.update(set(shards).difference(locked))
+        locks = {"sink": self._settings.name, "shards": shards}
+        for shard, is_locked, server in conn.execute(statement("claims/lock_shards"), locks, binary=True):
+            self._watermarks.met(server)
+            choice.view.held.update(() if is_locked else [shard])
         chosen = [one for one in chosen if one.shard not in choice.view.held]
         # The lock has shown whether this is still the server whose ids the cursors know.
         if not chosen or self._watermarks.snapshot.generation != choice.view.watermarks.generation:
@@ -67,18 +74,16 @@ class Overtaking:
             _note_behind(choice.memory.behind[level], of_level, chains)
         places = {level: _places(of_level, chains) for level, of_level in levels.items()}
         wanted = list(islice(choice.shares.merge(places), choice.limit))
-        found = {row.id: row for row in self._reader.read_ids(conn, [one[1:3] for one in wanted])} if wanted else {}
-        # Nothing may pass a message that has changed since `read_keys`, or that did not fit.
-        sent = list(takewhile(lambda one: one.id in found, wanted))
-        if not sent:
+        if not wanted or not (answer := claim_ids(wanted)).rows:
             return None
-        rows = [found[message_id] for message_id in sorted([one.id for one in sent])]
-        # Whether a key is stuck must be judged by the snapshot that showed which of its messages are ready.
+        # Whether a key is stuck must also be judged by the snapshot that showed which of its messages are ready.
         rows = [
-            row if row.send_limit == (upto := send_limits.get(row.id)) else row._replace(send_limit=upto)
-            for row in rows
+            row
+            if row.must_wait or row.send_limit == (upto := send_limits.get(row.id))
+            else row._replace(send_limit=upto)
+            for row in answer.rows
         ]
-        return ShardRead(rows, locked_us, None, {}, self._turns.claimed(choice, sent))
+        return answer._replace(rows=rows, shares=self._turns.claimed(choice, wanted[: len(rows)]))
 
     def _affordable(self, choice: Choice) -> Iterator[Candidate]:
         """Yield those of the chosen messages that leave shards for the other workers, and that `MOST_ROWS` allows."""

@@ -38,16 +38,21 @@ class Turns:
         self._is_paced = bool(settings.rate or settings.window)
         self.is_used = settings.fair_by is not None
         """True once the sink is known to have priorities or groups. Until then, `choose` runs no statement."""
-        self._has_backlog = True
+        self.has_backlog = True
+        """True if the last claim may have left messages behind."""
         self._is_contested = False
         self._shares = Shares().dumps()
         self._memory = Memory(0, generation=-1)
-        self._connections = 0
 
     @property
     def is_watching(self) -> bool:
         """True if a claim of the oldest must take nothing when it sees a priority or a group, and call `use`."""
-        return not self.is_used and (self._is_paced or self._has_backlog)
+        return not self.is_used and (self._is_paced or self.has_backlog)
+
+    @property
+    def is_choosing(self) -> bool:
+        """True if `choose` may return a choice."""
+        return self.is_used and (self._is_paced or self.has_backlog)
 
     def is_exact(self, choice: Choice) -> bool:
         """Return whether a rate or a window keeps the claim small, so that exact shares matter more than speed."""
@@ -55,7 +60,7 @@ class Turns:
 
     def use(self) -> None:
         """Note that the sink has a message with a priority or a group."""
-        self.is_used = self._has_backlog = True
+        self.is_used = self.has_backlog = True
 
     def choose(self, limit: int, skip: Collection[int] = (), held: Collection[int] = ()) -> Choice | None:
         """Return the choice of up to `limit` messages for the next claim, or None if it should take the oldest.
@@ -64,13 +69,10 @@ class Turns:
             skip, held: ids and shards to leave out, because an earlier try could not claim them.
         """
         self._is_contested = False
-        if not (self.is_used and (self._is_paced or self._has_backlog) and (state := self._query("state", {}))):
+        if not (self.is_choosing and (state := self._query("state", {}))):
             return None
         ((stored, returned, claimed),) = state
-        if self._connections != self._database.connections:
-            # A new connection may lead to a server that has drawn fewer ids.
-            self._connections = self._database.connections
-            self._watermarks.forget()
+        self._watermarks.follow(self._database)
         self._watermarks.advance(self._database)
         view = View(self._query, self._watermarks.snapshot, returned, {*claimed, *held}, set(skip))
         if self._memory.generation != view.watermarks.generation or self._memory.choices >= FORGET_EVERY:
@@ -95,7 +97,7 @@ class Turns:
             more: it is known to have left messages behind.
         """
         is_full = bool(rows) and (2 * len(rows) > limit or rows[0].unread is not None)
-        self._has_backlog = self._is_contested or more or is_full or 2 * size_of(rows) > self._settings.batch_bytes
+        self.has_backlog = self._is_contested or more or is_full or 2 * size_of(rows) > self._settings.batch_bytes
 
     def _query(self, name: str, params: dict[str, Any]) -> list[tuple[Any, ...]]:
         sink = {"sink": self._settings.name, "ordered": self._settings.ordered, "priorities": list(PRIORITIES)}

@@ -19,14 +19,13 @@ import psycopg
 import pytest
 
 from relay.admin.apply import apply
-from relay.claims import row_queue
 from relay.claims.claim import Claim
 from relay.claims.row_queue import RowQueue
 from relay.config.load import load
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
 from sinks.base import DELIVERED
+from tests.harness.functions import rewrite
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 
@@ -50,7 +49,7 @@ begin
 end
 $$
 """
-NO_SECOND_LOOK = (" and o.id not in (select unnest(since.ids) from since)", "")
+NO_SECOND_LOOK = ("if v_taken <> '{}' then", "if false then")
 
 TWICE = "select id from (select unnest(ids) as id from relay.claims) claimed group by id having count(*) > 1"
 
@@ -93,8 +92,12 @@ class Race:
 
 
 @pytest.fixture
-def race(relay_database_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Race]:
-    patch(monkeypatch, ("(select s.paused_at", "(select public.wait_after_the_snapshot() and s.paused_at"))
+def race(relay_database_url: str, tmp_path: Path) -> Iterator[Race]:
+    rewrite(
+        relay_database_url,
+        "claim_rows",
+        ("(select s.paused_at", "(select public.wait_after_the_snapshot() and s.paused_at"),
+    )
     with psycopg.connect(relay_database_url, autocommit=True) as holder:
         holder.execute(WAIT.encode())
         yield Race(relay_database_url, configured(relay_database_url, tmp_path), holder)
@@ -106,16 +109,6 @@ def configured(url: str, folder: Path) -> SinkSettings:
     with closing(Database(url)) as database:
         apply(database, settings)
     return settings.sinks["main"]
-
-
-def patch(monkeypatch: pytest.MonkeyPatch, *changes: tuple[str, str]) -> None:
-    """Run the claim's statement with some of its text changed."""
-    before: Callable[[str], str] = vars(row_queue)["statement"]
-    text = before("claims/claim_rows")
-    for old, new in changes:
-        assert text.count(old) == 1
-        text = text.replace(old, new)
-    monkeypatch.setattr(row_queue, "statement", lambda name: text if name == "claims/claim_rows" else statement(name))
 
 
 def ids_of(claim: Claim | None) -> list[int]:
@@ -131,9 +124,9 @@ def test_what_was_claimed_since_the_statement_began_is_left_out(race: Race) -> N
     assert race.claimed() == [1, 2, 3, 4, 5]
 
 
-def test_without_the_second_look_both_claim_it(race: Race, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_the_second_look_both_claim_it(race: Race) -> None:
     """So the test above does force what it is about."""
-    patch(monkeypatch, NO_SECOND_LOOK)
+    rewrite(race.url, "claim_rows", NO_SECOND_LOOK)
     race.insert(5)
     with closing(race.claims()) as quick:
         with race.held_up() as slow:

@@ -10,7 +10,7 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.claims.open_claims import OpenClaims
-from relay.claims.scan_floor import BUSY_MESSAGES
+from relay.claims.start_hint import BUSY_MESSAGES
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.maintenance.claim_reaper import Reaper
@@ -97,26 +97,29 @@ def test_a_restored_claim_with_a_future_id_hides_no_other(conn, database):
 
 def test_a_busy_sink_finds_a_late_commit_and_a_message_that_came_back(relay_database_url, conn, database, tmp_path):
     queue, kinds = queue_of(relay_database_url, database, tmp_path), set()
-    floor = queue.shared.scan_floor
+
+    def floor():
+        return queue.shared.watermarks.snapshot.after[0]
 
     def keep_busy():
         conn.execute(WRITE, [BUSY_MESSAGES])
         kinds.update(deliver(queue, BUSY_MESSAGES + 1))
 
     conn.execute("insert into relay.outbox (sink, kind, payload, run_at) values ('main', 'back', '1', '2999-01-01')")
-    wait_until(lambda: keep_busy() or floor.after(database) > 1)
+    wait_until(lambda: keep_busy() or floor() > 1)
     with psycopg.connect(relay_database_url) as slow:
         late = slow.execute("insert into relay.outbox (sink, kind, payload) values ('main', 'late', '1') returning id")
         late = late.fetchone()[0]
-        wait_until(lambda: keep_busy() or floor.after(database) >= late - 2 * BUSY_MESSAGES)
+        wait_until(lambda: keep_busy() or floor() >= late - 2 * BUSY_MESSAGES)
         for _ in range(5):
             keep_busy()
-            assert floor.after(database) < late
+            assert floor() < late
     conn.execute("update relay.outbox set run_at = null, due_at = now() where kind = 'back'")
     wait_until(lambda: keep_busy() or kinds == {"k", "late", "back"})
-    assert floor.after(database) > 0
+    assert floor() > 0
     database.close()
-    assert floor.after(database) == 0
+    queue.shared.watermarks.follow(database)
+    assert floor() == 0
 
 
 @pytest.mark.one_case

@@ -7,7 +7,7 @@ from statistics import median
 
 import pytest
 
-from relay.claims import scan_floor, start_hint, watermarks
+from relay.claims import queue, start_hint, watermarks
 from relay.claims.priority import groups, ordinary_rows, overtaking, turns
 from relay.database.connection import Database
 from relay.process.worker import new_queue
@@ -372,11 +372,11 @@ def test_a_sink_without_a_backlog_does_not_look_for_priorities(backlog):
 @pytest.mark.parametrize("rounds", [6, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(1200)])])
 def test_buffers_a_delivery_stay_flat_beside_a_held_snapshot(backlog, monkeypatch, order, keys, rounds):
     """Each round delivers 1,000 messages in large claims, and measures claims of one. No timer hides a search."""
-    for module in (watermarks, scan_floor):
-        monkeypatch.setattr(module, "ADVANCE_INTERVAL_S", 0.0)
+    monkeypatch.setattr(queue, "UPKEEP_MESSAGES", 0)
+    monkeypatch.setattr(watermarks, "ADVANCE_INTERVAL_S", 0.0)
     monkeypatch.setattr(watermarks, "SCAN_INTERVAL_S", 0.0)
     monkeypatch.setattr(watermarks, "SHARE", 1e9)
-    monkeypatch.setattr(scan_floor, "PAUSE_S", 1e9)
+    monkeypatch.setattr(start_hint, "BUSY_PAUSE_S", 1e9)
     monkeypatch.setattr(start_hint, "FULL_SCAN_SHARE", 1.0)
     sink, buffers = backlog(order=order, **keys), []
 

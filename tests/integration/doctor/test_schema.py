@@ -31,7 +31,7 @@ def test_code_in_the_place_of_our_tables_is_not_run(system: System) -> None:
 CAUSES = {
     "index_invalid": ["update pg_index set indisvalid = false where indexrelid = 'relay.outbox_ready'::regclass"],
     "trigger_disabled": [
-        "alter table relay.outbox disable trigger wake",
+        "alter table relay.outbox disable trigger check_update",
         "alter table relay.outbox enable replica trigger route_1_match",
     ],
     "row_security": ["alter table relay.dead enable row level security"],

@@ -142,7 +142,7 @@ def test_an_earlier_command_that_named_the_key_is_reported(site):
 def test_a_claimed_message_is_erased_after_its_settle(site):
     site.outbox.insert(key=SECRET)
     with site.engine("old") as engine, closing(Database(site.url)) as database, ThreadPoolExecutor() as pool:
-        queue = engine._queue
+        queue = engine.queue
         claim = queue.claim(10)
         assert "a relay has claimed them" in site.run("erase", "--key", SECRET, "--yes", "--wait", "10ms", code=1)
         batches = []

@@ -129,7 +129,7 @@ def test_a_seeded_sink_gets_history_backlog_and_live_messages_once_and_in_order(
     site.deliver()
     site.write(30)
     with site.engine("old") as engine:
-        assert engine._queue.claim(10) is not None
+        assert engine.queue.claim(10) is not None
     site.outbox.sql("insert into relay.outbox (kind, payload, run_at) values ('later', '[]', now() + interval '1 day')")
     site.outbox.sql("update relay.outbox set run_at = 'infinity' where key = '1' and sink = 'old'")
     assert site.json(*SEED)["routes"] == [{"kind": "*", "sink": "new"}]

@@ -65,7 +65,7 @@ def test_messages_that_failed_wait_or_are_dead(site: Site) -> None:
     site.outbox.insert(key="k", run_at="2999-01-01Z")
     site.outbox.insert(key="k", sink="new")
     with site.engine("new") as engine:
-        engine._queue.claim(1)
+        engine.queue.claim(1)
     sent, dead, waiting, scheduled, claimed = traces = site.json("trace", "--key", "k")["messages"]
     assert [one["state"] for one in traces] == ["delivered", "dead", "waiting", "scheduled", "claimed"]
     assert (sent["failed_attempts"], sent["errors"]) == (2, ["up to attempt 1: refused", "throttled"])

@@ -27,7 +27,9 @@ from relay.process.drain import Drain, is_drained
 from relay.process.registration import Registrar, SinkRegistration, other_relays
 from relay.process.scheduler import Scheduler
 from relay.process.shutdown import Shutdown
+from relay.process.sleep import Watch
 from relay.process.supervisor import Supervisor
+from relay.process.watches import Watches
 from relay.process.worker import new_queue
 
 MEMORY = {"type": "memory"}
@@ -45,7 +47,7 @@ class Looking(Supervisor):
     def registrations(self) -> dict[str, SinkRegistration]:
         return {"main": SinkRegistration("there", self.waits)}
 
-    def reconcile(self, register: Callable[[], Mapping[str, float]]) -> None:
+    def reconcile(self, register: Callable[[], Mapping[str, float]], known=None) -> None:
         self.looks += 1
         assert set(register()) == {"main"}
 
@@ -76,17 +78,19 @@ class Relay:
             self.database,
             adoptions,
             sinks=self.looking.registrations,
-            is_idle=lambda: self.idle,
+            watches=lambda: {"main": Watch.LISTENS if self.idle else Watch.POLLS},
             wake=self._wake,
         )
-        self.scheduler = Scheduler(self.context, self.database, self.looking, self.registrar, self._wake)
+        watches = Watches(dict, self.looking.is_in_database)
+        watches.wake_all = self._wake
+        self.scheduler = Scheduler(self.context, self.database, self.looking, self.registrar, watches)
 
     def _wake(self) -> None:
         self.woken += 1
 
     def tick(self, *due: str) -> float:
         """One round, in which the reaper and these jobs are due, whatever their intervals."""
-        for name in ("reaper", *due):
+        for name in ("poll", "reaper", *due):
             self.scheduler.jobs[name].timer.restart(0)
         return self.scheduler.run_round()
 
@@ -339,7 +343,7 @@ def test_writers_are_told_to_notify_while_it_is_idle(relay: Relay) -> None:
     relay.idle = False
     relay.tick()
     assert relay.seen()[0][1] is None
-    assert relay.woken == 1
+    assert relay.woken == 2, "its workers must poll now"
 
 
 def test_it_says_since_when_a_sink_is_delivered_there(relay: Relay) -> None:

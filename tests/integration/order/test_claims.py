@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-import psycopg
 import pytest
 
 from relay.claims.claim import Claim
 from relay.claims.queue import SharedState
 from relay.claims.shard_queue import ShardQueue
-from relay.claims.shard_reader import SEARCH_EVERY
-from relay.errors import DatabaseUnavailable
 from tests.harness.ordered import OrderedSink
 
 MakeSink = Callable[..., OrderedSink]
@@ -63,20 +60,6 @@ def test_a_shard_that_another_one_found_empty_is_not_hidden(ordered: MakeSink) -
     (new,) = sink.insert(keys[0][1])
     assert sink.round(other) == [new]
     settle(sink, one, claim)
-
-
-def test_a_claim_that_failed_hides_nothing(ordered: MakeSink, monkeypatch: pytest.MonkeyPatch) -> None:
-    sink = ordered(shards=8, workers=2)
-    ids = sink.insert(*[f"key-{number}" for number in range(50)])
-    failing, other = workers_of(sink, 2)
-
-    def fail(*_: object) -> None:
-        raise psycopg.OperationalError("the connection is lost")
-
-    monkeypatch.setattr(failing, "_insert_claim", fail)
-    with pytest.raises(DatabaseUnavailable):
-        failing.claim(100)
-    assert sink.round(other) == ids
 
 
 def test_a_worker_that_never_comes_back_leaves_its_shards_to_others(ordered: MakeSink) -> None:
@@ -144,7 +127,4 @@ def test_what_comes_back_does_not_wait_behind_the_line(ordered: MakeSink) -> Non
     for _ in range(4):
         sink.round(worker)
     sink.sql("update relay.outbox set run_at = null, due_at = now() where id = %s", back)
-    sent: list[int] = []
-    for _ in range(SEARCH_EVERY):
-        sent += sink.round(worker) or []
-    assert back in sent
+    assert back in sink.round(worker)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
-from typing import Any
 
 import psycopg
 import pytest
@@ -15,6 +15,7 @@ from relay.claims.row_queue import RowQueue
 from relay.database.connection import Database
 from relay.errors import RelayError
 from sinks.base import DELIVERED, Outcome, Reject, Retry
+from tests.harness.functions import rewrite
 from tests.harness.ordered import OrderedSink, ordered_sink
 from tests.servers.base import wait_until
 from tests.servers.postgres import migrate, new_cluster, new_database
@@ -115,21 +116,22 @@ def test_it_waits_for_writers_who_know_the_old_number(ordered: MakeSink) -> None
         assert len(sink.keys(key=key)) == 3
 
 
-def test_it_waits_for_who_is_just_claiming(ordered: MakeSink, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_waits_for_who_is_just_claiming(ordered: MakeSink) -> None:
     sink = ordered(shards=2)
     sink.insert(*[f"key-{number}" for number in range(20)])
     worker = sink.worker()
-    read = worker._reader._read
-    with ExitStack() as stack:
-
-        def reshard_before(conn: psycopg.Connection, *args: Any) -> Any:
+    rewrite(sink.url, "claim_shards", ("    v_each := ", "    perform pg_advisory_xact_lock_shared(1); v_each := "))
+    with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
+        with sink.transaction() as holder:
+            holder.execute("select pg_advisory_xact_lock(1)")
+            claim = pool.submit(worker.claim, 10)
+            waiting = "select pid from pg_stat_activity where wait_event = 'advisory' and datname = current_database()"
+            wait_until(lambda: sink.sql(waiting))
+            ((pid,),) = sink.sql(waiting)
             said = stack.enter_context(running(sink, 7))
             wait_until(lambda: said, what="its saying what it waits for")
-            assert f"process {conn.info.backend_pid}" in said[0]
-            return read(conn, *args)
-
-        monkeypatch.setattr(worker._reader, "_read", reshard_before)
-        assert worker.claim(10) is None
+            assert f"process {pid}" in said[0]
+        assert claim.result() is None
     assert wrong(sink) == 0
     sink.drain()
     assert len(sink.log) == 20
@@ -266,9 +268,6 @@ def test_a_worker_that_did_not_hear_that_order_has_ended_claims_nothing(ordered:
     sink.insert(*[f"key-{number % 500}" for number in range(8000)])
     worker = sink.worker()
     assert sink.round(worker)
-    worker._watermarks.ready.add(
-        [(shard, 0) for shard in range(64)]
-    )  # what it has seen ready, and left to the next claim
     left = 8000 - len(sink.log)
     run(sink, 0)
     for _ in range(5):

@@ -224,11 +224,28 @@ def test_several_sinks_can_be_named(conn: Connection) -> None:
         ({"headers": Jsonb([1])}, "outbox_headers_check"),
         ({"max_attempts": 0}, "outbox_max_attempts_check"),
         ({"dedupe_key": "k" * 1025}, "outbox_dedupe_key_check"),
+        ({"priority": "soon"}, "priority_is_urgent_high_normal_or_low"),
     ],
 )
 def test_the_schema_refuses_what_no_sink_could_use(conn: Connection, values: dict[str, Any], error: str) -> None:
-    with pytest.raises(psycopg.errors.CheckViolation, match=error):
-        insert(conn, **values)
+    """Also where the writer gives sink and shard, and in an update. The longest kind is counted in characters."""
+    insert(conn, kind="é" * 255)
+    ((column, value),) = values.items()
+    for write in (
+        lambda: insert(conn, **values),
+        lambda: insert(conn, sink="emails", shard=0, **values),
+        lambda: conn.execute(f"update relay.outbox set {column} = %s".encode(), [value]),
+    ):
+        with pytest.raises(psycopg.errors.CheckViolation, match=error) as refused, conn.transaction():
+            write()
+        assert (refused.value.diag.constraint_name, refused.value.diag.table_name) == (error, "outbox")
+
+
+def test_more_than_a_hundred_sinks_can_have_routes(conn: Connection) -> None:
+    conn.execute("insert into relay.sinks (name) select 's' || n from generate_series(1, 120) n")
+    conn.execute("insert into relay.routes (kind, sink) select 's' || n, 's' || n from generate_series(1, 120) n")
+    insert(conn, kind="s120")
+    assert ("s120",) in written(conn, "sink")
 
 
 def test_routes_change_under_writers(conn: Connection, relay_database_url: str) -> None:

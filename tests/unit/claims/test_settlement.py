@@ -151,7 +151,7 @@ def test_what_the_claim_itself_left_out_is_settled_with_it() -> None:
 
 def test_where_all_is_delivered_nothing_else_is_written() -> None:
     given = claim("a", None)
-    assert decided(given, [DELIVERED, DELIVERED]) == Settlement(delivered=given.rows)
+    assert decided(given, [DELIVERED, DELIVERED]) == Settlement(delivered=given.rows, is_plain=True)
 
 
 def test_where_all_is_delivered_what_waited_for_it_goes_on_all_the_same() -> None:

@@ -13,7 +13,7 @@ from relay.claims.start_hint import StartHint
 def hinted() -> StartHint:
     """A scan that has looked is_full and found ids up to 100; the next looks use the hint."""
     scan = StartHint()
-    scan.found(scan.start(), 100)
+    scan.found(scan.start(), 100, 0.0)
     scan._full_scan_at = float("inf")
     return scan
 
@@ -21,10 +21,10 @@ def hinted() -> StartHint:
 def test_a_worker_starts_behind_what_another_one_claimed() -> None:
     scan = hinted()
     one, other = scan.start(), scan.start()
-    scan.found(one, 200)
-    scan.found(other, 300)
+    scan.found(one, 200, 0.0)
+    scan.found(other, 300, 0.0)
     assert scan.start().after == 300
-    scan.found(scan.start(), 250)  # late: it passed by what is behind the hint already
+    scan.found(scan.start(), 250, 0.0)  # late: it passed by what is behind the hint already
     assert scan.start().after == 300
 
 
@@ -32,15 +32,15 @@ def test_what_came_back_meanwhile_is_not_passed_by() -> None:
     scan = hinted()
     look = scan.start()
     scan.go_back(50)
-    scan.found(look, 200)
+    scan.found(look, 200, 0.0)
     assert scan.start().after == 49
 
 
 def test_where_nothing_is_left_the_hint_is_the_last_id_found() -> None:
     scan = hinted()
-    scan.found(scan.start(), 200)
+    scan.found(scan.start(), 200, 0.0)
     scan.go_back(50)
-    scan.found(scan.start(), None)
+    scan.found(scan.start(), None, 0.0)
     assert scan.start().after == 200
 
 
@@ -58,19 +58,19 @@ def test_a_look_everywhere_that_found_old_ids_is_followed() -> None:
     scan._full_scan_at = 0.0
     is_full, hint = scan.start(), scan.start()
     assert (is_full.after, hint.after) == (0, 100)
-    scan.found(is_full, 20)
-    scan.found(hint, 200)
+    scan.found(is_full, 20, 0.0)
+    scan.found(hint, 200, 0.0)
     assert scan._after == 20
 
 
-@pytest.mark.parametrize(("took", "pause"), [(0.125, 2.375), (25.0, 5.0)], ids=["a scan", "a wait for the standby"])
+@pytest.mark.parametrize(("took", "pause"), [(0.125, 2.375), (25.0, 5.0)], ids=["a scan", "a wait for a lock"])
 def test_the_next_full_scan_waits_nineteen_times_as_long_but_only_for_seconds(monkeypatch, took, pause) -> None:
     clock = SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr("relay.claims.start_hint.time", clock)
     scan = StartHint()
     look = scan.start()
     clock.monotonic = lambda: took
-    scan.found(look, 100)
+    scan.found(look, 100, took)
     clock.monotonic = lambda: took + pause - 0.01
     assert scan.start().after == 100
     clock.monotonic = lambda: took + pause
@@ -80,7 +80,7 @@ def test_the_next_full_scan_waits_nineteen_times_as_long_but_only_for_seconds(mo
 def test_a_look_everywhere_that_found_nothing_leaves_the_hint() -> None:
     scan = hinted()
     scan._full_scan_at = 0.0
-    scan.found(scan.start(), None)
+    scan.found(scan.start(), None, 0.0)
     assert scan._after == 100
 
 
@@ -124,3 +124,14 @@ def test_while_it_is_careful_bytes_decide_too() -> None:
     for _ in range(3):
         sizer.took(1, 900)
     assert sizer.limit == 2
+
+
+def test_news_of_a_message_is_followed_by_a_full_scan(monkeypatch) -> None:
+    """The message may have a lower id than one that was claimed already."""
+    clock = SimpleNamespace(monotonic=lambda: 10.0)
+    monkeypatch.setattr("relay.claims.start_hint.time", clock)
+    scan = StartHint()
+    scan.found(scan.start(), 100, 0.125)
+    assert scan.until_full_scan(since=9.0) is None
+    clock.monotonic = lambda: 12.0
+    assert scan.until_full_scan(since=11.0) == 0.375

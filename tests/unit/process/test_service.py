@@ -57,7 +57,9 @@ def test_health_is_that_of_the_worst_running_process(service):
     assert (health.live().good, health.ready().good) == (True, True)
 
 
-def test_a_busy_relay_asks_for_no_notifications(service):
+def test_a_relay_that_drains_asks_for_no_notifications(service):
+    """Other relays would stand by for one that is about to end."""
     service._listener = Mock(is_listening=True)
-    service._activity = Mock(is_busy=Mock(side_effect=[False, True]))
-    assert [service._is_idle(), service._is_idle()] == [True, False]
+    assert service._can_listen()
+    service._drain = True
+    assert not service._can_listen()

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import threading
 import time
+from itertools import count
+from unittest.mock import Mock
 
 import pytest
 
 from relay.process.shutdown import Shutdown
-from relay.process.worker import LONGEST_S, SHORTEST_S, Engine, Worker
+from relay.process.sleep import BUSY_POLL_S, LONGEST_S, SHORTEST_S, STAND_BY_S, Watch
+from relay.process.worker import Engine, Worker
 from tests.servers.base import wait_until
 
 
@@ -23,9 +26,12 @@ class Rounds(Engine):
         self.answers = list(answers)
         self.closed = False
         self.rounds = 0
+        self.waited_s = 0.0
+        self.queue = Mock(is_ahead=False)
+        self.until_recheck = lambda since: None
         self._stop = stopping
 
-    def run_once(self) -> float | None:
+    def run_once(self, *, claims_ahead: bool = False) -> float | None:
         self.rounds += 1
         answer = self.answers.pop(0)
         if not self.answers and self._stop:
@@ -52,8 +58,8 @@ class Waits(threading.Event):
 
 def polling(*answers: float | None, idle_for: float = 0.0) -> tuple[Worker, Waits]:
     worker, waits = Worker(Rounds(*answers), Shutdown()), Waits()
-    worker._wake = waits
-    worker._busy_at = time.monotonic() - idle_for
+    worker.sleep._wake = waits
+    worker.sleep._worked_at = worker.sleep._polled_at = time.monotonic() - idle_for
     return worker, waits
 
 
@@ -62,7 +68,7 @@ def test_it_goes_on_at_once_while_there_is_work() -> None:
     before, worker.idle = worker.idle, True
     worker.round()
     assert (waits.seconds, worker.idle, before) == ([], False, False)
-    assert time.monotonic() - worker._busy_at < 50, "it is busy now"
+    assert time.monotonic() - worker.sleep._worked_at < 50, "it is busy now"
 
 
 @pytest.mark.parametrize(
@@ -91,6 +97,43 @@ def test_it_waits_shortly_at_first() -> None:
         worker.round()
         taken += waits.seconds
     assert min(each for each in taken if each is not None) < 10 * SHORTEST_S
+
+
+@pytest.mark.parametrize(
+    ("watch", "told", "waited_s", "polls"),
+    [
+        (Watch.LISTENS, True, 1.0, False),
+        (Watch.LISTENS, False, 0.0, True),
+        (Watch.POLLS, True, 0.0, True),
+        (Watch.STANDS_BY, False, STAND_BY_S, True),
+        (Watch.STANDS_BY, False, 0.0, False),
+    ],
+)
+def test_it_polls_only_after_work_that_nobody_told_it_of(monkeypatch, watch, told, waited_s, polls) -> None:
+    monkeypatch.setattr("relay.process.sleep.time", Mock(monotonic=Mock(side_effect=count(time.monotonic(), 1e-4))))
+    worker, waits = polling(None, 0.0, 0.0, None, idle_for=100)
+    worker.sleep.watch, worker.engine.waited_s = watch, waited_s
+    worker.round()
+    worker.sleep.wake(told=told)
+    for _ in range(3):
+        worker.round()
+    assert (waits.seconds[-1] <= SHORTEST_S) is polls
+
+
+def test_a_busy_sink_is_polled_often_because_its_writers_do_not_notify() -> None:
+    worker, waits = polling(None, idle_for=100)
+    worker.sleep.watch = Watch.BUSY
+    worker.round()
+    assert waits.seconds[0] <= BUSY_POLL_S
+
+
+def test_the_schedulers_poll_stands_in_for_its_own() -> None:
+    worker, waits = polling(None, idle_for=100)
+    worker.sleep.quiet_until = time.monotonic() + 1000
+    waits.wait = Mock(side_effect=[False, False, True])
+    worker.round()
+    assert waits.wait.call_count == 3
+    assert worker.engine.rounds == 1
 
 
 def test_what_the_engine_says_counts() -> None:

@@ -1,0 +1,51 @@
+"""The arguments of `relay.settle_delivered`, which deletes delivered messages and copies them to the history."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import Any, Final
+
+from relay.claims.claim import Claim, Row
+from relay.claims.ctid import Ctids, Ids, bits_of
+from sinks.receipts import Receipt
+
+UNKNOWN: Final = Receipt(None, 0)
+NO_SETTLE: Final[dict[str, Any]] = {
+    "ended": None,
+    "ctids": Ctids(),
+    "lowest": 0,
+    "bits": b"",
+    "ids": Ids(),
+    "history_bytes": 0,
+    "destinations": "",
+    "positions": "",
+}
+"""The arguments with which the function does nothing."""
+
+
+def settle_params(claim: Claim, delivered: Sequence[Row], *, has_history: bool) -> dict[str, Any]:
+    """Return the arguments that end this claim, of which these rows were delivered."""
+    params: dict[str, Any] = NO_SETTLE | {"ended": claim.token}
+    if not delivered:
+        return params
+    rows = sorted(delivered, key=attrgetter("ctid")) if has_history else delivered
+    ids = Ids([row.id for row in rows])
+    bits = bits_of(ids)
+    params |= {"ctids": Ctids([row.ctid for row in rows]), "lowest": min(ids), "bits": bits or b""}
+    params |= {"ids": ids if has_history or bits is None else Ids(), "history_bytes": claim.size}
+    if has_history:
+        params["history_bytes"] += sum(len(row.headers or b"") + len(row.key or "") for row in rows)
+    if has_history and claim.receipts and claim.receipts.by_id:
+        receipts = [claim.receipts.by_id.get(row.id, UNKNOWN) for row in rows]
+        params["destinations"] = _lines(one.destination for one in receipts)
+        params["positions"] = _lines(one.position for one in receipts)
+    return params
+
+
+def _lines(texts: Iterable[str | None]) -> str:
+    """Join texts by newlines, without characters that PostgreSQL refuses. One text is much cheaper to send than an
+    array.
+    """
+    joined = "\n".join([text.replace("\n", " ") if text else "" for text in texts])
+    return joined.replace("\0", " ").encode(errors="replace").decode()

@@ -1,0 +1,74 @@
+"""The one statement with which an idle relay asks, each second, whether any job or any worker has something to do.
+
+It only saves statements. If it fails, or is slow because an old snapshot keeps dead rows, each job and each worker asks
+for itself.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
+
+from relay.claims.open_claims import OpenClaims
+from relay.database.connection import Database
+from relay.maintenance.job import Job, Result
+from relay.process.supervisor import KnownSink
+from relay.process.watches import Watches
+from relay.statements import statement
+
+ASKED_JOBS = frozenset({"replica_identity", "handovers", "holds", "expiry", "withdrawals", "reaper"})
+"""The names of the jobs that the poll asks about."""
+
+
+class PollAnswer(NamedTuple):
+    """What a poll tells the other jobs of its round."""
+
+    idle_jobs: Collection[str]
+    """The names of the jobs that have nothing to do."""
+    sinks: Mapping[str, KnownSink]
+    next_due: tuple[float | None, bytes | None]
+    """The row of the statement `maintenance/next_due`."""
+
+
+class Poll(Job):
+    """Asks what is due, and tells `watches` which sinks have ready messages.
+
+    Args:
+        relay: the name of this relay.
+        open_claims: the reaper's, which the poll advances.
+    """
+
+    name = "poll"
+    interval_s = 0.5
+    max_interval_s = 60.0
+
+    def __init__(self, database: Database, relay: str, watches: Watches, open_claims: OpenClaims) -> None:
+        super().__init__(database)
+        self._relay = relay
+        self._watches = watches
+        self._open_claims = open_claims
+        self._is_first = True
+        self.asked_at = 0.0
+        self.answer: PollAnswer | None = None
+        """The last answer. The scheduler clears it before each round."""
+
+    def run(self) -> Result:
+        if self._is_first:
+            # The workers start in the first round. A locked table would make them wait for this statement.
+            self._is_first = False
+            return Result(next_run_s=0)
+        self.asked_at, waits = time.monotonic(), self._watches.waits()
+        params = {"worker": self._relay, "sinks": list(waits), "waits": list(waits.values()), "back": False}
+        try:
+            (row,) = self.database.query(statement("process/poll"), params | self._open_claims.params())
+        except Exception:
+            self._watches.polled(self.asked_at, {}, ())
+            raise
+        busy_jobs, ready, covered, sinks, seconds, destinations, *open_xids = row
+        self._open_claims.saw(*open_xids)
+        self._watches.polled(self.asked_at, {sink: sink in ready for sink in waits}, covered)
+        known = {name: KnownSink(*rest) for name, *rest in json.loads(sinks or "[]")}
+        self.answer = PollAnswer(ASKED_JOBS.difference(busy_jobs), known, (seconds, destinations))
+        return Result()

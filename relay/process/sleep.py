@@ -1,0 +1,96 @@
+"""The sleep of a worker that has found nothing to claim.
+
+A worker sleeps until it is told of a message. If it finds one that nobody told it of, notifications are not to be had,
+and it polls: at once, and then ever more slowly. The slowest poll is made by the scheduler, for all sinks together.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import threading
+import time
+from enum import StrEnum
+
+from relay.liveness import expect_progress_within
+
+SHORTEST_S = 0.001
+LONGEST_S = 1.0
+IDLE_SHARE = 0.25
+"""The pause between polls, as a fraction of the time since polling last found work."""
+BUSY_POLL_S = 0.05
+"""The longest pause in a busy sink, in seconds. Its writers send no notifications."""
+STAND_BY_S = 0.05
+"""The seconds for which a relay that stands by leaves a message to the relay that listens."""
+LONGEST_SILENCE_S = 45.0
+"""The seconds after which a worker claims in any case, so that no proxy closes its connection as idle."""
+
+
+class Watch(StrEnum):
+    """How a relay learns of one sink's new messages. It is stored in the relay's registration."""
+
+    LISTENS = "listens"
+    """Writers notify it."""
+    BUSY = "busy"
+    """It claims so often that notifications would only cost time."""
+    STANDS_BY = "stands_by"
+    """Another relay listens or is busy. This one takes the messages that are left waiting."""
+    POLLS = "polls"
+    """It receives no notifications."""
+
+
+class Sleep:
+    """The pauses of one worker. Any thread may call `wake`, and set `watch` and `quiet_until`."""
+
+    def __init__(self) -> None:
+        self.watch = Watch.POLLS
+        self.quiet_until = 0.0
+        """The `time.monotonic()` until which the scheduler's last poll stands in for the worker's own."""
+        self.is_asleep = False
+        """True while the worker waits for messages, and for nothing else."""
+        self.woken_at = -math.inf
+        self._wake = threading.Event()
+        self._told_at = self._begun_at = self._slept_at = -math.inf
+        self._worked_at = self._polled_at = time.monotonic()
+        """When the worker last had work, and when it last had work that it was not told of."""
+
+    def wake(self, *, told: bool = True) -> None:
+        """End the sleep, or prevent the next one. `told` is False if only a poll has seen the messages."""
+        self.woken_at = time.monotonic()
+        if told:
+            self._told_at = self.woken_at
+        self._wake.set()
+
+    def worked(self, waited_s: float) -> None:
+        """Note the end of a batch, whose oldest message had waited so many seconds for its claim."""
+        self._worked_at = time.monotonic()
+        # A notification may come after its message was claimed, but hardly after the settle.
+        if self._told_at < self._slept_at and (self.watch != Watch.STANDS_BY or waited_s >= STAND_BY_S):
+            self._polled_at = self._worked_at
+
+    def begin(self) -> float:
+        """Call this before `wait` or `until_work`. Return the time of the last `wake` that will not end them."""
+        self._begun_at = time.monotonic()
+        self._wake.clear()
+        return self.woken_at
+
+    def wait(self, seconds: float) -> bool:
+        """Sleep for so many seconds. Return True if `wake` ended that."""
+        expect_progress_within(seconds)
+        return self._wake.wait(seconds)
+
+    def until_work(self, at_most_s: float | None) -> None:
+        """Sleep until `wake` is called, a poll is due, or `at_most_s` seconds have passed."""
+        if at_most_s is None:  # Otherwise the worker has yet to find what it was told of.
+            self._slept_at = self._begun_at
+        now = time.monotonic()
+        last = self._worked_at if self.watch in (Watch.POLLS, Watch.BUSY) else self._polled_at
+        longest_s = BUSY_POLL_S if self.watch == Watch.BUSY else LONGEST_S
+        pause_s = max(SHORTEST_S, min((now - last) * IDLE_SHARE, longest_s))
+        may_skip = pause_s >= LONGEST_S and at_most_s is None
+        seconds = min(pause_s * random.uniform(0.75, 1.0), math.inf if at_most_s is None else at_most_s)
+        silent_until = now + LONGEST_SILENCE_S * random.uniform(0.75, 1.0)
+        self.is_asleep = True
+        while seconds > 0 and not self.wait(seconds) and may_skip:
+            seconds = min(self.quiet_until, silent_until) - time.monotonic()
+        self.is_asleep = False

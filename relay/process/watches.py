@@ -1,0 +1,109 @@
+"""Decides how this relay watches each sink for new messages, and passes news of them on to the sink's workers.
+
+PostgreSQL runs a transaction in every listening session for each notification. So only one relay listens for a sink:
+the youngest that can deliver it, because in a rolling deployment that one stays. The others stand by.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+
+from relay.config.settings import UNROUTED
+from relay.process.sleep import STAND_BY_S, Watch
+from relay.process.worker import Worker
+
+BUSY_CLAIMS_PER_S = 100
+"""Claims a second above which polling is faster than a notification."""
+STEADY_CLAIMS_PER_S, STEADY_SHARE = 10, 0.5
+"""With slower batches, the same holds above this many claims a second, if they fill this fraction of the time."""
+QUIET_S = 1.3
+"""The seconds for which a poll that found nothing stands in for those of the workers. The next comes within one."""
+
+
+class Activity:
+    """Measures the workers of one sink, about once a second."""
+
+    def __init__(self) -> None:
+        self._is_busy = False
+        self._before = (time.monotonic(), 0, 0.0)
+
+    def is_busy(self, workers: Sequence[Worker]) -> bool:
+        now, worked_s = time.monotonic(), sum(worker.worked_s for worker in workers)
+        claims = sum(worker.engine.claimed for worker in workers)
+        then, claims_before, worked_before_s = self._before
+        if now - then >= 1.0:
+            rate, share = (claims - claims_before) / (now - then), (worked_s - worked_before_s) / (now - then)
+            self._is_busy = rate > BUSY_CLAIMS_PER_S or (rate > STEADY_CLAIMS_PER_S and share > STEADY_SHARE)
+            self._before = (now, claims, worked_s)
+        return self._is_busy
+
+
+class Watches:
+    """The `Watch` of each sink that this relay serves. The scheduler's thread calls `update` and `polled`.
+
+    Args:
+        workers: returns the running workers, by sink.
+        is_known: returns whether the database has a sink of this name.
+    """
+
+    def __init__(self, workers: Callable[[], Mapping[str, Sequence[Worker]]], is_known: Callable[[str], bool]) -> None:
+        self._workers = workers
+        self._is_known = is_known
+        self._activities: dict[str, Activity] = {}
+        self._covered: Collection[str] = ()
+        """The sinks for which a younger relay listens, or is busy."""
+        self._watches: Mapping[str, Watch] = {}
+
+    @property
+    def wants_notifications(self) -> bool:
+        """False if the relay stands by for all its sinks."""
+        return set(self._watches.values()) != {Watch.STANDS_BY}
+
+    def update(self, *, can_listen: bool) -> Mapping[str, Watch]:
+        """Decide each sink's watch anew, and return them."""
+        watches = {}
+        for sink, workers in self._workers().items():
+            if not can_listen:
+                watches[sink] = Watch.POLLS
+            elif self._activities.setdefault(sink, Activity()).is_busy(workers):
+                watches[sink] = Watch.BUSY
+            else:
+                watches[sink] = Watch.STANDS_BY if sink in self._covered else Watch.LISTENS
+            for worker in workers:
+                worker.sleep.watch = watches[sink]
+        self._watches = watches
+        return watches
+
+    def waits(self) -> dict[str, float]:
+        """Return, by sink, the seconds that a message must have waited before a poll reports it."""
+        return {sink: STAND_BY_S if self._watches.get(sink) == Watch.STANDS_BY else 0.0 for sink in self._workers()}
+
+    def polled(self, asked_at: float, has_ready: Mapping[str, bool], covered: Collection[str]) -> None:
+        """Wake the workers of the sinks that have ready messages, and let the others sleep on."""
+        self._covered = covered
+        for sink, workers in self._workers().items():
+            for worker in workers if sink in has_ready else ():
+                if has_ready[sink]:
+                    worker.sleep.wake(told=False)
+                worker.sleep.quiet_until = asked_at + QUIET_S
+
+    def named_by(self, payloads: Iterable[str]) -> set[str]:
+        """Return the sinks to wake for notifications with these payloads. One that names no sink is for all."""
+        ours = {sink for sink, watch in self._watches.items() if watch != Watch.STANDS_BY}
+        names = {name for payload in payloads for name in payload.split(",")} - {UNROUTED}
+        return ours & names if all(map(self._is_known, names)) else ours
+
+    def wake(self, sinks: Collection[str]) -> None:
+        """Wake one sleeping worker of each of these sinks. Those that are at work will look again before they sleep."""
+        for sink, workers in self._workers().items():
+            if sink in sinks:
+                asleep = [worker for worker in workers if worker.sleep.is_asleep]
+                for worker in workers:
+                    if worker not in asleep[1:]:
+                        worker.wake()
+
+    def wake_all(self) -> None:
+        for workers in self._workers().values():
+            for worker in workers:
+                worker.wake()

@@ -1,0 +1,86 @@
+"""The usual batch takes one call, which settles it and makes the next claim, in one transaction."""
+
+from uuid import uuid4
+
+import pytest
+
+from relay.claims.claim import LostClaim
+from relay.claims.queue import NextClaim
+from relay.errors import DatabaseUnavailable
+from sinks.base import DELIVERED, Retry
+from tests.harness.functions import rewrite
+
+
+def settle(worker, claim, *outcomes, limit=2):
+    """Settle with a next claim, and return that."""
+    then = NextClaim(limit, uuid4())
+    settlement = worker.queue.decide(claim, outcomes or [DELIVERED] * len(claim.messages))
+    worker.queue.settle(claim, settlement, then)
+    return worker.queue.claim(*then) if worker.queue.is_ahead else None
+
+
+@pytest.mark.parametrize("history", [None, "1 day"])
+def test_each_batch_is_one_statement(worker, monkeypatch, history):
+    worker.sink.sql("update relay.sinks set history = %s", history)
+    worker.insert(*range(1, 10))
+    claim, batches, statements = settle(worker, worker.claim(2)), [], []
+    connection = worker.database.connection()
+    execute = connection.execute
+    monkeypatch.setattr(connection, "execute", lambda *args, **kw: statements.append(args) or execute(*args, **kw))
+    while claim:
+        batches.append(claim.ids)
+        assert worker.sink.sql("select token, ids from relay.claims") == [(claim.token, claim.ids)]
+        claim = settle(worker, claim)
+    assert batches == [[3, 4], [5, 6], [7, 8], [9]]
+    assert len(statements) == len(batches)
+    assert worker.sink.is_empty()
+    kept = worker.sink.sql("select unnest(ids) from relay.history_batches order by 1")
+    assert kept == ([(number,) for number in range(1, 10)] if history else [])
+
+
+def test_a_failure_is_settled_in_steps_and_claims_nothing(worker):
+    worker.insert(1, 2, 3)
+    assert settle(worker, worker.claim(2), DELIVERED, Retry("no")) is None
+    assert worker.sink.count("claims") == 0
+
+
+def test_a_lost_claim_writes_nothing_and_claims_nothing(worker):
+    worker.insert(1, 2, 3)
+    claim = worker.claim(2)
+    worker.sink.expire_claims()
+    worker.sink.upkeep()
+    with pytest.raises(LostClaim):
+        settle(worker, claim)
+    assert (worker.queue.is_ahead, worker.sink.count("claims")) == (False, 0)
+    worker.queue.shared.start_hint.go_back(1)
+    assert worker.claim().ids == [1, 2, 3]
+
+
+def test_a_next_claim_that_fails_undoes_the_settle_which_is_then_made_alone(worker):
+    worker.insert(1, 2, 3)
+    claim = worker.claim(2)
+    name = "claim_shards" if worker.sink.settings.ordered else "claim_rows"
+    rewrite(worker.sink.url, name, ("  return next v_last;", "  raise serialization_failure;"))
+    with pytest.raises(DatabaseUnavailable):
+        settle(worker, claim)
+    assert worker.sink.sql("select token from relay.claims") == [(claim.token,)]
+    assert settle(worker, claim) is None
+    assert (worker.rows(), worker.sink.count("claims"), claim.is_inferred) == ([(3,)], 0, False)
+
+
+def test_a_call_whose_response_was_lost_counts_as_settled(worker, monkeypatch):
+    worker.insert(1, 2, 3)
+    claim, query = settle(worker, worker.claim(1), limit=1), worker.database.query
+
+    def unanswered(*args):
+        query(*args)
+        raise DatabaseUnavailable("the connection was lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(worker.database, "query", unanswered)
+        with pytest.raises(DatabaseUnavailable):
+            settle(worker, claim)
+    assert settle(worker, claim) is None
+    assert claim.is_inferred
+    assert worker.rows() == [(3,)]
+    assert worker.sink.sql("select ids from relay.claims") == [([3],)], "the worker abandons it by its token"
