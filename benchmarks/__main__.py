@@ -18,6 +18,7 @@ NAMES = (
     "fairness",
     "wal",
     "peers",
+    "footprint",
     "brokers",
     "sinks",
     "denied",

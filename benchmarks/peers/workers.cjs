@@ -2,7 +2,7 @@
 const fs = require("node:fs");
 
 const { DATABASE_URL: connectionString, JOURNAL, READY } = process.env;
-const JOURNAL_INTERVAL_MS = 10;
+const JOURNAL_INTERVAL_MS = Number(process.env.JOURNAL_INTERVAL_MS ?? 10);
 const numbers = [];
 
 const start = {

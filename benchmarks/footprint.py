@@ -1,0 +1,146 @@
+"""What an ordinary installation costs its database: idle, and at ten messages a second, beside two job queues."""
+
+from __future__ import annotations
+
+import json
+import os
+import statistics
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from benchmarks.peers.contestants import NUMBERS, Contestant, GraphileWorker, PgBoss, Servers
+from benchmarks.peers.destinations import KEY, PAYLOAD, RedisKey, check
+from benchmarks.peers.meters import tree
+from benchmarks.report import Report, arguments
+from benchmarks.stage import cpu_of
+from tests.servers.base import wait_until
+from tests.servers.packages import run_quietly
+
+RATE = 10
+"""Messages a second, each in a transaction of its own."""
+SETTLE_S = 12
+"""The seconds before each measurement. A session reports its transactions up to ten seconds late."""
+
+
+class Installation(Contestant):
+    """Relays with sinks of Redis streams, of which every third is ordered."""
+
+    name, title = "relay", "2 relays, 3 sinks"
+    relays, sinks, sinks_with_traffic = 2, 3, 3
+    postgres_settings = {"max_connections": "500"}  # noqa: RUF012 - never changed
+
+    def start(self) -> None:
+        self.destination = RedisKey(self.servers.redis, self.name, stream=True)
+        stream = {"type": "redis-stream", "url": self.servers.redis.url, "stream": self.name}
+        sinks = {f"s{number}": stream | {"order": "none" if number % 3 else "key"} for number in range(self.sinks)}
+        settings = {
+            "RELAY_DATABASE_URL": self.url,
+            "RELAY_SINKS": json.dumps(sinks),
+            "RELAY_ROUTES": json.dumps([{"kind": name, "sink": name} for name in sinks]),
+        }
+        self.insert = (
+            "insert into relay.outbox (kind, key, payload)"
+            f" select 's' || mod(n, {self.sinks_with_traffic}), {KEY}, ({PAYLOAD})::json from {NUMBERS}"
+        )
+        for command in ("migrate", "apply"):
+            run_quietly(sys.executable, "-P", "-m", "relay", command, **settings)
+        for _ in range(self.relays):
+            self.run(sys.executable, "-P", "-m", "relay", "run", **settings)
+        served = "select count(*) from relay.relays, jsonb_each(sinks) s where s.value ->> 'waits' is null"
+        wait_until(lambda: self.conn.execute(served).fetchone() == (self.relays * self.sinks,), timeout=180, interval=1)
+
+
+class LargeInstallation(Installation):
+    name, title = "large", "16 relays, 20 sinks, one with traffic"
+    relays, sinks, sinks_with_traffic = 16, 20, 1
+
+
+CONTESTANTS = {one.name: one for one in (Installation, LargeInstallation, GraphileWorker, PgBoss)}
+
+
+class Cost(NamedTuple):
+    """What the database did in a second, besides the writer's inserts."""
+
+    transactions: float
+    cpu_ms: float
+
+
+def main() -> None:
+    parser = arguments("footprint")
+    parser.add_argument("--only", nargs="+", choices=CONTESTANTS, default=CONTESTANTS, metavar="NAME")
+    parser.add_argument("--seconds", type=int, default=30, help="length of each measurement (default: 30)")
+    options = parser.parse_args()
+    report = Report("footprint", check=options.check)
+    os.environ["JOURNAL_INTERVAL_MS"] = "1"
+    for name in options.only:
+        with tempfile.TemporaryDirectory(prefix="relay-footprint-") as folder, ExitStack() as stack:
+            contestant = CONTESTANTS[name](Servers(stack, Path(folder), 15))
+            report.versions |= contestant.versions
+            time.sleep(SETTLE_S)
+            before = used(contestant, 0)
+            time.sleep(options.seconds)
+            idle = cost(before, used(contestant, 0), options.seconds)
+            loaded, latency_s = under_load(contestant, options.seconds)
+        title, is_ours = contestant.title, name == Installation.name
+        report.add(f"{title}, idle", idle.transactions, "transactions/s", at_most=10 if is_ours else None)
+        report.add(f"{title}, idle: PostgreSQL's CPU", idle.cpu_ms, "ms/s")
+        report.add(f"{title}, {RATE} a second", loaded.transactions / RATE, "transactions/message")
+        added = (loaded.transactions - idle.transactions) / RATE
+        report.add(f"{title}, {RATE} a second, above idle", added, "transactions/message")
+        report.add(f"{title}, {RATE} a second: PostgreSQL's CPU", loaded.cpu_ms, "ms/s")
+        report.add(f"{title}, {RATE} a second: median latency", latency_s * 1e3, "ms")
+    report.finish()
+
+
+def under_load(contestant: Contestant, seconds: int) -> tuple[Cost, float]:
+    """Write `RATE` messages a second. Return their cost, and the median seconds from a commit to an arrival."""
+    skipped, messages = RATE * SETTLE_S, RATE * (SETTLE_S + seconds)
+    committed: list[float] = []
+    arrived: list[float] = []
+    started = time.monotonic()
+
+    def watch() -> None:
+        while len(arrived) < messages and time.monotonic() < started + messages / RATE + 60:
+            if len(arrived) < len(committed):
+                arrived.extend([time.monotonic()] * (contestant.destination.count() - len(arrived)))
+            time.sleep(0.0003)
+
+    with ThreadPoolExecutor(1) as pool:
+        watcher = pool.submit(watch)
+        for number in range(1, messages + 1):
+            if number == skipped + 1:
+                before = used(contestant, skipped)
+            time.sleep(max(0.0, started + number / RATE - time.monotonic()))
+            contestant.conn.execute(contestant.insert, [number, number], prepare=False)
+            committed.append(time.monotonic())
+        after = used(contestant, messages)
+        watcher.result()
+    check(contestant.name, contestant.destination.take(), messages, ordered=False)
+    latencies = [end - start for start, end in zip(committed, arrived, strict=True)]
+    return cost(before, after, seconds), statistics.median(latencies[skipped:])
+
+
+def used(contestant: Contestant, written: int) -> Cost:
+    """Return the totals so far, without the writer's process and its `written` transactions."""
+    contestant.conn.execute("select pg_stat_force_next_flush()")
+    counted = "select xact_commit + xact_rollback from pg_stat_database where datname = current_database()"
+    ((transactions,),) = contestant.conn.execute(counted)
+    cpu_s = 0.0
+    for process in tree(contestant.postgres.pid):
+        with suppress(FileNotFoundError, ProcessLookupError):
+            cpu_s += cpu_of(process.pid) if process.pid != contestant.conn.info.backend_pid else 0.0
+    return Cost(transactions - written, cpu_s * 1e3)
+
+
+def cost(before: Cost, after: Cost, seconds: int) -> Cost:
+    # Two of the transactions are those of `used`.
+    return Cost((after.transactions - before.transactions - 2) / seconds, (after.cpu_ms - before.cpu_ms) / seconds)
+
+
+if __name__ == "__main__":
+    main()
