@@ -276,6 +276,7 @@ select (m.place::text::point)[0]::bigint as major, (m.place::text::point)[1]::in
          where place > %(after)s::text::tid and place < %(before)s::text::tid and (id <> all(%(skipped)s::bigint[])) is true
            and (id = %(id)s::bigint or message_id = %(message_id)s::uuid or key = any(%(texts)s::text[])
                 or dedupe_key = any(%(texts)s::text[]) or kind = any(%(texts)s::text[]) or kind like relay.like_of(%(pattern)s::text)
+                or %(jid)s::bytea is not null and substr(uuid_send(message_id), 1, 12) = %(jid)s::bytea
                 or ({headers}::jsonb -> %(header)s::text) = any(%(header_values)s::text[]::jsonb[])) is true
          order by place
          limit %(rows)s) m
@@ -299,6 +300,7 @@ select id as major, 0 as minor, null as place, id, sink, convert_to(kind, getdat
  where id between %(lowest)s and %(highest)s and (id <> all(%(skipped)s::bigint[])) is true
    and (id = %(id)s::bigint or message_id = %(message_id)s::uuid or key = any(%(texts)s::text[])
         or dedupe_key = any(%(texts)s::text[]) or kind = any(%(texts)s::text[]) or kind like relay.like_of(%(pattern)s::text)
+        or %(jid)s::bytea is not null and substr(uuid_send(message_id), 1, 12) = %(jid)s::bytea
         or ({headers}::jsonb -> %(header)s::text) = any(%(header_values)s::text[]::jsonb[])) is true
  order by d.id desc
  limit %(rows)s
@@ -329,11 +331,12 @@ select b.batch as major, m.nth as minor, null as place, m.id, b.sink, convert_to
  where b.batch between %(lowest)s and %(highest)s
    -- Most batches are ruled out without being taken apart.
    and (%(pattern)s::text is not null or %(header)s::text is not null or b.keys && %(texts)s::text[] or b.kinds && %(texts)s::text[]
-        or %(id)s::bigint is not null and %(id)s::bigint = any(b.ids)
+        or %(jid)s::bytea is not null or %(id)s::bigint is not null and %(id)s::bigint = any(b.ids)
         or %(message_id)s::uuid is not null and %(message_id)s::uuid = any(b.message_ids))
    and (%(before)s::bigint is null or b.batch < %(highest)s or m.nth < %(before)s::bigint)
    and (m.id = %(id)s::bigint or m.message_id = %(message_id)s::uuid or m.key = any(%(texts)s::text[])
         or m.kind = any(%(texts)s::text[]) or m.kind like relay.like_of(%(pattern)s::text)
+        or substr(uuid_send(m.message_id), 1, 12) = %(jid)s::bytea
         or (m.fields -> %(header)s::text) = any(%(header_values)s::text[]::jsonb[]))
  order by b.batch desc, m.nth desc
  limit %(rows)s

@@ -21,17 +21,18 @@ select min(batch), max(batch)
  where before < %(bytes)s
 
 -- name: undelivered_ids
--- The message_ids of the pending and dead messages with these row ids.
-select message_id from relay.outbox where id = any(%(ids)s)
- union
-select message_id from relay.dead where id = any(%(ids)s)
+-- The message_ids of the pending and dead messages with these row ids or jids.
+select distinct message_id
+  from (select id, message_id from relay.outbox union all select id, message_id from relay.dead) m
+ where id = any(%(ids)s::bigint[]) or %(jids)s::bytea[] <> '{}' and substr(uuid_send(message_id), 1, 12) = any(%(jids)s::bytea[])
 
 -- name: delivered_ids
 -- The same for one step of the history.
 select m.message_id
   from relay.history_batches b
  cross join lateral unnest(b.ids, b.message_ids) as m (id, message_id)
- where b.batch between %(lowest)s and %(highest)s and b.ids && %(ids)s::bigint[] and m.id = any(%(ids)s)
+ where b.batch between %(lowest)s and %(highest)s and (%(jids)s::bytea[] <> '{}' or b.ids && %(ids)s::bigint[])
+   and (m.id = any(%(ids)s::bigint[]) or substr(uuid_send(m.message_id), 1, 12) = any(%(jids)s::bytea[]))
 
 -- name: find
 -- The matching messages by place and sink: those in the history batches `lowest` to `highest` or, without these bounds, the pending

@@ -24,7 +24,7 @@ from uuid import UUID
 from psycopg import Connection
 from psycopg.errors import DeadlockDetected
 
-from relay.admin import audit
+from relay.admin import audit, jids
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.errors import RelayError
@@ -113,6 +113,7 @@ def select(
 
     Args:
         ids: row ids. Their message_ids are added to the selection, so that the copies in other sinks match too.
+            So are those of the jids among `wanted.message_ids`.
 
     Raises:
         ValueError: there is no message, key or header to select by, so everything would match.
@@ -120,10 +121,11 @@ def select(
     if ids is None and wanted.message_ids is None and wanted.key is None and wanted.header is None:
         raise ValueError("expected a message, a key or a header to select by, got none")
     ((last, began),) = database.query(statement("erase/begin"))
-    if ids is not None:
-        rows = _query(database, "undelivered_ids", ids=ids)
+    named = {"ids": ids or [], "jids": jids.prefixes(wanted.message_ids)}
+    if ids is not None or named["jids"]:
+        rows = _query(database, "undelivered_ids", **named)
         for step in _history_steps(database, Selection(), progress):
-            rows += _query(database, "delivered_ids", ids=ids, **step._asdict())
+            rows += _query(database, "delivered_ids", **named, **step._asdict())
         wanted = replace(wanted, message_ids=[*(wanted.message_ids or ()), *dict.fromkeys(one for (one,) in rows)])
     return replace(wanted, last=last, began=began)
 

@@ -10,6 +10,7 @@ from uuid import UUID
 
 import click
 
+from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, describe_copies, split
@@ -47,7 +48,7 @@ GONE = "had been requeued or discarded by somebody else meanwhile"
 
 
 filter_options = stacked(
-    click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID]..."),
+    click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID|JID]..."),
     single_option("--sink", metavar="NAME", help="Only messages of this sink."),
     single_option("--kind", metavar="PATTERN", help="Only kinds that match; * and ? are wildcards."),
     single_option("--error", metavar="TEXT", help="Only messages whose error contains this text."),
@@ -65,7 +66,7 @@ def _filters_from_options(
 
     ids, message_ids = split(given.pop("ids"))
     first, last = resolve_time(database, since), resolve_time(database, until)
-    return Filters(ids, message_ids=message_ids, since=first, until=last, **given)
+    return Filters(ids, message_ids=jids.resolve(database, message_ids, "dead"), since=first, until=last, **given)
 
 
 class GroupWithAliases(click.Group):
@@ -102,7 +103,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 
 
 @dead.command()
-@click.argument("id", type=any_id, metavar="ID|MESSAGE_ID")
+@click.argument("id", type=any_id, metavar="ID|MESSAGE_ID|JID")
 @single_option("--sink", metavar="NAME", help="The sink, if the message is dead in several.")
 @click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON).")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
@@ -113,12 +114,14 @@ def show(options: Globals, id: int | UUID, sink: str | None, payload: bool, as_j
 
     ids, message_ids = split([id])
     with database_of(options, "relay dead show", SCAN_TIMEOUT_S) as (database, _):
+        message_ids = jids.resolve(database, message_ids, "dead")
         matches = named(database, Filters(ids, sink, message_ids=message_ids))
         if copies := describe_copies(matches, message_ids or ()):
             raise UsageError(f"{copies}: choose one by its id, or with --sink")
         found = find(database, matches[0].id, payload=payload) if matches else None
     if found is None:
-        what = f"{'' if sink is None else f'of sink {sink} '}has the {'id' if ids else 'message_id'} {id}"
+        name = "id" if ids else "jid" if isinstance(id, jids.Jid) else "message_id"
+        what = f"{'' if sink is None else f'of sink {sink} '}has the {name} {id}"
         raise RelayError(f"no dead message {what}: it was requeued or discarded, or never was one")
     message, details = found
     absent = {name for name in ("payload", "body") if getattr(details, name) is None}

@@ -44,9 +44,9 @@ def erase(
 ) -> None:
     """Delete messages for good: pending ones, dead ones, and those in a history.
 
-    Choose them by MESSAGE (a message_id, or the id of one of its copies), --key or --header; all conditions must match.
-    The copies of all sinks are erased, unless you give --sink. The audit log gets neither the key nor the header's
-    value. Brokers and backups keep what they have.
+    Choose them by MESSAGE (a message_id, a jid, or the id of one of its copies), --key or --header; all conditions
+    must match. The copies of all sinks are erased, unless you give --sink. The audit log gets neither the key nor the
+    header's value. Brokers and backups keep what they have.
     """
     from relay.admin import audit
     from relay.admin import erase as work

@@ -1,4 +1,4 @@
-"""Arguments that name a message: by its row id, or by its message_id, which its copies in several sinks share."""
+"""Arguments that name a message: by its row id, or by the message_id or jid that its copies in several sinks share."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from typing import Protocol
 from uuid import UUID
 
+from relay.admin import jids
 from relay.commands.options import ID
 from relay.errors import UsageError
 from relay.terminal import cut, shown
@@ -27,18 +28,19 @@ class Copy(Protocol):
 
 
 def any_id(text: str) -> int | UUID:
-    """Parse a row id or a message_id. Raises `UsageError` if `text` is neither."""
+    """Parse a row id, a message_id or a jid. Raises `UsageError` if `text` is none of them."""
     bare = text.strip()
     try:
-        return UUID(bare) if len(bare) >= 32 else ID.convert(bare, None, None)
+        return jids.parse(bare) or (UUID(bare) if len(bare) >= 32 else ID.convert(bare, None, None))
     except (ValueError, UsageError):
         raise UsageError(
-            f'expected the id of a message (a whole number) or its message_id (a UUID), got "{cut(text, 100)}"'
+            "expected the id of a message (a whole number), its message_id (a UUID) or its jid (24 hex digits), "
+            f'got "{cut(text, 100)}"'
         ) from None
 
 
 def split(named: Sequence[int | UUID]) -> tuple[list[int] | None, list[UUID] | None]:
-    """Return the row ids and the message_ids in `named`; None in place of an empty list."""
+    """Return the row ids, and the message_ids and jids, in `named`; None in place of an empty list."""
     ids = [one for one in named if isinstance(one, int)]
     message_ids = [one for one in named if isinstance(one, UUID)]
     return ids or None, message_ids or None

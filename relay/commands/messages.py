@@ -12,6 +12,7 @@ from uuid import UUID
 
 import click
 
+from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, describe_copies, split
@@ -65,7 +66,7 @@ STATE_SYNONYMS = {
 
 
 filter_options = stacked(
-    click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID]..."),
+    click.argument("ids", nargs=-1, type=any_id, metavar="[ID|MESSAGE_ID|JID]..."),
     content_options,
     single_option("--dedupe-key", metavar="TEXT", help="Only messages with this dedupe_key."),
     click.option(
@@ -97,8 +98,10 @@ def _filters_from_options(
     from relay.admin.messages import Filters, header_values
 
     warn_if_unknown_sink(database, texts.get("sink"))
+    row_ids, message_ids = split(ids)
     return Filters(
-        *split(ids),
+        row_ids,
+        jids.resolve(database, message_ids, "pending"),
         header=header[0] if header else None,
         header_values=header_values(header[1]) if header else None,
         states=list(states) or None,
@@ -128,7 +131,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 
 
 @messages.command()
-@click.argument("id", type=any_id, required=False, metavar="[ID|MESSAGE_ID]")
+@click.argument("id", type=any_id, required=False, metavar="[ID|MESSAGE_ID|JID]")
 @single_option("--dedupe-key", metavar="TEXT", help="The message with this dedupe_key.")
 @single_option("--sink", metavar="NAME", help="The sink, if the message goes to several.")
 @click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON).")

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import click
 
+from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import database_of, warn_if_unknown_sink
-from relay.commands.message_ids import any_id
+from relay.commands.message_ids import any_id, split
 from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
 from relay.errors import UsageError
@@ -25,7 +27,7 @@ SCAN_TIMEOUT_S = 600.0
 
 
 @click.command()
-@click.argument("message", type=any_id, required=False, metavar="[ID|MESSAGE_ID]")
+@click.argument("message", type=any_id, required=False, metavar="[ID|MESSAGE_ID|JID]")
 @single_option("--key", metavar="KEY", help="The messages of this key, instead of one message.")
 @single_option("--sink", metavar="NAME", help="Only messages of this sink.")
 @single_option("--since", type=moment, metavar="TIME", help="Search the history from: 2h (ago), 2026-01-31T12:00:00Z.")
@@ -43,8 +45,8 @@ def trace(
 ) -> None:
     """Show the path of a message in each sink: written, routed, attempted, sent, consumed. Payloads are not shown.
 
-    A MESSAGE_ID shows the copies in all sinks, and an ID one of them. A delivered message is found only if its sink
-    keeps a history.
+    A MESSAGE_ID or Sidekiq's JID shows the copies in all sinks, and an ID one of them. A delivered message is found
+    only if its sink keeps a history.
     """
     from relay.admin.dead import resolve_time
     from relay.history import trace as work
@@ -54,10 +56,13 @@ def trace(
     with database_of(options, "relay trace", timeout=SCAN_TIMEOUT_S) as (database, _):
         warn_if_unknown_sink(database, sink)
         first = resolve_time(database, since)
-        id, message_id = (message, None) if isinstance(message, int) else (None, message)
-        traces = work.find(database, id=id, message_id=message_id, key=key, sink=sink, since=first, limit=limit + 1)
+        ids, message_ids = split([] if message is None else [message])
+        find = partial(work.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=first)
+        # A caller who chooses jids may have given one to several messages.
+        resolved: Sequence[UUID | None] = jids.resolve(database, message_ids, "anywhere", first) or [None]
+        traces = [found for one in resolved[: limit + 1] for found in find(message_id=one, limit=limit + 1)]
         if len(traces) > limit:
-            del traces[0]
+            del traces[:-limit]
             print_notice(f"only the newest {limit:,} are shown: --limit")
         without_history = work.without_history(database, sink)
     if any(one.state == "delivered" for one in traces):

@@ -19,6 +19,7 @@ from uuid import UUID
 
 from psycopg.sql import NULL, SQL, Identifier
 
+from relay.admin import jids
 from relay.admin.messages import LAST_ID, header_values
 from relay.dashboard import lists, masks
 from relay.dashboard.queries import BoundedDatabase, Row
@@ -49,6 +50,8 @@ class Terms(NamedTuple):
     header: str | None = None
     header_values: list[str] | None = None
     """The accepted values of `header`, as JSON texts."""
+    jid: bytes | None = None
+    """The start of `message_id`."""
 
 
 class Position(NamedTuple):
@@ -108,6 +111,8 @@ def read_terms(text: str) -> Terms:
         terms = terms._replace(id=lists.number(unquoted.removeprefix("#").replace(",", "")))
     with suppress(ValueError):
         terms = terms._replace(message_id=UUID(unquoted))
+    if jid := jids.parse(unquoted):
+        terms = terms._replace(jid=jids.prefix(jid))
     if found := re.fullmatch(r"([^\s=]+?)(?:\s*=\s*|:\s+)(.+)", bare, re.DOTALL):
         terms = terms._replace(
             header=found[1], header_values=header_values(found[2].removeprefix('"').removesuffix('"'))
@@ -172,6 +177,8 @@ def dead_message(database: BoundedDatabase, id: int) -> list[Row]:
 
 def matched_by(terms: Terms, row: Row) -> str:
     """Return the name of the field by which the search found the message `row`."""
+    if terms.jid == jids.prefix(row["message_id"]):
+        return "jid"
     by_number = (name for name in ("id", "message_id") if row[name] == getattr(terms, name))
     by_text = (name for name in ("key", "dedupe_key", "kind") if row[name] in terms.texts)
     return (

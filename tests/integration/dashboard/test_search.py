@@ -15,6 +15,7 @@ from tests.harness.dashboard import links, next_page, words
 from tests.servers.postgres import every_postgres
 
 UUID = "0b7e6f0c-59f4-4b0e-8d5e-3a1c2f9d7e11"
+JID = UUID.replace("-", "")[:24]
 PENDING = """
 insert into relay.outbox (sink, kind, key, payload, headers, message_id, dedupe_key)
 values ('orders', 'order.paid', 'order 42', '{"pin": "hush"}', '{"tenant": 7, "Token": "t0p"}', %s, 'once') returning id
@@ -51,6 +52,7 @@ def test_each_field_finds_a_message_in_each_state(stage):
     texts = {
         "id": [str(id), f" #{id}\n"],
         "message_id": [UUID, UUID.upper(), UUID.replace("-", "")],
+        "jid": [JID, f' "{JID.upper()}" ', f"jid={JID}", f"JID-{JID}"],
         "key": ["order 42", ' "order 42" '],
         "dedupe_key": ["once"],
         "header": ["tenant=7", "tenant: 7", 'Token = "t0p"'],

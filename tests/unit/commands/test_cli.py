@@ -86,7 +86,7 @@ def test_version(tmp_path: Path) -> None:
         (["init", "extra"], "unexpected extra argument"),
         (["migrate", "--sql", "--after", "9999"], "expected a version up to"),
         (["grants"], "expected --sql: this only prints SQL"),
-        (["dead", "show", "abc"], '(a whole number) or its message_id (a UUID), got "abc"'),
+        (["dead", "show", "abc"], '(24 hex digits), got "abc"'),
         ([], "Usage: relay"),
     ],
 )

@@ -1,0 +1,57 @@
+"""Sidekiq's jid as the name of a message. It is the first 24 hex digits of the message_id."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Literal
+from uuid import UUID
+
+from relay.statements import statement
+
+if TYPE_CHECKING:
+    from relay.database.connection import Database
+
+
+class Jid(UUID):
+    """A jid, filled up with zeros. Where no message has the jid, it can stand in for a message_id that none has."""
+
+    def __str__(self) -> str:
+        return self.hex[:24]
+
+
+def parse(text: str) -> Jid | None:
+    """Read a jid, also as Sidekiq's log shows it (`jid=…`, `JID-…`). Returns None for any other text."""
+    found = re.fullmatch(r"(?:jid[-=:] ?)?([0-9a-f]{24})", text, re.IGNORECASE | re.ASCII)
+    return Jid(found[1] + "0" * 8) if found else None
+
+
+def prefix(named: UUID) -> bytes:
+    """Return the bytes of a message_id that are its jid."""
+    return named.bytes[:12]
+
+
+def prefixes(named: Sequence[UUID] | None) -> list[bytes]:
+    """Return the `prefix` of each jid in `named`."""
+    return [prefix(one) for one in named or () if isinstance(one, Jid)]
+
+
+def resolve(
+    database: Database,
+    named: list[UUID] | None,
+    place: Literal["pending", "dead", "anywhere"],
+    since: str | None = None,
+) -> list[UUID] | None:
+    """Return `named` with each jid replaced by the message_ids in `place` that have it. An unknown jid stays.
+
+    Args:
+        since: timestamp text from which on the history is searched.
+    """
+    if named is None or not (jids := prefixes(named)):
+        return named
+    found = [one for (one,) in database.query(statement(f"jids/{place}"), {"jids": jids, "since": since})]
+    return [
+        resolved
+        for one in named
+        for resolved in [each for each in found if isinstance(one, Jid) and prefix(each) == prefix(one)] or [one]
+    ]

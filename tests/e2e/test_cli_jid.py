@@ -1,0 +1,47 @@
+"""Every command that takes a message takes Sidekiq's jid."""
+
+import pytest
+
+from tests.e2e.test_cli_dead import value
+from tests.e2e.test_cli_truth import COPY, bury, with_history
+
+JID = COPY.replace("-", "")[:24]
+UNKNOWN = "123456789012345678901234"
+WRITE = """
+insert into relay.outbox (sink, kind, payload, message_id, run_at)
+values ('emails', 'Ship', '[]', %s, %s), ('emails', 'Other', '[]', default, 'tomorrow')
+"""
+
+
+def test_pending_job(relay, conn):
+    conn.execute(WRITE, [COPY, "tomorrow"])
+    assert relay.json("messages", "show", f"JID-{JID.upper()}")["message_id"] == COPY
+    assert [one["kind"] for one in relay.json("messages", "list", f"jid={JID}", UNKNOWN)] == ["Ship"]
+    assert [one["state"] for one in relay.json("trace", JID)["messages"]] == ["scheduled"]
+    missed = relay.run("messages", "cancel", UNKNOWN, "--yes")
+    assert missed.returncode == 1
+    assert UNKNOWN in missed.stderr
+    relay("messages", "cancel", JID, "--yes")
+    assert value(conn, "select array_agg(kind) from relay.outbox") == ["Other"]
+
+
+def test_dead_job(relay, conn):
+    bury(conn, 2)
+    conn.execute("update relay.dead set message_id = %s where id = 2", [COPY])
+    assert relay.json("dead", "show", JID)["id"] == 2
+    assert relay.run("dead", "discard", UNKNOWN, "--yes").returncode == 1
+    relay("dead", "requeue", JID, "--yes")
+    assert value(conn, "select array_agg(id) from relay.dead") == [1]
+    relay("erase", JID, UNKNOWN, "--yes")
+    assert value(conn, "select count(*) from relay.outbox") == 0
+
+
+@pytest.mark.long
+def test_delivered_job(relay, conn):
+    with_history(relay)
+    conn.execute(WRITE, [COPY, None])
+    relay("run", "--drain")
+    assert [one["state"] for one in relay.json("trace", JID)["messages"]] == ["delivered"]
+    relay("erase", JID, "--yes")
+    assert relay.json("trace", JID)["messages"] == []
+    assert value(conn, "select array_agg(kind) from relay.outbox") == ["Other"]
