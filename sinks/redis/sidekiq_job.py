@@ -27,22 +27,12 @@ There are two exceptions: a `class` that is in `WRAPPERS`, and `wrapped` = false
 with `active_job`.
 """
 
-FAILURES: Final = frozenset(
-    {"retry_count", "failed_at", "retried_at", "error_message", "error_class", "error_backtrace", "discarded_at"}
-)
-"""Job attributes that Sidekiq writes when a job fails.
-
-A message with one in its header `sidekiq` is rejected: a wrong type would break Sidekiq's retry and Web UI.
-"""
-
-QUEUE_NAMES: Final = (
-    "a queue's name of ASCII letters, digits and _ : . - only (Sidekiq's Web UI has no page for others)"
-)
-_QUEUE_NAME: Final = re.compile(r"[a-zA-Z_:.\-0-9]+")
-_LOG_LEVELS: Final = frozenset({"debug", "info", "warn", "error", "fatal"})
+QUEUE_NAMES: Final = "a queue's name: a text without control characters"
+_QUEUE_NAME: Final = re.compile(r"[^\x00-\x1f\x7f]+")
+_LOG_LEVELS: Final = frozenset({"debug", "info", "warn", "error", "fatal", "unknown"})
 
 RETRIES: Final = 25
-"""The number of retries that `retry` = true means to Sidekiq."""
+"""The number of retries that Sidekiq makes if `retry` is true, or any other value that is no integer."""
 DEEPEST: Final = 100
 """The most levels of arrays and objects in the JSON that Ruby's library reads and writes (`max_nesting`)."""
 _NUMBER: Final = re.compile(rb"(?<!\d)\d++(?:\.\d++(?:[eE][+-]?\d++)?|[eE][+-]?\d++)")
@@ -67,7 +57,7 @@ def seconds(microseconds: int) -> bytes:
 
 
 def is_queue_name(name: Any) -> bool:
-    """Return whether Sidekiq's Web UI has a page for a queue of this name."""
+    """Return whether `name` can be the name of a queue."""
     return isinstance(name, str) and bool(_QUEUE_NAME.fullmatch(name))
 
 
@@ -75,29 +65,40 @@ def _is_text(value: Any) -> bool:
     return isinstance(value, str)
 
 
+def _is_log_level(value: Any) -> bool:
+    return value.lower() in _LOG_LEVELS if isinstance(value, str) else type(value) is int
+
+
+def _is_line_count(value: Any) -> bool:
+    """Return whether Ruby can make an index of `value` with `to_i`."""
+    return len(value) <= 18 if isinstance(value, str) else isinstance(value, (int, float)) and abs(value) < 2**63
+
+
 RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
+    # Sidekiq's client refuses these.
     "queue": (is_queue_name, QUEUE_NAMES),
-    "retry_queue": (is_queue_name, QUEUE_NAMES),
-    "retry": (lambda value: isinstance(value, int) and value >= 0, "true, false or a whole number"),
-    "retries_used": (lambda value: type(value) is int and value >= 0, "a whole number"),
-    "retry_for": (lambda value: is_number(value) and 0 <= value <= 1_000_000_000, "seconds, up to 1000000000"),
-    "tags": (lambda value: isinstance(value, list) and all(map(_is_text, value)), "an array of texts"),
-    "log_level": (
-        lambda value: value in _LOG_LEVELS if isinstance(value, str) else type(value) is int and 0 <= value <= 4,
-        "debug, info, warn, error, fatal, or a number from 0 to 4",
-    ),
-    "backtrace": (lambda value: isinstance(value, int) and abs(value) < 2**63, "true, false or a number of lines"),
-    "dead": (lambda value: isinstance(value, bool), "true or false"),
-    "display_class": (_is_text, "a text"),
-    "locale": (_is_text, "a text"),
-    "bid": (_is_text, "a text"),
-    "cattr": (lambda value: isinstance(value, (dict, list)), "an object or an array"),
-    "profile": (_is_text, "a text"),
+    "retry_for": (lambda value: is_number(value) and value <= 1_000_000_000, "seconds, up to 1000000000"),
+    "tags": (lambda value: isinstance(value, list), "an array"),
+    # With these a worker raises outside its handling of retries, and so loses the job.
+    "retry_queue": (lambda value: _is_text(value) and value != "", "a queue's name"),
+    "log_level": (_is_log_level, "debug, info, warn, error, fatal, unknown, or a whole number"),
+    "backtrace": (_is_line_count, "true, false or a number of lines"),
+    "profile": (lambda value: _is_text(value) or is_number(value), "a text"),
     "profiler_options": (lambda value: isinstance(value, dict), "an object"),
+    "retry_count": (lambda value: type(value) is int and value >= 0, "a whole number"),
+    # With these a page of the Web UI fails for all its jobs.
+    "failed_at": (is_number, "a time as a number"),
+    "retried_at": (is_number, "a time as a number"),
+    "error_message": (_is_text, "a text"),
+    "cattr": (lambda value: isinstance(value, (dict, list)), "an object or an array"),
+    # The sink's own.
+    "retries_used": (lambda value: type(value) is int and value >= 0, "a whole number"),
 }
-"""For each job attribute, a check of its value and a description of valid values. They refuse what Sidekiq's client
-would raise `ArgumentError` for, and what would break the job's retry, its log or the Web UI. Null counts as absent, and
-other attributes are not checked."""
+"""For each job attribute, a check of its value and a description of valid values. Other attributes are not checked.
+The gem has the same rules, in `job_attributes.rb`."""
+
+_OFF_IF_FALSE: Final = RULES.keys() - {"queue", "cattr", "retries_used"}
+"""The attributes for which Sidekiq takes false as it takes null: as absent."""
 
 
 def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
@@ -109,18 +110,17 @@ def attributes(headers: Mapping[str, Any]) -> dict[str, Any]:
     if not isinstance(asked, Mapping):
         raise Unsendable('header "sidekiq" must be an object of job attributes')
     for name, value in asked.items():
-        if name in RULES and value is not None and not RULES[name][0](value):
+        is_absent = value is None or (value is False and name in _OFF_IF_FALSE)
+        if name in RULES and not is_absent and not RULES[name][0](value):
             raise Unsendable(f'"{name}" in header "sidekiq": expected {RULES[name][1]}')
-        if name in FAILURES:
-            raise Unsendable(
-                f'"{name}" in header "sidekiq": expected nothing, as Sidekiq itself writes it at a failure'
-            )
+    if type(asked.get("retry_count")) is int and is_number(asked.get("retry_for")) and not asked.get("failed_at"):
+        raise Unsendable('"failed_at" in header "sidekiq": expected a time beside "retry_count" and "retry_for"')
     found = {name: value for name, value in asked.items() if name not in OURS}
     if isinstance(asked.get("class"), str) and asked["class"] in WRAPPERS:
         found["class"] = asked["class"]
     elif asked.get("wrapped") is False:
         found["wrapped"] = False
-    if found.get("retry_for") is not None:
+    if is_number(found.get("retry_for")):
         found["retry_for"] = int(found["retry_for"])  # as its client does
     return found
 
@@ -171,7 +171,7 @@ class JobWriter:
         if not wrapper:
             job.pop("wrapped", None)
         if (used := job.pop("retries_used", None)) and job["retry"]:
-            job["retry"] = max(0, (RETRIES if job["retry"] is True else job["retry"]) - used)
+            job["retry"] = max(0, (job["retry"] if type(job["retry"]) is int else RETRIES) - used)
         start = digits_kept(job)[:-1].encode()
         _check_readable(start, DEEPEST, 'attributes of header "sidekiq"')
         return start

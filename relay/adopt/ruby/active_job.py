@@ -27,7 +27,7 @@ IN_SIDEKIQ: Final = (
 """The entries of `Library.changes` that apply to every library whose jobs move to Sidekiq."""
 
 _CLASS: Final = re.compile(r"[A-Z]\w{0,250}(?:::[A-Z]\w*)*")
-_QUEUE: Final = re.compile(r"[a-zA-Z_:.\-0-9]+")
+_QUEUE: Final = re.compile(r"[^\x00-\x1f\x7f]+")
 _LARGE: Final = re.compile(r"\d[eE]\+?\d{3}|\d{300}")
 """Matches a number that may be too large for a Ruby Float."""
 
@@ -84,7 +84,7 @@ class ActiveJobLibrary(RubyLibrary):
         if self.place.sink_type not in {None, "sidekiq"}:
             return Content(name, text, key=job.key)
         if job.queue is not None and not _QUEUE.fullmatch(job.queue):
-            return Untranslatable("Sidekiq takes queue names of ASCII letters, digits and _ : . - only")
+            return Untranslatable("Sidekiq takes queue names that are not empty and have no control characters")
         if _is_suspect(text) and not _is_writable(data, DEEPEST):
             return Untranslatable(
                 f"Sidekiq takes {DEEPEST} levels of arrays and objects, and numbers that are Floats of Ruby"

@@ -247,9 +247,9 @@ def test_stream_named_by_data_takes_nobody_s_place(redis_url: str, redis_client:
     assert len(found) == 2, "the other message and the mark"
 
 
-@pytest.mark.parametrize("name", ["a/b", "a b", "a\n", "ä", "low?x"])
+@pytest.mark.parametrize("name", ["a\n", "\x1b[2J"])
 @pytest.mark.parametrize("header", [lambda name: {"queue": name}, lambda name: {"sidekiq": {"queue": name}}])
-def test_queue_named_by_data_has_a_page(
+def test_queue_named_by_data_has_no_control_characters(
     redis_url: str, redis_client: redis.Redis, name: str, header: Callable[[str], dict[str, Any]]
 ) -> None:
     with sidekiq(redis_url) as sink:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from datetime import datetime
 from typing import Any
+from uuid import uuid4
 
 import pytest
 import redis
@@ -171,21 +172,28 @@ def test_scheduled_jobs_wait_in_sidekiq_s_own_schedule(server: RedisServer, clie
 
 
 ATTRIBUTES: dict[str, list[Any]] = {
-    "tags": ["blue", {"a": 1}, 7, True, ["blue"], [], None],
-    "retry_for": ["1h", "3600", 2_000_000_000, True, [1], {}, 3600, 1.5, None],
-    "queue": ["", "mail", None],
-    "retry": [True, False, 0, 5, None],
-    "log_level": ["debug", "fatal", 2, None],
-    "backtrace": [True, 5, None],
-    "dead": [False, True, None],
+    "tags": ["blue", {"a": 1}, 7, True, ["blue"], [42, None, {"a": []}], [], False, None],
+    "retry_for": ["1h", "3600", 2_000_000_000, True, [1], {}, 3600, 1.5, -1, False, None],
+    "queue": ["", "mail", "my queue", "eu/größe", None],
+    "retry_queue": ["a/b", False],
+    "retry": [True, False, 0, 5, "5", -1, 2.5, [], None],
+    "log_level": ["debug", "FATAL", "unknown", 2, 9, False, None],
+    "backtrace": [True, 5, "5", 2.5, None],
+    "dead": [False, True, "no", None],
+    "locale": [7],
+    "bid": [7],
+    "display_class": [7],
+    "retry_count": [2],
+    "failed_at": [1_700_000_000.5],
+    "error_message": ["earlier"],
 }
+CASES = [{name: value} for name, values in ATTRIBUTES.items() for value in values]
 
 
 def test_what_sidekiq_s_own_client_refuses_is_rejected(server: RedisServer, real: Sidekiq) -> None:
     """And what it takes is taken, where it comes in these attributes. What else could go the same way: arguments that
     Ruby cannot write as JSON, too deep or too large for its Float."""
-    cases = [{name: value} for name, values in ATTRIBUTES.items() for value in values]
-    cases = [case for case in cases if case != {"queue": None}]  # the sink's own name comes in its place
+    cases = [case for case in CASES if case != {"queue": None}]  # the sink's own name comes in its place
     payloads = ["[" * 99 + "]" * 99, "[" * 100 + "]" * 100, "[1e308]", "[1e309]"]
     answers = real.push(
         [{"class": "Note", "args": [], **case} for case in cases]
@@ -200,6 +208,28 @@ def test_what_sidekiq_s_own_client_refuses_is_rejected(server: RedisServer, real
             assert outcome == "Reject", f"{case} raises {answer}"
         elif "retry_for" not in case:  # unknown to 6.4, which takes anything
             assert outcome == "Delivered", str(case)
+
+
+@pytest.mark.long
+def test_no_job_that_is_taken_is_lost_when_it_fails(server: RedisServer, client: redis.Redis, real: Sidekiq) -> None:
+    cases = [case for case in CASES if case.get("retry") is not False]
+    sent = [
+        message(number, kind="Failing", message_id=uuid4(), headers={"sidekiq": {"retry": True, **case}})
+        for number, case in enumerate(cases, 1)
+    ]
+    with sidekiq(server.url) as sink:
+        outcomes = list(sink.send(batch(sent)))
+    taken = {jid(one) for one, outcome in zip(sent, outcomes, strict=True) if names([outcome]) == ["Delivered"]}
+    assert len(taken) > 35, outcomes
+    assert "Failing" in real.pages("/queues", "/queues/default")["/queues/default"]
+
+    def failed() -> set[str]:
+        found: Any = client.zunion(["retry", "dead"])
+        return {json.loads(job)["jid"] for job in found}
+
+    with real.running(["default", "mail", "my queue", "eu/größe"]):
+        wait_until(lambda: failed() == taken, what="each job being kept for a retry, or dead")
+    assert "Failing" in real.pages("/retries", "/morgue")["/retries"]
 
 
 def test_pages_of_the_web_ui_with_everything_that_is_taken(server: RedisServer, real: Sidekiq) -> None:

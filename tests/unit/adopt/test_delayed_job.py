@@ -130,7 +130,7 @@ def test_data_may_be_as_deep_as_sidekiq_takes_it() -> None:
         (job(HANDLER.replace("  job_id: 0985da85-6ca8-4a32-9761-465857b930b1\n", "")), "expected a job of ActiveJob"),
         (job(HANDLER.replace("arguments:", "argument:")), "expected a job of ActiveJob"),
         (job(f"--- !ruby/object:{WRAPPER}\njob_data: 1\n"), "not the name of a Ruby class"),
-        (job(queue="a queue"), "Sidekiq takes queue names"),
+        (job(queue="a\nqueue"), "Sidekiq takes queue names"),
     ],
 )
 def test_anything_else_stays(given: Job, reason: str) -> None:

@@ -106,9 +106,9 @@ def test_wrong_stream_option() -> None:
         RedisStreamOptions(url=URL, maxlen=0)
 
 
-@pytest.mark.parametrize("queue", ["a/b", "a b", "a\nb", "ä", "x/{kind}", "{kind}?"])
-def test_queue_without_a_page_in_the_web_ui(queue: str) -> None:
-    with pytest.raises(ValidationError, match="a queue's name of ASCII letters"):
+@pytest.mark.parametrize("queue", ["a\nb", "x\t{kind}"])
+def test_queue_with_a_control_character(queue: str) -> None:
+    with pytest.raises(ValidationError, match="a queue's name"):
         SidekiqOptions(url=URL, queue=Template(queue))
 
 
@@ -145,7 +145,7 @@ stream = "{{kind}}"
 [sinks.jobs]
 type = "sidekiq"
 url = "{URL}"
-queue = "a/b"
+queue = "a\\tb"
 """
     found = problems(tmp_path, sinks)
     assert [problem.split(" expected ")[0] for problem in found] == [
