@@ -41,6 +41,8 @@ begin
                               relay.shadow_job, relay.cancel, relay.reschedule, relay.publish_with_priority,
                               relay.enqueue_with_priority, relay.cancel_task
        to relay_writer;
+    grant execute on function relay.find_job, relay.cancel_job, relay.reschedule_job, relay.has_scheduled_jobs, relay.is_unattended
+       to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then

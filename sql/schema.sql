@@ -207,6 +207,23 @@ $_$;
 
 COMMENT ON FUNCTION relay.cancel(dedupe_key text, sink text) IS 'Delete the waiting messages with a dedupe_key, in the caller''s transaction. False: too late, or there are none.';
 
+CREATE FUNCTION relay.cancel_job(jid text) RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $$
+declare
+  v_places constant tid[] := relay.lock_job(jid);
+begin
+  perform relay.withdraw(v_places);
+  delete from relay.outbox where ctid = any(v_places);
+  return found;
+end
+$$;
+
+COMMENT ON FUNCTION relay.cancel_job(jid text) IS 'As relay.cancel, for the Sidekiq job with this jid.';
+
 CREATE FUNCTION relay.cancel_task(message_id uuid) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -863,6 +880,22 @@ $_$;
 
 COMMENT ON FUNCTION relay.enqueue_with_priority(kind text, args json, priority text, run_at timestamp with time zone, max_attempts integer, dedupe_key text, headers jsonb, key text, sink text, expires_at timestamp with time zone, on_duplicate text, max_wait interval) IS 'As relay.enqueue, with the priority as its third argument.';
 
+CREATE FUNCTION relay.find_job(jid text) RETURNS TABLE(kind text, queue text, run_at timestamp with time zone)
+    LANGUAGE sql STABLE SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $_$
+  select o.kind, o.headers #>> '{sidekiq,queue}',
+         case when o.run_at < 'infinity' then o.run_at
+              when jsonb_typeof(o.headers -> 'relay.at') = 'number' then to_timestamp((o.headers -> 'relay.at')::float8) end
+    from relay.outbox o
+   where o.headers ? 'sidekiq' and o.message_id between ($1 || '00000000')::uuid and ($1 || 'ffffffff')::uuid
+   limit 1
+$_$;
+
+COMMENT ON FUNCTION relay.find_job(jid text) IS 'The class, queue and due time of the pending Sidekiq job with this jid. Writers do not get its arguments.';
+
 CREATE FUNCTION relay.first_delivery(consumer text, message_id text, retention interval) RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -957,6 +990,16 @@ CREATE FUNCTION relay.group_of(new relay.outbox) RETURNS integer
     AS $$begin return null; end$$;
 
 COMMENT ON FUNCTION relay.group_of(new relay.outbox) IS 'The fair_group of a message. Compiled with relay.route(), which has a copy: writers cannot call this.';
+
+CREATE FUNCTION relay.has_scheduled_jobs() RETURNS boolean
+    LANGUAGE sql STABLE SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+  select exists (select from relay.outbox where run_at < 'infinity' and headers ? 'sidekiq')
+$$;
+
+COMMENT ON FUNCTION relay.has_scheduled_jobs() IS 'True if a Sidekiq job waits in the outbox for its run_at.';
 
 CREATE FUNCTION relay.has_turns(sink text) RETURNS boolean
     LANGUAGE plpgsql STABLE
@@ -1074,6 +1117,17 @@ CREATE FUNCTION relay.is_too_late(run_at timestamp with time zone, expires_at ti
     RETURN COALESCE((expires_at <= GREATEST(clock_timestamp(), NULLIF(run_at, 'infinity'::timestamp with time zone))), false);
 
 COMMENT ON FUNCTION relay.is_too_late(run_at timestamp with time zone, expires_at timestamp with time zone) IS 'True if a message has expired, or will expire before it is due.';
+
+CREATE FUNCTION relay.is_unattended() RETURNS boolean
+    LANGUAGE sql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    AS $$
+  select case when exists (select from relay.live_relays) then false
+              else exists (select from relay.outbox where run_at is null) or exists (select from relay.outbox where run_at <= now()) end
+$$;
+
+COMMENT ON FUNCTION relay.is_unattended() IS 'True if a message is due and no relay runs.';
 
 CREATE FUNCTION relay.keep_history() RETURNS boolean
     LANGUAGE plpgsql SECURITY DEFINER
@@ -1213,8 +1267,10 @@ CREATE FUNCTION relay.lock_all(dedupe_key text, sink text) RETURNS tid[]
 declare
   v_live cursor for
     select live.place
-      from unnest(case when $2 is null then array(select name from relay.sinks order by name) || 'unrouted'::text
-                       else array[$2] end) as named (sink)
+      from unnest(case when $2 is not null then array[$2]
+                       when exists (select from relay.sinks)
+                       then array(select name from relay.sinks order by name) || 'unrouted'::text
+                       else array(select distinct o.sink from relay.outbox o where o.dedupe_key = $1 order by 1) end) as named (sink)
      cross join lateral (
            select o.ctid as place from relay.outbox o where o.sink = named.sink and o.dedupe_key = $1 for update) live;
   v_places tid[] := '{}';
@@ -1247,6 +1303,43 @@ end
 $_$;
 
 COMMENT ON FUNCTION relay.lock_all(dedupe_key text, sink text) IS 'Lock the live messages with a dedupe_key against claims; null, and no lock, if it is too late.';
+
+CREATE FUNCTION relay.lock_job(jid text) RETURNS tid[]
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $$
+declare
+  v_live cursor for
+    select o.ctid as place, o.prior_tokens is not null as in_doubt from relay.outbox o
+     where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
+       for update;
+  v_places tid[] := '{}';
+begin
+  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+    raise exception using errcode = 'active_sql_transaction',
+      message = format('a job can be changed only at isolation level read committed, not %s, which cannot see new claims',
+                       current_setting('transaction_isolation'));
+  end if;
+  for v_row in v_live loop
+    if v_row.in_doubt or relay.unclaimed(array[v_row.place], true) = '{}' then
+      raise no_data_found;
+    end if;
+    v_places := v_places || v_row.place;
+  end loop;
+  if exists (select from relay.outbox o where o.ctid = any(v_places) group by o.message_id having count(*) < max(o.copies)) then
+    raise no_data_found;
+  end if;
+  return v_places;
+exception
+  -- As in relay.lock_all, the error releases the locks.
+  when no_data_found then
+    return '{}';
+end
+$$;
+
+COMMENT ON FUNCTION relay.lock_job(jid text) IS 'Lock the copies of a Sidekiq job against claims; none, and no lock, if it is too late.';
 
 CREATE FUNCTION relay.make_history_table(sink text, day date) RETURNS text
     LANGUAGE plpgsql
@@ -1679,6 +1772,27 @@ $_$;
 
 COMMENT ON FUNCTION relay.reschedule(dedupe_key text, run_at timestamp with time zone, sink text) IS 'As relay.cancel, but gives them another run_at; null = now.';
 
+CREATE FUNCTION relay.reschedule_job(jid text, run_at timestamp with time zone) RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $_$
+declare
+  v_places tid[];
+begin
+  if $2 = 'infinity' then
+    raise exception using errcode = 'check_violation', message = 'run_at: expected a point in time or null, got infinity';
+  end if;
+  v_places := relay.lock_job($1);
+  v_places := array(select o.ctid from relay.outbox o where o.ctid = any(v_places) and not relay.is_too_late(null, o.expires_at));
+  perform relay.set_run_at(v_places, $2);
+  return v_places <> '{}';
+end
+$_$;
+
+COMMENT ON FUNCTION relay.reschedule_job(jid text, run_at timestamp with time zone) IS 'As relay.reschedule, for the Sidekiq job with this jid.';
+
 CREATE FUNCTION relay.route() RETURNS trigger
     LANGUAGE plpgsql
     AS $$
@@ -1936,7 +2050,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 33$$;
+    AS $$select 34$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -3340,6 +3454,8 @@ END)) WHERE (dedupe_key IS NOT NULL);
 CREATE INDEX outbox_expiring ON relay.outbox USING btree (expires_at) WHERE ((expires_at IS NOT NULL) AND (prior_tokens IS NULL));
 
 CREATE INDEX outbox_held ON relay.outbox USING btree (sink, destination, id) WHERE ((run_at = 'infinity'::timestamp with time zone) AND (destination IS NOT NULL));
+
+CREATE INDEX outbox_jobs ON relay.outbox USING btree (message_id) WHERE (headers ? 'sidekiq'::text);
 
 CREATE INDEX outbox_keys ON relay.outbox USING btree (sink, relay.hash_of(key, NULL::uuid), id) WHERE (((run_at IS NULL) AND (key IS NOT NULL) AND ((priority <> 'normal'::text) OR (fair_group IS NOT NULL))) IS TRUE);
 

@@ -34,7 +34,12 @@ PUBLIC_MAY_READ = ("listeners",)
 WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",
+    "relay.cancel_job(text)",
     "relay.cancel_task(uuid)",
+    "relay.find_job(text)",
+    "relay.has_scheduled_jobs()",
+    "relay.is_unattended()",
+    "relay.reschedule_job(text,timestamp with time zone)",
     "relay.reschedule(text,timestamp with time zone,text)",
 }
 """These run as the owner."""
