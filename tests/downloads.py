@@ -27,7 +27,7 @@ NPM = {
     **{f"pg-boss-{one}": f"npm:pg-boss@{one}" for one in ("9.0.3", "10.4.2", "12.27.0")},
 }
 DOWNLOADS = {
-    "Rails, from Debian, for the gem": [(debian_root, rails.NEWEST, *rails.PACKAGES, "rubocop")],
+    "Rails, from Debian, for the gem": [(debian_root, rails.NEWEST, *rails.PACKAGES, *rails.ONLY_NEWEST)],
     "Kubernetes, etcd and Helm, from conda-forge, for the chart": [
         (conda_program, "kube-apiserver", "kubernetes-server", kubernetes.KUBERNETES_VERSION),
         (conda_program, "etcd", "etcd", kubernetes.ETCD_VERSION),

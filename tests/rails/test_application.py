@@ -1,5 +1,6 @@
 """An application from `rails new`, made as the docs page says."""
 
+import json
 import re
 import shutil
 from collections.abc import Iterator
@@ -8,17 +9,21 @@ from uuid import uuid4
 import psycopg
 import pytest
 import redis
+from psycopg.conninfo import conninfo_to_dict
 
 from relay.database.migrations import migrations
-from tests.rails.quick_start import Step, Terminal, steps
+from tests.rails.quick_start import PAGE, Step, Terminal, steps
+from tests.rails.relay_process import running
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import new_cluster, with_database
-from tests.servers.rails import POSTGRES_VERSIONS
+from tests.servers.rails import NEWEST, POSTGRES_VERSIONS
 from tests.servers.redis import run_redis
 
 INSTALL, USE = steps()
 *_, TEST_FILE, RUN_TESTS = USE
 PASSED = "2 runs, 2 assertions, 0 failures, 0 errors"
+DEPLOY = PAGE.parents[1] / "operations" / "rails.md"
+WARNING = "outbox_relay: jobs or events wait"
 VERSION = migrations()[-1].version
 
 STALL_SETTLES = """
@@ -47,6 +52,7 @@ def shop(installed) -> Iterator[Terminal]:
     """A copy of its files, without a test database."""
     name = f"shop-{uuid4().hex[:8]}"
     shutil.copytree(installed.shell.folder, installed.shell.folder.with_name(name))
+    execute(installed.database_url, "delete from relay.relays")  # those that an earlier test has killed
     execute(installed.database_url, "drop database if exists shop_test with (force)")
     execute(installed.database_url, "create database shop_test")
     with Terminal(installed.shell.at(f"../{name}"), installed.database_url) as terminal:
@@ -76,17 +82,77 @@ def mails(shop):
     return {file.name.partition("@")[0]: file.read_text().count("Subject: Order") for file in files}
 
 
+def log(shop):
+    return (shop.shell.folder / "log" / "development.log").read_text()
+
+
 def order(shop, name):
     shop.shell(f"""bin/rails runner 'Order.create!(email: "{name}@example.com")'""")
 
 
-def test_quick_start_sends_each_committed_mail_once_while_the_relay_is_killed(shop):
-    url = shop.database_url
+def test_quick_start_sends_the_committed_mail_with_only_ruby_also_after_a_reset(shop):
     for step in USE:
         shop.take(step)
     assert PASSED in shop.output
     wait_until(lambda: mails(shop) == {"yes": 1}, what="the mail of the committed order")
-    wait_until(lambda: execute(url, "select count(*) from relay.outbox") == [0], what="an empty outbox")
+    shop.shell("bin/rails db:reset")
+    order(shop, "reset")
+    wait_until(lambda: mails(shop) == {"yes": 1, "reset": 1}, what="the mail after the reset")
+    assert WARNING not in log(shop)
+
+
+@pytest.mark.long
+def test_a_teammate_starts_from_bin_setup(shop):
+    shop.shell("bin/rails db:drop && bin/setup")
+    shop.take(Step("bin/dev &"))
+    order(shop, "new")
+    wait_until(lambda: mails(shop) == {"new": 1}, what="the mail")
+
+
+@pytest.mark.long
+def test_reset_beside_a_relay_applies_its_configuration_again(shop):
+    shop.relay("apply", REDIS_URL=shop.shell.env["REDIS_URL"])
+    shop.start_relay()
+    wait_until(lambda: execute(shop.database_url, "select 1 from relay.live_relays"), what="the relay")
+    assert json.loads(shop.with_relay("bin/rails db:reset").splitlines()[-1])[0] == ["apply"]
+
+
+@pytest.mark.long
+def test_the_procfile_delivers_and_the_log_warns_while_it_does_not_run(shop):
+    procfile = dict(re.findall(r"^(\w+): (.*)", DEPLOY.read_text().partition("```yaml\n# Procfile")[2], re.M)[:4])
+    edit(shop, "config/environments/development.rb", "development_relay = true", "development_relay = false")
+    order(shop, "waited")
+    assert log(shop).count(WARNING) == 1
+    for command in procfile["release"].split(" && ")[1:]:
+        arguments, variables = shop.binstub(command)
+        shop.relay(*arguments, **variables)
+    arguments, variables = shop.binstub(procfile["relay"])
+    assert arguments == ["run"]
+    with running(shop.relay, **variables), shop.shell.sidekiq(procfile["sidekiq"]):
+        wait_until(lambda: mails(shop) == {"waited": 1}, what="the mail")
+        order(shop, "served")
+    assert log(shop).count(WARNING) == 1
+
+
+@pytest.mark.long
+def test_bin_relay_takes_the_settings_of_rails_and_sidekiq(shop):
+    edit(shop, "config/database.yml", "  encoding: unicode\n", """  encoding: unicode\n  password: "it's \\\\ a"\n""")
+    (shop.shell.folder / "config" / "initializers" / "sidekiq.rb").write_text(
+        'Sidekiq.configure_client { |one| one.redis = { url: "rediss://127.0.0.1:1/3", password: "p@ss/ w" } }'
+    )
+    _, variables = shop.binstub("bin/relay status")
+    assert conninfo_to_dict(variables["RELAY_DATABASE_URL"]) == {"dbname": "shop_development", "password": "it's \\ a"}
+    assert re.fullmatch(r"rediss://(default)?:p%40ss%2F%20w@127.0.0.1:1/3", variables["REDIS_URL"])
+    assert "not on the PATH" in shop.shell.run("bin/relay status").stdout
+
+
+@pytest.mark.long
+def test_each_committed_mail_is_sent_once_while_the_relay_is_killed(shop):
+    url = shop.database_url
+    edit(shop, "config/environments/development.rb", "development_relay = true", "development_relay = false")
+    shop.relay("apply", REDIS_URL=shop.shell.env["REDIS_URL"])
+    shop.start_relay()
+    shop.take(Step("bin/dev &"))
 
     # Killed at the worst moment: the job is in Redis, and the outbox does not know it yet.
     execute(url, STALL_SETTLES)
@@ -106,7 +172,7 @@ def test_quick_start_sends_each_committed_mail_once_while_the_relay_is_killed(sh
     with redis.Redis.from_url(shop.shell.env["REDIS_URL"]) as client:
         wait_until(lambda: not client.exists("queue:default"), what="an empty queue")
     shop.close()  # Sidekiq finishes the jobs that it has fetched.
-    assert mails(shop) == {"yes": 1, "pushed": 1, "meanwhile": 1}
+    assert mails(shop) == {"pushed": 1, "meanwhile": 1}
     assert execute(url, "select count(*) from relay.dead") == [0]
 
 
@@ -181,13 +247,17 @@ def test_rspec_rails_with_the_gem_from_a_path(shop):
 
 
 @pytest.mark.long
-def test_generator_replaces_sidekiq_and_names_other_adapters(shop):
+def test_generator_replaces_sidekiq_and_the_defaults_of_rails_8_and_names_other_adapters(shop):
     edit(shop, "config/application.rb", ":outbox_relay", '"sidekiq"')
-    for name, adapter in {"development": ":inline", "production": ":sidekiq"}.items():
+    for name, adapter in {"development": ":inline", "production": ":solid_queue"}.items():
         line = f"configure do\n  config.active_job.queue_adapter = {adapter} # ours\n"
         edit(shop, f"config/environments/{name}.rb", "configure do\n", line)
     edit(shop, "relay.toml", "[sinks.sidekiq]", "[sinks.edited]")
+    (shop.shell.folder / "bin" / "dev").write_text('#!/usr/bin/env ruby\nexec "./bin/rails", "server", *ARGV\n')
+    (shop.shell.folder / "Procfile.dev").write_text("web: bin/rails server\ncss: bin/rails tailwindcss:watch")
     output = shop.shell("bin/rails generate outbox_relay:install")
+    assert "Procfile.dev" in (shop.shell.folder / "bin" / "dev").read_text()
+    assert re.findall(r"^\w+", (shop.shell.folder / "Procfile.dev").read_text(), re.M) == ["web", "css", "sidekiq"]
     assert "config/environments/development.rb sets another queue adapter" in output
     adapters = {
         file.stem: re.findall(r"^ *config.active_job.queue_adapter = (.*)", file.read_text(), re.MULTILINE)
@@ -201,6 +271,35 @@ def test_generator_replaces_sidekiq_and_names_other_adapters(shop):
     }
     assert "[sinks.edited]" in (shop.shell.folder / "relay.toml").read_text()
     assert len(list(shop.shell.folder.glob("db/migrate/*outbox_relay*"))) == 1
+
+
+@pytest.mark.long
+def test_another_adapter_is_named_in_the_log(shop):
+    edit(shop, "config/application.rb", ":outbox_relay", ":sidekiq")
+    shop.shell("bin/rails runner 1")
+    assert "queue adapter is :sidekiq" in log(shop)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("ruby", [NEWEST], indirect=True)
+def test_sentry_rails_leaves_an_error_to_sentry_sidekiq(shop):
+    shop.take(Step('gem "sentry-rails"\ngem "sentry-sidekiq"\n', path="Gemfile"))
+    (shop.shell.folder / "config" / "initializers" / "sentry.rb").write_text("""
+        Sentry.init do |config|
+          config.dsn = "http://key@127.0.0.1:1/1"
+          config.transport.transport_class = Sentry::DummyTransport
+          config.background_worker_threads = 0
+        end
+    """)
+    script = """
+        class FailingJob < ApplicationJob; def perform = raise(IOError); end
+        FailingJob.perform_now rescue nil
+        reports = [Sentry.get_current_client.transport.events.size]
+        FailingJob.queue_adapter = :inline
+        FailingJob.perform_now rescue nil
+        puts "reports: #{reports << Sentry.get_current_client.transport.events.size}"
+    """
+    assert "reports: [0, 1]" in shop.shell.at(SCRIPT=script)('bundle install && bin/rails runner "$SCRIPT"')
 
 
 @pytest.mark.long

@@ -4,8 +4,11 @@ import json
 from collections import Counter
 
 import psycopg
+import pytest
 import redis
 
+from sinks.base import Unsendable
+from sinks.redis.sidekiq_job import RULES, attributes
 from tests.command import Command
 from tests.rails.relay_process import running
 from tests.servers.base import wait_until
@@ -86,6 +89,21 @@ def test_sidekiq_runs_the_unchanged_classes(gem, tmp_path):
         ["bulk", 1],
         ["bulk", 2],
     ]
+
+
+@pytest.mark.long
+def test_the_gem_refuses_at_the_call_what_the_sink_would_give_up(gem, tmp_path):
+    values = [True, False, None, "", "5", "DEBUG", "a b/ä", "a\nb", "9" * 30, -1, 7, 2.5, 2**70, [], [42], {"a": 1}]
+    cases = [{name: value} for name in [*RULES, "retry", "dead"] if name != "queue" for value in values]
+    cases += [{"queue": value} for value in values if isinstance(value, str)] + [{"retry_count": 1, "retry_for": 9}]
+    taken = json.loads(gem.at(CASES=json.dumps(cases))('ruby test/app/attributes.rb "$CASES"').splitlines()[-1])
+    for case, is_taken in zip(cases, taken, strict=True):
+        if not is_taken:
+            with pytest.raises(Unsendable):
+                attributes({"sidekiq": case})
+    relay_for(gem, tmp_path)("run", "--drain")
+    with redis.Redis.from_url(gem.env["REDIS_URL"]) as client:
+        assert sum(map(client.llen, client.keys("queue:*"))) == sum(taken) > 100
 
 
 def test_duplicates_in_redis_are_applied_once(gem, tmp_path):

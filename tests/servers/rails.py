@@ -25,8 +25,9 @@ POSTGRES_VERSIONS = {NEWEST: 18, OLDEST: 15}
 """The newest server that the suite's pg_dump can dump."""
 PACKAGES = (
     "ruby-rails", "ruby-sidekiq", "ruby-pg", "ruby-rspec-rails", "bundler", "postgresql-client", "tzdata", "dash",
-    "coreutils", "sed", "grep", "git",
+    "coreutils", "sed", "grep", "git", "ruby-foreman", "puma",
 )  # fmt: skip
+ONLY_NEWEST = ("rubocop", "ruby-sentry-rails", "ruby-sentry-sidekiq")
 SUITES = [pytest.param(NEWEST, marks=pytest.mark.full), pytest.param(OLDEST, marks=pytest.mark.long)]
 
 
@@ -94,7 +95,7 @@ def ruby_of(suite: str) -> Iterator[Ruby]:
     Raises:
         ServerUnavailable: it cannot be had here.
     """
-    root = debian_root(suite, *PACKAGES, *(["rubocop"] if suite == NEWEST else []))
+    root = debian_root(suite, *PACKAGES, *(ONLY_NEWEST if suite == NEWEST else ()))
     with tempfile.TemporaryDirectory(prefix="relay-test-", dir=root / "tmp") as name:
         shutil.copytree(GEM, Path(name) / "repository" / "clients" / "ruby")
         shell = Ruby(suite, root, Path(name))

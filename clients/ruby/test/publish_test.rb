@@ -5,7 +5,8 @@ require_relative "test_helper"
 class PublishTest < OutboxTest
   INVALID = {
     kind: [nil, "", "x" * 256, "a\0b", ["a"]],
-    payload: ["secret", "\xFF", { "secret" => "\xFF".b }, 101.times.inject([]) { |inner, _| [inner] }],
+    payload: ["secret", "/* x */ {}", "{} // x", '"\\q"', '"\u12"', %("\t"), "[01]", "[2.]", "[-]", "[1,]", "\f1",
+              "\xFF", { "secret" => "\xFF".b }, 101.times.inject([]) { |inner, _| [inner] }],
     key: ["secret\0", Object.new, 1.5, "\xFF"],
     headers: ["secret", { "secret" => "\0" }],
     message_id: ["secret", 7],
@@ -14,6 +15,8 @@ class PublishTest < OutboxTest
     max_attempts: [0, "3", 2**31],
     run_at: [300, "tomorrow", Date.new(2030, 1, 1), Time.at(1_900_000_000_000)],
     expires_at: [60],
+    on_duplicate: %i[secret keep],
+    max_wait: [-1, "secret", 60],
     priority: [1, "secret", :highest]
   }.freeze
 

@@ -89,8 +89,27 @@ class SidekiqClientTest < OutboxTest
     assert_equal ["shard"], rows.pluck("sink")
   end
 
+  def test_client_with_its_own_pool_needs_a_sink
+    pool = ConnectionPool.new { flunk }
+    client = Sidekiq::VERSION.to_i < 7 ? Sidekiq::Client.new(pool) : Sidekiq::Client.new(pool:)
+
+    assert_raises(OutboxRelay::UsageError) { client.push("class" => PlainWorker, "args" => []) }
+  end
+
+  def test_class_that_is_pushed_by_its_name_uses_the_outbox
+    push = proc do
+      Sidekiq::Client.push("class" => "PlainWorker", "args" => [])
+      Sidekiq::Client.push("class" => PlainWorker, "args" => [], "created_at" => Time.now.to_f)
+      Sidekiq::Client.push_bulk("class" => "::PlainWorker", "args" => [[]])
+    end
+    rolled_back(&push)
+    push.call
+
+    assert_equal [3, []], [kinds.size, in_redis + in_redis("low")]
+  end
+
   def test_what_the_sink_cannot_deliver_is_refused_at_once
-    { queue: "my queue", retry_queue: "a/b", jid: "mine", outbox_relay: { sink: "a" } }.each do |name, value|
+    { queue: "a\nb", log_level: :loud, jid: "mine", outbox_relay: { sink: "a" } }.each do |name, value|
       error = assert_raises(OutboxRelay::Error) { PlainWorker.set(name => value).perform_async }
 
       assert_match(/\A#{name}: expected/, error.message)

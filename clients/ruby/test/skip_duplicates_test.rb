@@ -7,6 +7,19 @@ class SkipDuplicatesTest < OutboxTest
     sidekiq_options skip_duplicates: "BillingRecord"
   end
 
+  class FlakyJob < ActiveJob::Base
+    sidekiq_options skip_duplicates: true
+    retry_on IOError, ActiveRecord::StatementInvalid, wait: 0
+    discard_on EOFError
+
+    def perform(trouble)
+      Run.note("run #{executions}")
+      return if executions > 1
+
+      trouble == "sql" ? Run.connection.execute("select 1 / 0") : raise(trouble.constantize)
+    end
+  end
+
   def setup
     super
     @jid = SecureRandom.hex(12)
@@ -31,6 +44,29 @@ class SkipDuplicatesTest < OutboxTest
     deliver(ChargeWorker) { Run.note("retried") }
 
     assert_equal [["retried"], []], [names, kinds]
+  end
+
+  %w[IOError sql].each do |trouble|
+    define_method(:"test_retry_on_#{trouble}_applies_the_writes_once") do
+      2.times { deliver_active(FlakyJob.new(trouble).serialize, @jid) }
+
+      assert_equal [[], 1], [names, rows.size]
+      deliver_active(JSON.parse(rows.first["payload"]).first, written_jids.first)
+
+      assert_equal ["run 2"], names
+    end
+  end
+
+  def test_discard_on_rolls_back
+    deliver_active(FlakyJob.new("EOFError").serialize, @jid)
+
+    assert_equal [[], []], [names, kinds]
+  end
+
+  def test_option_of_one_push
+    2.times { deliver(RedisWorker, "skip_duplicates" => true) { Run.note("once") } }
+
+    assert_equal ["once"], names
   end
 
   def test_shutdown_rolls_back
@@ -72,6 +108,12 @@ class SkipDuplicatesTest < OutboxTest
 
   def deliver(job_class, attributes = {}, &)
     OutboxRelay::SkipDuplicates.new.call(job_class.new, { "jid" => @jid, **attributes }, "default", &)
+  end
+
+  def deliver_active(data, jid)
+    deliver(RedisWorker, "wrapped" => data["job_class"], "jid" => jid) do
+      ActiveJob::Base.deserialize(data.merge("provider_job_id" => jid)).perform_now
+    end
   end
 
   def names = Run.order(:id).pluck(:name)

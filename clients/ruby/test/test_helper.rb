@@ -28,7 +28,12 @@ class OutboxTest < Minitest::Test
 
   def kinds(model = ApplicationRecord) = rows(model).pluck("kind")
 
-  def in_redis(queue = "default") = Sidekiq::Queue.new(queue).map(&:display_class)
+  def written_jids = rows.map { |row| row["message_id"][0, 24] }
+
+  # Not by Sidekiq's API, which also shows the jobs of the outbox.
+  def pushed(queue) = Sidekiq.redis { |redis| redis.lrange("queue:#{queue}", 0, -1) }.map { |job| JSON.parse(job) }
+
+  def in_redis(queue = "default") = pushed(queue).map { |job| job["wrapped"] || job["class"] }
 
   def rolled_back(model = ApplicationRecord)
     model.transaction do

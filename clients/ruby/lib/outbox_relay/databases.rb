@@ -29,6 +29,17 @@ module OutboxRelay
         Thread.current[:outbox_relay_database] = previous
       end
 
+      # The class that `using` has chosen, else all.
+      def current
+        chosen = Thread.current[:outbox_relay_database]
+        chosen ? [chosen] : all
+      end
+
+      # Yields a connection that may write to the database of `model`.
+      def connection_to(model, &block)
+        using(model) { with_connection(&block) }
+      end
+
       # Yields a connection that may write: that of the open transaction, else one to the first database.
       def with_connection(&)
         writing do |models|
@@ -52,8 +63,7 @@ module OutboxRelay
 
       # Code that reads from a replica can enqueue to Redis, so it must be able to enqueue to the outbox.
       def writing
-        chosen = Thread.current[:outbox_relay_database]
-        models = chosen ? [chosen] : all
+        models = current
         return yield models if models.none?(&:current_preventing_writes)
 
         role = (ActiveRecord.respond_to?(:writing_role) ? ActiveRecord : ActiveRecord::Base).writing_role

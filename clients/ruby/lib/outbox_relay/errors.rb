@@ -10,6 +10,9 @@ module OutboxRelay
   # The database lacks the schema "relay" or has too old a version of it, or db/outbox_relay.sql does.
   class SchemaMismatch < Error; end
 
+  # Sidekiq's API was asked to change a job that a relay is sending, or may have sent.
+  class TooLate < Error; end
+
   # An option is wrong, or cannot work with the outbox.
   class UsageError < Error; end
 end

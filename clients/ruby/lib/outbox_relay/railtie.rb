@@ -1,8 +1,12 @@
 # frozen_string_literal: true
 
 module OutboxRelay
-  # Installs EnqueueInTransaction after Rails has installed the deferral that it has to precede.
+  # Connects the gem to a Rails application, once that is configured.
   class Railtie < Rails::Railtie
+    # Adapters that nobody takes for the outbox by mistake.
+    EXPECTED_ADAPTERS = %w[outbox_relay test inline async].freeze
+
+    # EnqueueInTransaction has to precede the deferral that Rails has installed by now.
     config.after_initialize do
       ActiveSupport.on_load(:active_job) do
         ActiveSupport.on_load(:active_record) do
@@ -11,5 +15,19 @@ module OutboxRelay
         end
       end
     end
+
+    config.after_initialize do |app|
+      OtherGems.install if defined?(OtherGems)
+      next if Rails.env.test?
+
+      app.executor.to_complete { RelayWatch.check }
+      at_exit { RelayWatch.check }
+      adapter = app.config.try(:active_job)&.queue_adapter
+      if OutboxRelay.job_sink && adapter.is_a?(Symbol) && !EXPECTED_ADAPTERS.include?(adapter.to_s)
+        Rails.logger.warn("outbox_relay: Active Job's queue adapter is :#{adapter}, so its jobs bypass the outbox")
+      end
+    end
+
+    rake_tasks { load File.expand_path("tasks.rb", __dir__) }
   end
 end

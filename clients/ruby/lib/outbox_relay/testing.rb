@@ -39,7 +39,7 @@ module OutboxRelay
       end
 
       def query(model, sql)
-        Databases.using(model) { Databases.with_connection { |connection| Outbox.run(connection, sql) } }
+        Databases.connection_to(model) { |connection| Outbox.run(connection, sql) }
       end
     end
 

@@ -16,22 +16,64 @@ module OutboxRelay
         Thread.current[:outbox_relay_batch] = previous
       end
 
+      # Adds the options of an Active Job to its push in the block. Sidekiq's adapter passes on only its own.
+      def pushing(job)
+        previous = Thread.current[:outbox_relay_job]
+        Thread.current[:outbox_relay_job] = job
+        yield
+      ensure
+        Thread.current[:outbox_relay_job] = previous
+      end
+
+      # `item` with the options of the Active Job that it wraps.
+      def with_job_options(item)
+        job = Thread.current[:outbox_relay_job]
+        job && item["wrapped"] == job.class ? item.merge(job.outbox_relay_options) : item
+      end
+
       # Whether the job that was pushed as `item` goes through the outbox.
       def outbox?(item)
-        # With created_at it has been in Redis: Sidekiq moves a retry or a scheduled job to its queue.
         # A job in a batch of Sidekiq Pro must be registered with that batch in Redis.
-        return false if item.key?("created_at") || Thread.current[:sidekiq_batch] || faked?
+        return false if moved?(item) || Thread.current[:sidekiq_batch] || faked?
 
-        option = option_of(item)
+        option = options_of(item)[OPTION]
         option.nil? ? Thread.current[:outbox_relay_batch] || OutboxRelay.all_sidekiq_jobs : option
       end
 
+      # The outbox's options for `item`. Sidekiq itself does not look up a class that is given by its name.
+      def options_of(item)
+        classes = item.values_at("class", "wrapped").map { |one| one.is_a?(String) ? one.safe_constantize : one }
+        sources = [default_options, *classes.filter_map { |one| one.try(:get_sidekiq_options) }, item]
+        sources.map { |options| options.slice(OPTION, *JobMessage::OUTBOX_ONLY).compact }.reduce(:merge)
+      end
+
+      # Raises if a job that goes directly to Redis has an option that only the outbox could honour.
+      def refuse_outbox_options(item)
+        return if moved?(item) || faked?
+
+        # A class may have a priority for those of its jobs that use the outbox.
+        options = options_of(item).slice("dedupe_key").merge(item)
+        name = JobMessage::OUTBOX_ONLY.find { |one| options[one] }
+        return unless name
+
+        raise UsageError, "#{name}: #{item["wrapped"] || item["class"]} goes directly to Redis, where this option " \
+                          "has no effect; it needs `outbox_relay: true`, outside a batch of Sidekiq Pro"
+      end
+
+      # Whether a client's pool is none of Sidekiq's own. A worker has another than the threads outside its capsule.
+      def own_pool?(pool)
+        !pool.equal?(::Sidekiq.redis_pool) && !pool.equal?(Fiber.new { ::Sidekiq.redis_pool }.resume)
+      end
+
+      # Whether this runs inside Sidekiq::Client.via.
+      def via? = Thread.current[:sidekiq_redis_pool] || Thread.current[:sidekiq_via_pool]
+
       private
 
-      def option_of(item)
-        classes = item.values_at("wrapped", "class").select { |one| one.respond_to?(:get_sidekiq_options) }
-        [item, *classes.map(&:get_sidekiq_options)].map { |options| options[OPTION] }.compact.first
-      end
+      def default_options = ::Sidekiq.try(:default_job_options) || ::Sidekiq.default_worker_options
+
+      # Whether it has been in Redis: Sidekiq moves a retry or a scheduled job to its queue.
+      def moved?(item) = item.key?("created_at") && item.key?("jid")
 
       def faked?
         defined?(::Sidekiq::Testing) && ::Sidekiq::Testing.enabled? && !Thread.current[:outbox_relay_recording]
@@ -39,12 +81,16 @@ module OutboxRelay
     end
 
     def normalize_item(item)
-      job = super
-      return job.except(OPTION) unless SidekiqClient.outbox?(item)
+      item = SidekiqClient.with_job_options(item)
+      job = super(item)
+      unless SidekiqClient.outbox?(item)
+        SidekiqClient.refuse_outbox_options(item)
+        return job.except(OPTION)
+      end
 
       # On the instance, so that it precedes what Sidekiq's test modes and extensions prepend to the class later.
       extend(Push)
-      job.merge(OPTION => job[OPTION] || true)
+      job.merge({ OPTION => job[OPTION] || true }, SidekiqClient.options_of(item))
     end
 
     # The write to the outbox.
@@ -53,17 +99,36 @@ module OutboxRelay
 
       def raw_push(jobs)
         ours, others = jobs.partition { |job| job[OPTION] }
-        messages = ours.map { |job| JobMessage.build(job) }
-        Thread.current[:outbox_relay_batch]&.concat(messages) || Outbox.write(messages)
+        write_to_outbox(ours, Thread.current[:outbox_relay_batch])
         others.empty? || super(others)
+      end
+
+      def write_to_outbox(jobs, batch)
+        own_redis = SidekiqClient.own_pool?(@redis_pool)
+        messages = jobs.map { |job| JobMessage.build(job, own_redis:) }
+        return write_singly(jobs.zip(messages), batch) if messages.any? { |message| message[:dedupe_key] }
+
+        batch ? batch.concat(messages) : Outbox.write(messages)
+      end
+
+      # A writer may not read what it has inserted, so only a row count tells which job was a duplicate.
+      # Sidekiq returns the job's jid, which is then nil, as for a job that a middleware has stopped.
+      def write_singly(jobs_and_messages, batch)
+        Outbox.write(batch.shift(batch.size)) if batch
+        jobs_and_messages.each { |job, message| job["jid"] = nil if Outbox.write([message]).zero? }
       end
     end
 
     # Prepended to the client of `Sidekiq.transactional_push!`, which would write the job after the commit.
     module TransactionAware
       def push(item)
-        now = SidekiqClient.outbox?(item) && (Thread.current[:outbox_relay_batch] || Databases.in_transaction?)
-        now ? @redis_client.push(item) : super
+        item = SidekiqClient.with_job_options(item)
+        if SidekiqClient.outbox?(item)
+          return @redis_client.push(item) if Thread.current[:outbox_relay_batch] || Databases.in_transaction?
+        else
+          SidekiqClient.refuse_outbox_options(item)
+        end
+        super(item)
       end
     end
   end

@@ -1,0 +1,30 @@
+# frozen_string_literal: true
+
+module OutboxRelay
+  # Logs a warning if this process writes messages, and no relay runs to deliver them.
+  module RelayWatch
+    INTERVAL_S = 60
+    WARNING = "outbox_relay: jobs or events wait in the outbox, and no relay runs. Start `bin/relay run`. " \
+              "In development, set `OutboxRelay.development_relay = true` instead, and start Sidekiq."
+
+    @due_at = 0
+
+    class << self
+      def note_write
+        @written = true
+      end
+
+      # Call it outside the application's transactions, which an error here would abort.
+      def check
+        now = Process.clock_gettime(Process::CLOCK_MONOTONIC)
+        return if !@written || now < @due_at || OutboxRelay.development_relay
+
+        @written = false
+        @due_at = now + INTERVAL_S
+        Rails.logger.warn(WARNING) if Outbox.everywhere("select 1 where relay.is_unattended()").any?
+      rescue Error, ActiveRecord::ActiveRecordError => e
+        Rails.logger.warn("outbox_relay: cannot tell whether a relay runs: #{e.message}")
+      end
+    end
+  end
+end

@@ -1,0 +1,64 @@
+# frozen_string_literal: true
+
+module OutboxRelay
+  # Tells gems that recognize Sidekiq by its adapter's name, or look for jobs only in Redis, about the outbox.
+  module OtherGems
+    class << self
+      def install
+        job_iteration if defined?(::JobIteration::InterruptionAdapters)
+        sentry if defined?(::Sentry::Sidekiq) && defined?(::Sentry::Rails) && ::Sentry.initialized?
+        unique_jobs if defined?(::SidekiqUniqueJobs::Middleware::Client)
+      end
+
+      # The jids that hold a lock of sidekiq-unique-jobs.
+      def lock_holders(digest) = ::SidekiqUniqueJobs::Lock.new(digest).locked_jids.select { |jid| Jobs.jid?(jid) }
+
+      private
+
+      # Else a job is never interrupted when Sidekiq stops.
+      def job_iteration
+        adapters = ::JobIteration::InterruptionAdapters
+        adapters.register(:outbox_relay, adapters.lookup(:sidekiq))
+      end
+
+      # Else sentry-rails reports an error that sentry-sidekiq reports, too.
+      def sentry
+        ::Sentry.configuration.rails.skippable_job_adapters |= ["ActiveJob::QueueAdapters::OutboxRelayAdapter"]
+      end
+
+      def unique_jobs
+        ::SidekiqUniqueJobs::Middleware::Client.prepend(Replace)
+        [SidekiqApi::QueuedJob, SidekiqApi::ScheduledJob].each { |entry| entry.prepend(Unlock) }
+        # The class of version 8, and that of version 9.
+        %w[RubyReaper Reaper].each { |name| "SidekiqUniqueJobs::Orphans::#{name}".safe_constantize&.prepend(Reaper) }
+      end
+    end
+
+    # `on_conflict: :replace` looks for the old job in Redis, and drops the new one if it is not there.
+    module Replace
+      private
+
+      # The new job takes the old one's jid, and with it the lock. So the lock is right after a rollback, too.
+      def lock(&)
+        if item[SidekiqClient::OPTION] && ::SidekiqUniqueJobs::LockConfig.new(item).on_client_conflict.to_s == "replace"
+          item["jid"] = OtherGems.lock_holders(item["lock_digest"]).find { OutboxRelay.cancel(_1) } || item["jid"]
+        end
+        super
+      end
+    end
+
+    # That gem releases the lock of a job that Sidekiq's API deletes from Redis.
+    module Unlock
+      def delete
+        super.tap { |deleted| ::SidekiqUniqueJobs::Unlockable.delete!(item) if deleted && item["lock_digest"] }
+      end
+    end
+
+    # The reaper deletes each lock whose job it does not find in Redis.
+    module Reaper
+      def belongs_to_job?(*, digest)
+        OtherGems.lock_holders(digest).any? { |jid| OutboxRelay.find(jid) } || super
+      end
+    end
+  end
+end
