@@ -79,6 +79,7 @@ nav:
   - Operations:
       - Production: operations/deploy.md
       - Docker: operations/docker.md
+      - Rails: operations/rails.md
       - Kubernetes: operations/kubernetes.md
       - Argo CD and Flux: operations/gitops.md
       - Roles: operations/roles.md
