@@ -58,3 +58,20 @@ def test_a_sink_goes_once_a_relay_has_emptied_it_unless_that_made_a_history(rela
         relay("--config=running.toml", "run", "--drain")
         assert applying.wait(90) == 0
     assert state(outbox) == (left, ["old"])
+
+
+@pytest.mark.long
+def test_a_key_that_moves_back_waits_for_the_ordered_sink_that_stayed(relay, outbox):
+    relay.configure(file("new", keys='order = "key"'))
+    relay("apply")
+    outbox.insert(key="a")
+    relay.configure(file("old", keys='order = "key"'))
+    relay("apply", "--yes", "--drain=0s")
+    outbox.insert(key="a")
+    with relay.start("run") as running:
+        try:
+            wait_until(lambda: outbox.count("sink = 'old'", table="stuck_keys"))
+            relay("messages", "cancel", "--sink=new", "--yes")
+            outbox.wait_until_empty()
+        finally:
+            running.kill()
