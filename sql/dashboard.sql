@@ -71,6 +71,33 @@ select pg_stat_get_live_tuples(c.oid) as rows, pg_stat_get_tuples_inserted(c.oid
   join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s and c.relkind = 'r'
 
+-- name: job_facts
+-- The headers, and if `payloads` is true the beginning of the payload, of dead messages by id or of pending ones by place.
+-- A large value is left out, as it would be decompressed whole.
+select c.id, case when pg_column_size(c.headers) < 16384 then convert_to(c.headers::text, getdatabaseencoding()) end,
+       case when %(payloads)s and pg_column_size(c.payload) < 65536
+            then substring(convert_to(c.payload::text, getdatabaseencoding()) for %(bytes)s) end
+  from (select id, headers, payload from relay.dead where id = any (%(ids)s::bigint[]) and %(places)s::text[] is null
+        union all
+        select id, headers, payload from relay.outbox where ctid = any (%(places)s::text[]::tid[])) c
+
+-- name: held_messages
+-- For each of these holds, the messages that wait for it, with the later ones of their keys. A count stops at `most`.
+-- Indexes: outbox_on_hold, stuck_keys_on_hold, outbox_waiting.
+select h.id, (select count(*)
+                from (select from relay.outbox o where o.hold = h.id
+                      union all
+                      select from relay.stuck_keys k
+                       cross join lateral (select from relay.outbox o
+                                            where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key
+                                              and o.run_at = 'infinity' limit %(most)s) o
+                       where k.hold = h.id
+                       limit %(most)s) waiting)
+  from unnest(%(ids)s::bigint[]) h (id)
+
+-- name: may_roll_back
+select pg_has_role('relay_worker', 'usage'), quote_ident(current_user)
+
 -- name: window_dead
 -- Dead messages, the highest id first. Index: dead_by_sink with a sink, else dead_pkey. The sink is a range: with an
 -- equality, the planner could walk dead_pkey through all other sinks.

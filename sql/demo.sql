@@ -3,7 +3,8 @@
 -- name: create_jobs
 -- A table of jobs as many applications have one.
 create table public.letters (
-  id bigint generated always as identity primary key, kind text not null, number integer not null, payload json not null
+  id bigint generated always as identity primary key, kind text not null, number integer not null, payload json not null,
+  run_at timestamptz not null default now()
 )
 
 -- name: held
@@ -17,5 +18,5 @@ select 'SendLetter', n, json_build_array(n) from generate_series(%(first)s::inte
 -- name: run_jobs
 -- The work of a legacy worker: lock the next unlocked jobs, and delete them as done.
 delete from public.letters l
- where l.id = any (array(select n.id from public.letters n order by n.id limit 5 for update skip locked))
+ where l.id = any (array(select n.id from public.letters n where n.run_at <= now() order by n.id limit 5 for update skip locked))
 returning l.number

@@ -77,7 +77,7 @@ begin
       grant usage on schema relay to %1$I;
       grant select on relay.migrations, relay.sinks, relay.routes, relay.handovers, relay.claims, relay.stuck_keys,
                       relay.destinations, relay.holds, relay.paces, relay.live_relays, relay.figures, relay.figures_minutes,
-                      relay.cutovers, relay.cutover_log, relay.native_sessions, relay.audit, relay.actions
+                      relay.cutovers, relay.cutover_log, relay.cutover_samples, relay.native_sessions, relay.audit, relay.actions
          to %1$I;
       grant select (place, id, sink, shard, kind, key, message_id, dedupe_key, state, run_at, expires_at, attempts, last_error,
                     created_at)
@@ -106,6 +106,8 @@ begin
     grant insert on relay.withdrawn to relay_operator;
     grant insert (sink, kind, key, header, header_values, reason, until), update (until), delete on relay.holds to relay_operator;
     grant update (paused_at, paused_reason) on relay.sinks to relay_operator;
+    grant update (share, changed_at) on relay.cutovers to relay_operator;
+    grant insert (adoption, step, share, person, details) on relay.cutover_log to relay_operator;
     grant insert, update, delete on relay.actions to relay_operator;
     grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_operator;
     grant execute on function relay.matches, relay.unclaimed, relay.newly_claimed, relay.withdraw, relay.set_run_at

@@ -2050,7 +2050,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 34$$;
+    AS $$select 35$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2485,6 +2485,27 @@ ALTER TABLE relay.cutover_log ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     NO MAXVALUE
     CACHE 1
 );
+
+CREATE TABLE relay.cutover_samples (
+    adoption text NOT NULL,
+    at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    share smallint NOT NULL,
+    written bigint NOT NULL,
+    moved bigint NOT NULL,
+    native_waiting bigint NOT NULL,
+    native_due bigint NOT NULL,
+    relay_due bigint NOT NULL
+);
+
+COMMENT ON TABLE relay.cutover_samples IS 'Counts of running cut-overs, taken by relays up to four times a minute. Kept for a day.';
+
+COMMENT ON COLUMN relay.cutover_samples.written IS 'Jobs written to the native table so far, by the server''s statistics.';
+
+COMMENT ON COLUMN relay.cutover_samples.moved IS 'Jobs that relays have moved since the first sample.';
+
+COMMENT ON COLUMN relay.cutover_samples.native_waiting IS 'Due and scheduled jobs in the native table.';
+
+COMMENT ON COLUMN relay.cutover_samples.relay_due IS 'Due messages of the adoption in the outbox.';
 
 CREATE TABLE relay.cutovers (
     adoption text NOT NULL,
@@ -3331,6 +3352,9 @@ ALTER TABLE ONLY relay.claims
 
 ALTER TABLE ONLY relay.cutover_log
     ADD CONSTRAINT cutover_log_pkey PRIMARY KEY (id);
+
+ALTER TABLE ONLY relay.cutover_samples
+    ADD CONSTRAINT cutover_samples_pkey PRIMARY KEY (adoption, at);
 
 ALTER TABLE ONLY relay.cutovers
     ADD CONSTRAINT cutovers_pkey PRIMARY KEY (adoption);

@@ -90,6 +90,11 @@ def change(database: Database, sql: LiteralString, params: dict[str, Any]) -> li
     return rows
 
 
+def acting_user() -> str:
+    """Return the user of the current `acting` block, or else of the operating system."""
+    return str((_action.get() or {}).get("os_user") or os_user())
+
+
 def os_user() -> str:
     """Return the operating system's user name, or the user id if it has no name, as in many containers."""
     try:

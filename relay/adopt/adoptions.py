@@ -9,11 +9,13 @@ from typing import Any, Final, Protocol
 
 import structlog
 
+from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
 from relay.adopt.inventory import read_skipped
 from relay.adopt.mover import Mover
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, RelayError
+from relay.timers import Interval
 
 log = structlog.get_logger("relay")
 
@@ -22,7 +24,7 @@ FIRST_COUNT_S: Final = 2.0
 MIN_COUNT_INTERVAL_S: Final = 60.0
 """Minimum seconds between two counts of skipped jobs."""
 COUNT_TIME_FRACTION: Final = 0.01
-"""The largest fraction of the time that counting skipped jobs may take."""
+"""The largest fraction of the time that counting jobs may take."""
 
 
 class DatabaseFactory(Protocol):
@@ -77,20 +79,23 @@ class Adoptions:
             yield "skipped jobs", self._count_skipped
 
     def _count_skipped(self) -> None:
-        """Periodically count each adoption's skipped jobs into its mover's `skip_list.counted`.
+        """Periodically count each adoption's skipped jobs into its mover's `skip_list.counted`, and sample cut-overs.
 
         This has its own thread, because a count can take longer than a head start lasts. Its connection is open only
         during a count.
         """
-        pause = FIRST_COUNT_S
+        pause, skipped = FIRST_COUNT_S, Interval(MIN_COUNT_INTERVAL_S)
         while not self._wait(pause):
-            started = time.monotonic()
+            started, is_due = time.monotonic(), skipped.fire()
             for mover in self._movers.values():
                 sink = self._sinks.get(mover.adoption.sink or "")
                 # If the table cannot be read, the mover logs the reason.
                 with suppress(RelayError), closing(self._database("skipped jobs", brief=True)) as database:
-                    mover.skip_list.counted = read_skipped(database, mover.adoption, sink)
-            pause = max(MIN_COUNT_INTERVAL_S, (time.monotonic() - started) / COUNT_TIME_FRACTION)
+                    if is_due:
+                        mover.skip_list.counted = read_skipped(database, mover.adoption, sink)
+                    if mover.in_cutover:
+                        add_sample(database, mover.adoption)
+            pause = max(SAMPLE_INTERVAL_S, (time.monotonic() - started) / COUNT_TIME_FRACTION)
 
     def refuse_failed(self) -> None:
         """Raise `ActionRequired` if an adoption is misconfigured, or its mover's last error needs an operator.

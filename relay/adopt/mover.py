@@ -107,6 +107,11 @@ class Mover:
         self._session_scan = Interval(SESSION_SCAN_INTERVAL_S)
         self._error_log = Interval(ERROR_LOG_INTERVAL_S)
 
+    @property
+    def in_cutover(self) -> bool:
+        """True if a cut-over was running at the last round."""
+        return self._mode.may_return
+
     def run(self) -> None:
         while not self._wait(self.round()):
             pass

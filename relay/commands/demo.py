@@ -23,7 +23,8 @@ def demo(messages: int, as_json: bool) -> None:
     """Run a demonstration on temporary local servers.
 
     Several connections write messages, which are delivered to a Redis stream, Sidekiq queues, Kafka and SQS. One relay
-    is killed on the way. A table then shows what the brokers received. All servers are stopped and removed at the end.
+    is killed on the way. A table then shows what the brokers received. A cut-over with a rollback and a ramp follows.
+    All servers are stopped and removed at the end.
     """
     from relay.demo.processes import interrupt_once
     from relay.demo.servers import check_installed

@@ -77,7 +77,8 @@ def ramp(
 
     with adoption_of(options, name) as (database, adoption, sink):
         found = read_ramp(database, name)
-        plan = make_plan(found.progress.plan if found else Plan(), " ".join(steps), time, limits)
+        last = Plan() if found is None or (restart and steps) else found.progress.plan
+        plan = make_plan(last, " ".join(steps), time, limits)
         if found and not restart and plan != found.progress.plan:
             raise UsageError(f"expected the last plan and limits, or --restart, as {one_line(found.summary())}")
         if found is None or restart or found.is_active:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from itertools import count
 from typing import Final, NamedTuple
 
+from relay.adopt.cutover.samples import Sides
 from relay.dashboard.formats import about, about_span, moment, number, rounded, span
 from relay.telemetry.stats import Point
 
@@ -29,11 +30,23 @@ def _backlog(messages: float | None) -> str:
     return about(messages) if messages and messages >= 1000 else number(messages)
 
 
-PLOTS: Final[tuple[tuple[str, Callable[[float | None], str], dict[str, str]], ...]] = (
+def _percent(share: float | None) -> str:
+    return "–" if share is None else f"{share:.0f}\N{NO-BREAK SPACE}%"
+
+
+Layout = tuple[tuple[str, Callable[[float | None], str], dict[str, str]], ...]
+"""For each plot: its title, the format of its values, and the name of each line by the field of a point."""
+
+PLOTS: Final[Layout] = (
     ("Messages a second", number, {"delivered": "delivered", "failed": "failed"}),
     ("From insert to broker", about_span, {"latency_p50": "median", "latency_p99": "99th percentile"}),
     ("Messages that wait", _backlog, {"due": "due", "waiting": "others"}),
     ("Age of the oldest due message", span, {"oldest_due_seconds": "oldest"}),
+)
+SHARE_PLOT: Final[Layout] = (("Share", _percent, {"share": "set", "measured_share": "measured"}),)
+SIDES_PLOTS: Final[Layout] = (
+    ("Jobs a second", number, {"relay_rate": "relays", "native_rate": "native workers"}),
+    ("Due jobs", _backlog, {"relay_due": "outbox", "native_due": "native table"}),
 )
 
 
@@ -60,8 +73,10 @@ class Plot(NamedTuple):
     """For the values under the pointer, a JSON list for each point: its place in percent, its time, and its values."""
 
 
-def plots(points: Sequence[Point], start: float, end: float, minutes_per_point: int) -> list[Plot]:
-    """Return one `Plot` for each entry of `PLOTS`, drawn from `points`, from `start` to `end` (in seconds since
+def plots(
+    points: Sequence[Point | Sides], start: float, end: float, minutes_per_point: float, layout: Layout = PLOTS
+) -> list[Plot]:
+    """Return one `Plot` for each entry of `layout`, drawn from `points`, from `start` to `end` (in seconds since
     1970)."""
 
     def percent(at: float) -> float:
@@ -70,14 +85,14 @@ def plots(points: Sequence[Point], start: float, end: float, minutes_per_point: 
     every = int(_step((end - start) / MAX_X_STEPS, 60, is_time=True))
     times = [(percent(at), _clock(at)) for at in range(math.ceil(start / every) * every, int(end) + 1, every)]
     found = []
-    for title, write, fields in PLOTS:
+    for title, write, fields in layout:
         series = {
             name: {point.at: value for point in points if _is_number(value := getattr(point, field))}
             for field, name in fields.items()
         }
         is_time = write in (span, about_span)
         most = max((value for values in series.values() for value in values.values()), default=0) or 1
-        step = _step(most / MAX_Y_STEPS, 1 if write is _backlog else 0.001, is_time=is_time)
+        step = _step(most / MAX_Y_STEPS, 1 if write in (_backlog, _percent) else 0.001, is_time=is_time)
         steps = math.ceil(most / step)
         lines = [
             Line(

@@ -38,7 +38,7 @@ class Site:
         self.primary = Pool(url or settings.database_url, own.timeout, "relay_viewer")
         self.standby = Pool(standby, own.timeout, "relay_viewer") if standby else None
         self.operator = Pool(operator, own.timeout, "relay_operator") if operator else None
-        self.runner = ActionRunner(operator) if operator else None
+        self.runner = ActionRunner(operator, settings.adopt) if operator else None
         self.other_servers = {
             name: Pool(url, own.timeout, "relay_viewer") for name, url in settings.standby_urls().items()
         }

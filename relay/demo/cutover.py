@@ -1,17 +1,23 @@
 """The demo's cut-over: jobs move by share from an application's table, whose workers keep running, to a stream and
-back."""
+back. Then a ramp does the same by itself."""
 
 from __future__ import annotations
 
 import json
 import threading
 from collections import Counter
+from collections.abc import Callable
+from contextlib import closing
+from functools import partial
 from typing import Any, Final
 
 import click
 import psycopg
+import structlog
 
 from relay.adopt.cutover import steps
+from relay.adopt.cutover.ramp.driver import Driver
+from relay.adopt.cutover.ramp.state import Plan, Step
 from relay.adopt.cutover.status import count_messages
 from relay.adopt.cutover.steps import roll_back
 from relay.adopt.cutover.verify import verify
@@ -24,6 +30,8 @@ from relay.terminal import counted, print_table
 
 JOBS: Final = 1000
 """The number of jobs added in each phase: first with a share of 50%, then with 100% and a rollback."""
+RAMP_JOBS: Final = 40
+"""The number of jobs added at a time during the ramp."""
 SINK: Final = "letters"
 WORKERS: Final = 2
 WORK_INTERVAL_S: Final = 0.05
@@ -34,7 +42,7 @@ TITLES: Final = ("JOBS", "BY NATIVE WORKERS", "BY THE STREAM", "TWICE", "LOST")
 
 
 def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
-    """Run the demo's cut-over beside simulated legacy workers, roll it back, and print how many jobs each side got.
+    """Run the demo's cut-over beside simulated legacy workers, roll it back, ramp, and count the jobs of each side.
 
     Args:
         database: the database with the job table, which a running relay has adopted.
@@ -75,17 +83,58 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         click.echo(f"rolled back: {counted(back, 'job')} went back into the table, for the native workers")
         paused.clear()
         wait_for(lambda: len(ran) + stream.xlen(SINK) >= 2 * JOBS, "running the other jobs")
+        click.echo("\nThird act: a ramp raises the share by itself, while the stream's consumer keeps up.")
+        jobs = _ramp(database, settings, stream, lambda: len(ran) + stream.xlen(SINK))
+        wait_for(lambda: len(ran) + stream.xlen(SINK) >= jobs, "running the last jobs")
     wait_for(lambda: not waiting(), "settling the last jobs")
     report = verify(database, adoption.name, settings.sinks[SINK])
     click.echo(f"verified against the stream: {report.summary()}")
     if not report.clean:
         raise RelayError("it does not add up: the ledger and the stream differ")
-    _add_up(ran, [json.loads(fields[b"payload"])[0] for _, fields in stream.xrange(SINK)])
+    _add_up(jobs, ran, [json.loads(fields[b"payload"])[0] for _, fields in stream.xrange(SINK)])
 
 
-def _add_up(native: list[int], sent: list[int]) -> None:
+def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[], int]) -> int:
+    """Play a ramp that steps back because the consumer stops, and one that ends. Returns the number of all jobs.
+
+    `done` returns how many jobs legacy workers have run or the stream has got.
+    """
+    jobs, state = 2 * JOBS, ""
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The demo tells the steps in its own words.
+    stream.xgroup_create(SINK, "consumer", id="$")
+
+    def take_round(driver: Driver, stop_at: int | None) -> bool:
+        nonlocal jobs, state
+        # So few jobs are under way that only a stopped consumer lets the stream reach its limit, on any machine.
+        if jobs - done() <= RAMP_JOBS:
+            database.run(statement("demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
+            jobs += RAMP_JOBS
+        if (share := steps.running_state(database, SINK).share) != stop_at:
+            stream.xreadgroup("consumer", "one", {SINK: ">"}, noack=True)
+        ramp = driver.round()
+        if not ramp.is_active:
+            state = ramp.state
+            click.echo(ramp.summary())
+        elif (new := ramp.progress.current.share) != share:
+            click.echo(f"{share} % was healthy, so on to {new} %" + "; now the consumer is stopped" * (new == stop_at))
+        return not ramp.is_active
+
+    for shares, stop_at, expected in (((10, 50, 100), 50, "stepped_back"), ((50, 100), None, "done")):
+        ahead = [Step(share=share, seconds=0.5) for share in shares]
+        plan = Plan(steps=ahead, min_jobs=10, max_depth=3 * RAMP_JOBS, max_age=600)
+        stream.xreadgroup("consumer", "one", {SINK: ">"}, noack=True)
+        click.echo(f"the consumer runs: relay cutover ramp {SINK} {plan.text()}" + " --restart" * (stop_at is None))
+        with closing(Driver(database, settings.adopt[SINK], settings.sinks[SINK], plan, click.echo)) as driver:
+            driver.begin()
+            wait_for(partial(take_round, driver, stop_at), "the ramp")
+        if state != expected:
+            raise RelayError(f"expected the ramp to end as {expected}, got {state}")
+    return jobs
+
+
+def _add_up(jobs: int, native: list[int], sent: list[int]) -> None:
     copies = Counter(native + sent)
-    twice, lost = copies.total() - len(copies), 2 * JOBS - len(copies)
-    print_table(TITLES, [[f"{number:,}" for number in (2 * JOBS, len(native), len(sent), twice, lost)]])
+    twice, lost = copies.total() - len(copies), jobs - len(copies)
+    print_table(TITLES, [[f"{number:,}" for number in (jobs, len(native), len(sent), twice, lost)]])
     if twice or lost:
         raise RelayError("it does not add up: a job of the table was lost, or ran twice")

@@ -4,7 +4,7 @@
 2. Write from several connections, and roll some of the transactions back.
 3. Half-way, kill one relay in the middle of a batch; the other takes its claims over.
 4. Once the outbox is empty, compare what the brokers hold with what was written.
-5. Run a cut-over and its rollback: `cutover.py`.
+5. Run a cut-over, its rollback and a ramp: `cutover.py`.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from relay.database.connection import Database
 from relay.telemetry.stats_counters import count_batch
 from tests.harness import large
 from tests.harness.cutover import TABLE
-from tests.harness.dashboard import ADOPTION, PASSWORD, Served, Stage, links
+from tests.harness.dashboard import ADOPTION, PASSWORD, Served, Stage, links, store_ramp
 from tests.servers.chromium import chromium
 from tests.servers.nginx import run_nginx
 
@@ -50,6 +50,11 @@ select date_trunc('minute', now()) - n * interval '1 minute', '*', late * 900, 3
   from generate_series(2, 355) n, greatest(case when n > 40 then 75 - n else n * 3 - 86 end, 0) late;
 grant select on jobs to relay_viewer;
 insert into jobs (kind, payload) select 'SendReceipt', '[]' from generate_series(1, 7);
+insert into relay.cutover_samples
+select 'jobs', now() - (120 - n) * interval '15 s', share, n * 600, sum(share * 6 - n % 3) over (order by n),
+       0, n % 4, share / 5 + n % 2
+  from generate_series(1, 120) n,
+       lateral (select case when n < 40 then 1 when n between 80 and 110 then 50 else 10 end) s (share);
 """
 
 
@@ -64,6 +69,7 @@ def served(stage: Stage) -> Iterator[Served]:
     stage.sql(f"{TABLE}; {INCIDENT}")
     stage.dead(4, sink="orders", kind="order.paid", error="the record of # bytes is larger than the topic allows")
     stage.fill()
+    stage.sql("""update relay.dead set headers = headers || '{"queue": "mailers"}' where sink = 'emails'""")
     stage.sql("update relay.outbox set created_at = now() - interval '7 minutes' where sink = 'orders'")
     stage.sql("delete from relay.figures_minutes where minute > now() - interval '1 minute'")
     told = count_batch([0] * 27_000, 80_000, failed=0).to_row().values()
@@ -73,6 +79,7 @@ def served(stage: Stage) -> Iterator[Served]:
         with closing(Database(stage.url, brief=True)) as database:
             steps.start(database, load(stage.folder / "relay.toml", {"RELAY_DATABASE_URL": stage.url}).adopt["jobs"])
             steps.set_share(database, "jobs", 10, step="set")
+        store_ramp(stage, "stepped_back")
         yield one
 
 
@@ -150,6 +157,8 @@ def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser
         "/actions/{id}": olga.count("discard", kind="Send*"),
         "/done": done,
         "/requeued": requeued,
+        "/arguments": "/dead?arguments=1",
+        "/set": olga.count("set", adoption="jobs", share=50),
         "/refused": "/dead/999",
     }
     stage.dead(5, kind="k" * 200, error="a long error " * 30)
@@ -160,6 +169,9 @@ def test_every_view_is_accessible_in_both_themes_and_on_a_phone(browser: Browser
         for name, path in views.items():
             page.goto(path)
             look(page, re.sub(r"\W+", "_", name).strip("_") or "overview", axe)
+        store_ramp(stage, "running")
+        page.goto("/cutovers")
+        look(page, "ramp", axe)
 
 
 STEPS = {
@@ -172,6 +184,9 @@ STEPS = {
     "hold": ("Keys and holds", "Create a hold…"),
     "pause": ("Overview", "Pause…"),
     "resume": ("Overview", "Resume…"),
+    "set": ("Cut-overs", "Set…"),
+    "pause_cutover": ("Cut-overs", "Pause…"),
+    "rollback": ("Cut-overs", "Roll back…"),
 }
 
 
@@ -199,6 +214,7 @@ def act(page: Page, name: str) -> None:
 @pytest.mark.long
 def test_every_action_by_keyboard_alone(browser: Browser, served: Served, stage: Stage) -> None:
     assert STEPS.keys() == KINDS.keys()
+    stage.sql(f"grant relay_worker to operator_{stage.conn.info.dbname}; grant all on jobs to relay_worker")
     olga = served.user()
     with tab(browser, served) as page:
         sign_in(page)
@@ -209,7 +225,7 @@ def test_every_action_by_keyboard_alone(browser: Browser, served: Served, stage:
         enter(page, page.get_by_role("button", name="Sign out"))
         assert page.url.endswith("/login")
     changed = dict(stage.sql("select command, changed from relay.audit"))
-    assert [changed[KINDS[name].command] for name in STEPS] == [3, 4, 3, 6, 1, 1, 1, 1, 1]
+    assert [changed[KINDS[name].command] for name in STEPS] == [3, 4, 3, 6, 1, 1, 1, 1, 1, 1, 1, 1]
 
 
 @pytest.mark.parametrize("scripts", [True, False], ids=["htmx", "no scripts"])

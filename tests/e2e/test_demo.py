@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.facts import Facts
 from tests.harness.installations import Installation, build_wheel, copy_checkout
 from tests.servers.base import wait_until
 from tests.servers.pythons import DEBIAN_SUITES, find_python
@@ -89,8 +90,10 @@ def check_adds_up(output: str) -> None:
         assert written > 0
     assert rows["Redis stream"][1] > 0, "nothing was rolled back"
     assert "It adds up" in output
+    assert output == Facts("ramp ... 50 % ... 10 % ... consumers")
+    assert output == Facts("ramp ... 100 %")
     assert "missing: 0, duplicated: 0, altered: 0" in output
-    (moved,) = re.findall(r"^2,000 +([\d,]+) +([\d,]+) +0 +0$", output, re.MULTILINE)
+    (moved,) = re.findall(r"^\d,\d{3} +([\d,]+) +([\d,]+) +0 +0$", output, re.MULTILINE)
     assert all(int(number.replace(",", "")) > 100 for number in moved)
 
 

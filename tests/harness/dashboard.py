@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import html
 import re
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
@@ -16,6 +17,8 @@ import requests
 from psycopg.conninfo import make_conninfo
 
 from relay.admin.apply import apply
+from relay.adopt.cutover import steps
+from relay.adopt.cutover.ramp.state import Check, Plan, Progress
 from relay.config.load import load, load_usable
 from relay.dashboard.server import Server
 from relay.database.connection import Database
@@ -240,6 +243,23 @@ def staged(url: str, folder: Path) -> Iterator[Stage]:
 def stage(relay_database_url: str, tmp_path: Path) -> Iterator[Stage]:
     with staged(relay_database_url, tmp_path) as made:
         yield made
+
+
+def store_ramp(stage: Stage, state: str) -> None:
+    """Give the cut-over `jobs` a ramp that is at its step of 50 %, or has stepped back from it."""
+    failed = state == "stepped_back"
+    failures = "3 jobs failed in the consumers in this step (limit 0); 3 of <ShipJob> with KeyError"
+    checks = [
+        Check(name="dead", result="passes", found="dead messages to requeue or discard: 0"),
+        Check(name="consumers", result="passes", found="messages in the broker: 4 (limit 1,000)"),
+        Check(name="failures", result="fails" if failed else "off", found=failures if failed else "left out"),
+    ]
+    times = dict.fromkeys(("started_at", "step_at", "checked_at", "verified_at", "caught_up_at"), time.time())
+    now = {"step": 2, "good_share": 10, "healthy_seconds": 250, "jobs": 5120, "reason": f"failures: {failures}"}
+    progress = Progress(plan=Plan(), state=state, checks=checks, **now, **times)
+    with closing(Database(stage.url, brief=True)) as database, steps.running(database, "jobs") as (conn, before):
+        step = "step back" if failed else "ramp"
+        steps.write_share(conn, "jobs", before, 10 if failed else 50, step, {"ramp": progress.model_dump()})
 
 
 def words(page: str) -> str:

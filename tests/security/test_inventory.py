@@ -51,6 +51,7 @@ WRITERS_COLUMNS = {
 VIEWERS_TABLES = {
     "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
     "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
+    "cutover_samples",
 }  # fmt: skip
 
 
@@ -170,10 +171,11 @@ def test_a_viewer_only_reads_and_an_operator_changes_little(world: World) -> Non
         *((table, "UPDATE") for table in ("stuck_keys", "actions")),
         *((table, "DELETE") for table in ("outbox", "dead", "arrived", "holds", "actions")),
     }
-    assert {table for table, right, column in operator if column and right == "INSERT"} == {"outbox", "holds", "audit"}
+    inserted = {table for table, right, column in operator if column and right == "INSERT"}
+    assert inserted == {"outbox", "holds", "audit", "cutover_log"}
     assert {f"{table}.{column}" for table, right, column in operator if column and right == "UPDATE"} == {
         "outbox.run_at", "outbox.due_at", "outbox.destination", "outbox.hold", "outbox.headers", "dead.shard",
-        "holds.until", "sinks.paused_at", "sinks.paused_reason",
+        "holds.until", "sinks.paused_at", "sinks.paused_reason", "cutovers.share", "cutovers.changed_at",
     }  # fmt: skip
 
 

@@ -18,7 +18,7 @@ NEITHER = (
     "delete from relay.claims",
     "delete from relay.audit",
     "insert into relay.audit (role, os_user, host, run, command, filter, changed) select '', '', '', null, '', '1', 1",
-    "update relay.cutovers set share = 0",
+    "update relay.cutovers set finished_at = now()",
     "select setval('relay.outbox_id_seq', 1)",
 )
 NO_VIEWER = (
@@ -32,6 +32,7 @@ NO_VIEWER = (
     "select headers from relay.history_batches",
     "select from relay.dead where payload::text like '%4111%'",
     "delete from relay.dead",
+    "update relay.cutovers set share = 0",
     "update relay.sinks set paused_at = null",
     "update relay.actions set confirmed_at = now()",
     "select relay.publish('a', '1')",

@@ -233,7 +233,7 @@ def _locked(database: Database, adoption: str) -> Iterator[psycopg.Connection[An
 def log(conn: psycopg.Connection[Any], adoption: str, step: str, details: Mapping[str, Any]) -> int:
     """Record the cut-over step named `step` in `relay.cutover_log` and the audit log. Returns the id of its log row."""
     audit.record(conn, 1)
-    person = f"{audit.os_user()}@{socket.gethostname()}"
+    person = f"{audit.acting_user()}@{socket.gethostname()}"
     asked = {"adoption": adoption, "step": step, "person": person, "details": Jsonb(dict(details))}
     ((line,),) = conn.execute(statement("adopt/cutover/steps/write_log"), asked)
     return int(line)

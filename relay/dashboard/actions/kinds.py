@@ -1,4 +1,4 @@
-"""The kinds of operator action: how each one counts its targets, and which code of `relay.admin` it runs.
+"""The kinds of operator action: how each one counts its targets, and which code of its command it runs.
 
 Counting also decides what the action may touch: the ids found if the count is exact, else whatever matches the filter
 and existed at the time of the count. Each action can be run again from its beginning, so resuming needs no position.
@@ -14,6 +14,9 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from relay.admin import dead, holds, keys, messages, pause
+from relay.adopt.cutover import head_start, steps
+from relay.adopt.cutover.status import count_messages, log_counts
+from relay.config.adoptions import AdoptionSettings
 from relay.dashboard import lists, search
 from relay.dashboard.queries import BoundedDatabase
 from relay.database.connection import Database
@@ -39,6 +42,13 @@ class Count(NamedTuple):
     chosen: Selection
 
 
+class Request(NamedTuple):
+    """What an action needs besides its targets: the operator's reason, and the configured adoptions by name."""
+
+    reason: str | None
+    adoptions: Mapping[str, AdoptionSettings]
+
+
 @dataclass(frozen=True)
 class ActionKind:
     """One kind of operator action, such as requeue or pause: its texts, and the functions that count its targets and
@@ -53,8 +63,7 @@ class ActionKind:
     """The path of the page that lists the action's targets."""
     filters: tuple[str, ...]
     count: Callable[[BoundedDatabase, Mapping[str, str]], Count]
-    run: Callable[[Database, Selection, str | None], Batches]
-    """Runs the action on a selection; the last argument is the operator's reason."""
+    run: Callable[[Database, Selection, Request], Batches]
     destroys: bool = False
     needs_reason: bool = False
 
@@ -141,61 +150,107 @@ def _count_new_hold(database: BoundedDatabase, given: Mapping[str, str]) -> Coun
     return Count(1, True, {"filters": chosen, "seconds": seconds, "since": dead.resolve_time(database, timedelta())})
 
 
+def _count_cutover(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
+    state = steps.read_state(database, given.get("adoption", ""))
+    if state is None or state.finished_at:
+        raise UsageError("expected the adoption of a cut-over that is running")
+    return Count(1, True, {"adoption": given["adoption"], "share": 0})
+
+
+def _count_share(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
+    if not (share := re.fullmatch(r"\s*(100|[0-9]{1,2})\s*%?\s*", given.get("share", ""))):
+        raise UsageError("expected a share, which is a whole number from 0 to 100")
+    return Count(1, True, _count_cutover(database, given).chosen | {"share": int(share[1])})
+
+
+def _count_rollback(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
+    ((may, role),) = database.query(statement("dashboard/may_roll_back"))
+    if not may:
+        raise UsageError(
+            "Nothing was changed. A rollback writes to the source table, so it needs the rights of a relay: "
+            f"grant relay_worker to {role}. Without them, pause the cut-over here, and run relay cutover rollback"
+        )
+    return _count_cutover(database, given)
+
+
 def _sink(given: Mapping[str, str]) -> str:
     if "sink" not in given:
         raise UsageError("expected a sink")
     return given["sink"]
 
 
-def _requeue(database: Database, chosen: Selection, _: str | None) -> Batches:
+def _requeue(database: Database, chosen: Selection, _: Request) -> Batches:
     for page in dead.pages(database, dead.Filters(**chosen)):
         batch = dead.requeue(database, [message.id for message in page])
         stayed = {"duplicate": batch.duplicates, "locked": batch.locked}
         yield {"changed": len(batch.ids), **stayed, "followed": batch.messages}
 
 
-def _discard(database: Database, chosen: Selection, _: str | None) -> Batches:
+def _discard(database: Database, chosen: Selection, _: Request) -> Batches:
     for page in dead.pages(database, dead.Filters(**chosen)):
         batch = dead.discard(database, [message.id for message in page])
         yield {"changed": len(batch.ids), "still_blocked": len(batch.blocked)}
 
 
-def _change(what: messages.Operation, database: Database, chosen: Selection, _: str | None) -> Batches:
+def _change(what: messages.Operation, database: Database, chosen: Selection, _: Request) -> Batches:
     filters = messages.Filters(**{name: value for name, value in chosen.items() if value is not None})
     for fates in messages.change(database, filters, what):
         yield {str(fate): things for fate, things in fates.items()}
 
 
-def _release_keys(database: Database, chosen: Selection, _: str | None) -> Batches:
+def _release_keys(database: Database, chosen: Selection, _: Request) -> Batches:
     digests = [bytes.fromhex(digest) for digest in chosen["digests"]]
     for start in range(0, len(digests), KEYS_AT_ONCE):
         some = digests[start : start + KEYS_AT_ONCE]
         yield {"changed": len(keys.release(database, sink=chosen["sink"], keys=None, digests=some))}
 
 
-def _pause(database: Database, chosen: Selection, reason: str | None) -> Batches:
-    yield {"changed": int(pause.pause(database, chosen["sink"], reason or ""))}
+def _pause(database: Database, chosen: Selection, request: Request) -> Batches:
+    yield {"changed": int(pause.pause(database, chosen["sink"], request.reason or ""))}
 
 
-def _resume(database: Database, chosen: Selection, _: str | None) -> Batches:
+def _resume(database: Database, chosen: Selection, _: Request) -> Batches:
     before = pause.resume(database, chosen["sink"])
     yield {"changed": int(before is not None and before[0] is not None)}
 
 
-def _hold(database: Database, chosen: Selection, reason: str | None) -> Batches:
+def _hold(database: Database, chosen: Selection, request: Request) -> Batches:
     # An action that is resumed has made its hold already.
     made = database.query(
-        statement("dashboard/same_hold"), chosen["filters"] | {"since": chosen["since"], "reason": reason}
+        statement("dashboard/same_hold"), chosen["filters"] | {"since": chosen["since"], "reason": request.reason}
     )
     filters = messages.Filters(**chosen["filters"])
-    hold = made[0][0] if made else holds.begin(database, filters, reason or "", chosen["seconds"])
+    hold = made[0][0] if made else holds.begin(database, filters, request.reason or "", chosen["seconds"])
     yield {"changed": int(not made)}
     for parked in holds.park(database, hold, holds.due(database, filters)[1]):
         yield {"parked": parked}
 
 
-def _release_hold(database: Database, chosen: Selection, _: str | None) -> Batches:
+def _release_hold(database: Database, chosen: Selection, _: Request) -> Batches:
     yield {"changed": len(holds.end(database, chosen["ids"]))}
+
+
+def _set_share(step: str, database: Database, chosen: Selection, request: Request) -> Batches:
+    line = steps.set_share(database, chosen["adoption"], chosen["share"], step=step)
+    yield {"changed": 1}
+    # These two may lack a privilege, and the share holds without them. The page warns of a missing trigger.
+    if adoption := request.adoptions.get(chosen["adoption"]):
+        if chosen["share"]:
+            head_start.turn_on(database, adoption, _ignore)
+        log_counts(database, adoption, line, _ignore)
+
+
+def _roll_back(database: Database, chosen: Selection, request: Request) -> Batches:
+    adoption = request.adoptions.get(chosen["adoption"])
+    if adoption is None or adoption.sink is None:
+        raise UsageError("Nothing was changed: the dashboard's configuration does not have this adoption")
+    done = steps.roll_back(database, adoption, adoption.sink, on_notice=_ignore, advance=_ignore)
+    yield {"changed": 1, "back": done.back, "not_back": count_messages(database, adoption).waiting}
+    head_start.turn_off(database, adoption, _ignore)
+
+
+def _ignore(_: object) -> None:
+    pass
 
 
 _DEAD: Final = ("dead message", "/dead", ("id", "sink", "kind", "error", "expired"))
@@ -244,11 +299,28 @@ KINDS: Final = {
         "End", "relay release-hold", "Its messages are sent in their order, unless another hold matches them.",
         "hold", "/keys", ("hold",), _count_hold, _release_hold,
     ),
+    "set": ActionKind(
+        "Set the share of", "relay cutover set", "Relays take this percentage of the jobs. This ends a ramp.",
+        "cut-over", "/cutovers", ("adoption", "share"), _count_share, partial(_set_share, "set"),
+    ),
+    "pause_cutover": ActionKind(
+        "Pause", "relay cutover pause",
+        "Relays take no more jobs. Those that have moved are still sent. This ends a ramp.",
+        "cut-over", "/cutovers", ("adoption",), _count_cutover, partial(_set_share, "pause"),
+    ),
+    "rollback": ActionKind(
+        "Roll back", "relay cutover rollback",
+        "Relays take no more jobs, and those in the outbox return to the source table. Nothing is sent to the sink "
+        "meanwhile. Jobs that the broker has stay there. This ends a ramp.",
+        "cut-over", "/cutovers", ("adoption",), _count_rollback, _roll_back, destroys=True,
+    ),
 }  # fmt: skip
 """The kinds of operator action by name. The name is also the first word of the phrase that confirms the action."""
 
 OUTCOME_LABELS: Final = {
     "changed": "done",
+    "back": "jobs went back to the source table",
+    "not_back": "stay in the outbox, and are sent: the broker may have them, or the table refuses them",
     "parked": "due messages are held",
     "duplicate": "stayed dead: a live message has the same dedupe_key",
     "locked": "stayed dead: another transaction has locked them",

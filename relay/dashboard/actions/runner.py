@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from typing import Any, Final
 from uuid import uuid4
@@ -13,7 +13,8 @@ from uuid import uuid4
 import structlog
 
 from relay.admin import audit
-from relay.dashboard.actions.kinds import KINDS
+from relay.config.adoptions import AdoptionSettings
+from relay.dashboard.actions.kinds import KINDS, Request
 from relay.dashboard.queries import BoundedDatabase, Row, describe_problem
 from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
@@ -51,8 +52,8 @@ class ActionRunner:
         url: returns the connection string of a member of `relay_operator`.
     """
 
-    def __init__(self, url: Callable[[], str]) -> None:
-        self._url = url
+    def __init__(self, url: Callable[[], str], adoptions: Mapping[str, AdoptionSettings]) -> None:
+        self._url, self._adoptions = url, adoptions
         self._closing = threading.Event()
         self._lock = threading.Lock()
         self._threads: list[threading.Thread] = []
@@ -110,7 +111,7 @@ class ActionRunner:
             params["ids"] = json.loads(row["chosen"])["ids"]
             del params["id"]
         with audit.acting(kind.command, params, row["reason"], user=person):
-            for batch in kind.run(database, json.loads(row["chosen"]), row["reason"]):
+            for batch in kind.run(database, json.loads(row["chosen"]), Request(row["reason"], self._adoptions)):
                 more = {fate: things for fate, things in batch.items() if fate != "followed"}
                 if batch.get("followed"):
                     followed = {"messages": json.dumps(batch["followed"], default=str)}

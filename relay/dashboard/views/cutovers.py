@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import time
 from functools import partial
+from itertools import pairwise
+from statistics import median
 from typing import Any
 
 from starlette.responses import Response
 
+from relay.adopt.cutover import head_start
+from relay.adopt.cutover.samples import Sides, read_sides
 from relay.adopt.cutover.status import STEPS
+from relay.config.adoptions import AdoptionSettings
 from relay.dashboard.gates import quick_gates
+from relay.dashboard.plots import SHARE_PLOT, SIDES_PLOTS, Plot, plots
 from relay.dashboard.queries import BoundedDatabase, Panel
 from relay.dashboard.site import Visit
-from relay.dashboard.views.overview import stats_panel
+from relay.dashboard.views.overview import MIN_RANGE_S, cutovers_panel, stats_panel
 from relay.dashboard.views.system import relays_panel
 from relay.statements import statement
 
@@ -19,7 +26,7 @@ from relay.statements import statement
 def cutovers(visit: Visit) -> Response:
     """Show every adoption that this configuration, a running relay or a cut-over names."""
     relays, configured = relays_panel(visit), visit.site.settings.adopt
-    states = visit.panel(lambda database: database.rows(statement("dashboard/cutovers")), name="cutovers")
+    states = cutovers_panel(visit)
     by_name = {state["adoption"]: state for state in states.value or ()}
     reported = {name for relay in relays.value or () for name in relay.adoptions}
     adoptions = []
@@ -29,9 +36,12 @@ def cutovers(visit: Visit) -> Response:
         if adoption := configured.get(name):
             place = {"library": adoption.library, "table": ".".join(adoption.at.table), "sink": adoption.sink}
         counts = visit.site.native_counts[name].latest() if name in configured else None
-        # A standby has no statistics of the primary's tables, and sees no relay.
-        details: Panel[Any] = visit.panel(partial(_details, name, place), name=f"cutover {name}", primary=True)
         state, gates = by_name.get(name), None
+        share = state["share"] if state and not state["finished_at"] else 0
+        # A standby has no statistics of the primary's tables, and sees no relay.
+        details: Panel[Any] = visit.panel(
+            partial(_details, name, place, adoption, share), name=f"cutover {name}", primary=True
+        )
         if adoption and state and not state["finished_at"]:
             costly = visit.site.costly_gates[name].latest()
             gates = {"quick": quick_gates(visit.reading, adoption, state["share"]), "costly": costly}
@@ -42,12 +52,29 @@ def cutovers(visit: Visit) -> Response:
     return visit.render("cutovers", adoptions=adoptions, states=states, relays=relays, stats=stats_panel(visit))
 
 
-def _details(name: str, place: dict[str, Any], database: BoundedDatabase) -> dict[str, Any]:
+def _plots(points: list[Sides], share: int) -> list[Plot]:
+    if not points:
+        return []
+    # Relays take fewer samples of a table that is slow to count.
+    minutes = max(median([later.at - point.at for point, later in pairwise(points)] or [0]), 60) / 60
+    end = max(time.time(), points[-1].at)
+    axis = (min(points[0].at, end - MIN_RANGE_S), end, minutes)
+    # A share that is newer than the last sample shows at once, or the legend would contradict the heading.
+    newer = [] if share == points[-1].share else [points[-1]._replace(at=end, share=share, measured_share=None)]
+    return plots([*points, *newer], *axis, SHARE_PLOT) + plots(points, *axis, SIDES_PLOTS)
+
+
+def _details(
+    name: str, place: dict[str, Any], adoption: AdoptionSettings | None, share: int, database: BoundedDatabase
+) -> dict[str, Any]:
+    """Read what the page shows of one adoption. `adoption` is None if the dashboard's configuration lacks it."""
     schema, _, table = place.get("table", "").partition(".")
     asked = {"adoption": name, "sink": place.get("sink"), "steps": STEPS}
+    warnings = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
     return {
         "statistics": database.rows(statement("dashboard/native_table"), schema=schema, table=table),
-        "warnings": [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)],
+        "warnings": warnings + (head_start.missing(database, adoption) if adoption and share else []),
+        "plots": _plots(read_sides(database, name), share),
         "sessions": database.rows(statement("adopt/cutover/status/sessions"), **asked),
         "log": database.rows(statement("adopt/cutover/status/read_log"), **asked),
     }

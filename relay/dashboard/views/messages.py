@@ -5,14 +5,18 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+import structlog
 from starlette.responses import Response
 
 from relay.config.settings import UNROUTED
 from relay.dashboard import lists
 from relay.dashboard.groups import dead_groups
+from relay.dashboard.jobs import JobFacts, read_jobs
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
-from relay.dashboard.views.overview import MAX_HOLDS, holds_panel, sinks_panel, stats_panel
+from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel
+
+log = structlog.get_logger("relay")
 
 MAX_WAITING = 100
 """The most waiting messages that the keys page counts for one key; beyond that it only shows that there are more."""
@@ -25,11 +29,10 @@ def waiting(visit: Visit) -> Response:
     asked = lists.live_filter(given)
     return visit.render(
         "messages",
-        **_page(visit, "messages", asked),
+        **_with_jobs(visit, _page(visit, "messages", asked)),
         stats=stats,
         names=names,
         chosen=_only(given, "sink", "state", "kind", "key", "error"),
-        index=asked["index"],
         states=lists.INDEXES,
     )
 
@@ -39,13 +42,12 @@ def dead(visit: Visit) -> Response:
     is_first = "after" not in visit.given
     return visit.render(
         "dead",
-        **_page(visit, "dead", asked),
+        **_with_jobs(visit, _page(visit, "dead", asked)),
         groups=visit.panel(lambda database: dead_groups(database, asked)) if is_first else Panel([]),
         filter=_only(visit.given, *asked),
         most_groups=GROUPS,
         stats=stats_panel(visit),
         names=_sink_names(visit),
-        index="dead_by_sink" if asked["sink"] else "dead_pkey",
     )
 
 
@@ -54,7 +56,7 @@ def keys(visit: Visit) -> Response:
     return visit.render(
         "keys",
         **_page(visit, "keys", asked),
-        holds=holds_panel(visit),
+        **hold_values(visit, lists.ROWS),
         names=_sink_names(visit),
         most_waiting=MAX_WAITING,
         most_holds=MAX_HOLDS,
@@ -74,6 +76,22 @@ def _page(visit: Visit, name: str, asked: Mapping[str, Any]) -> dict[str, Any]:
     after, rows = visit.given.get("after"), lists.ROWS - before
     page = visit.panel(lambda database: lists.search(database, name, asked, after, rows=rows))
     return {"page": page, "before": before, "looked": looked, "live": not (page.value and page.value.looked)}
+
+
+def _with_jobs(visit: Visit, values: dict[str, Any]) -> dict[str, Any]:
+    """Add `jobs` to the values of `_page`, if the user may see payloads: the queues, and on request the arguments."""
+    person, page = visit.person, values["page"].value
+    jobs: Panel[dict[int, JobFacts]] = Panel()
+    if person.payloads == "none" or not (page and page.rows):
+        return values | {"jobs": jobs}
+    arguments, paths = "arguments" in visit.given, visit.site.own.masks if person.payloads == "masked" else ()
+    jobs = visit.site.operator_reading().panel(
+        lambda database: read_jobs(database, page.rows, paths, arguments=arguments)
+    )
+    for id in (jobs.value or ()) if arguments else ():
+        log.info("payload was shown", code="dashboard_payload_shown", user=person.name, id=id, payloads=person.payloads)
+    # Not live with arguments: each view of a payload is logged.
+    return values | {"jobs": jobs, "live": values["live"] and not arguments}
 
 
 def _sink_names(visit: Visit) -> list[str]:

@@ -1,5 +1,5 @@
 """The dashboard's first page: what needs attention, each sink's backlog, and plots of the last hours. Message counts
-come from the stored stats; the page counts no rows itself."""
+come from the stored stats; the page counts only those of a few holds itself."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any
 
 from starlette.responses import Response
 
+from relay.adopt.cutover.ramp.state import read_ramps
 from relay.dashboard import lists
 from relay.dashboard.plots import plots
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
@@ -35,12 +36,17 @@ LATE_S = 60.0
 REWIND_SHOWN_S = 24 * 3600
 """Seconds for which a rewind of the database needs attention, as for the alert `RelayDatabaseRewound`."""
 MAX_HOLDS = 1000
+SHOWN_HOLDS = 3
+"""The number of holds that the overview names."""
+MAX_HELD = 10_000
+"""The most messages that are counted for one hold."""
 
 
 def overview(visit: Visit) -> Response:
     values = backlog(visit, None)
     rows = [values["counted"].get(name) or SinkStats(name=name) for name in values["applied"] | values["counted"]]
-    return visit.render("overview", **values, **plot_values(visit, visit.given.get("sink", ALL)), rows=rows)
+    values |= plot_values(visit, visit.given.get("sink", ALL), values["stats"].value)
+    return visit.render("overview", **values, rows=rows, cutovers=cutovers_panel(visit))
 
 
 def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
@@ -59,7 +65,7 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
             lambda database: database.rows(statement("dashboard/destinations"), **asked),
             name=None if sink else "destinations",
         ),
-        "holds": holds_panel(visit),
+        **hold_values(visit, SHOWN_HOLDS),
         "most_rows": lists.ROWS,
         "late": LATE_S,
         "rewind_shown": REWIND_SHOWN_S,
@@ -67,9 +73,9 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
     }
 
 
-def plot_values(visit: Visit, sink: str) -> dict[str, Any]:
+def plot_values(visit: Visit, sink: str, stats: StoredStats | None) -> dict[str, Any]:
     """Return the template values of the plots of `sink`, or of all sinks if it is `ALL`. Raises `UsageError` if the
-    parameter `hours` is wrong."""
+    parameter `hours` is wrong. The last point is from `stats`, so that the legends agree with the page's numbers."""
     chosen = visit.given.get("hours")
     if chosen is not None and chosen not in HOURS:
         raise UsageError(f"expected one of these for hours: {', '.join(HOURS)}")
@@ -83,6 +89,11 @@ def plot_values(visit: Visit, sink: str) -> dict[str, Any]:
     # Only the default plots are kept for an outage: a URL may name any number of sinks.
     panel = visit.panel(read, name=f"points {chosen}" if sink == ALL else None)
     (hours, points), end = panel.value or (DEFAULT_HOURS[0], []), time.time()
+    if points and stats and not stats.is_stale:
+        for one in (stats.snapshot.total, *stats.snapshot.sinks):
+            if one.name == sink:
+                newest = Point(stats.at, *(getattr(one, name) for name in Point._fields[1:]))
+                points = [*(point for point in points if point.at < stats.at), newest]
     start = end - hours * 3600 if chosen or not points else min(points[0].at, end - MIN_RANGE_S)
     step = minutes_per_point(hours)
     return {"points": panel, "plots": plots(points, start, end, step) if points else [], "step": step, "hours": HOURS}
@@ -98,5 +109,21 @@ def sinks_panel(visit: Visit) -> Panel[list[Row]]:
     return visit.panel(lambda database: database.rows(statement("dashboard/sinks")), name="sinks")
 
 
-def holds_panel(visit: Visit) -> Panel[list[Row]]:
-    return visit.panel(lambda database: database.rows(statement("dashboard/holds"), rows=MAX_HOLDS), name="holds")
+def hold_values(visit: Visit, counted: int) -> dict[str, Any]:
+    """Return the template values of the holds in force, with the number of messages of the first `counted` ones."""
+    holds = visit.panel(lambda database: database.rows(statement("dashboard/holds"), rows=MAX_HOLDS), name="holds")
+    asked = {"ids": [hold["id"] for hold in (holds.value or [])[:counted]], "most": MAX_HELD + 1}
+    held: Panel[dict[int, int]] = Panel()
+    if asked["ids"]:
+        held = visit.panel(lambda database: dict(database.query(statement("dashboard/held_messages"), asked)))
+    return {"holds": holds, "held": held, "most_held": MAX_HELD}
+
+
+def cutovers_panel(visit: Visit) -> Panel[list[Row]]:
+    """Read the rows of `relay.cutovers`, each with its `ramp` or None."""
+
+    def read(database: BoundedDatabase) -> list[Row]:
+        ramps = {ramp.adoption: ramp for ramp in read_ramps(database)}
+        return [row | {"ramp": ramps.get(row["adoption"])} for row in database.rows(statement("dashboard/cutovers"))]
+
+    return visit.panel(read, name="cutovers")

@@ -32,7 +32,7 @@ def sink(visit: Visit) -> Response:
     return visit.render(
         "sink",
         **values,
-        **plot_values(visit, name),
+        **plot_values(visit, name, values["stats"].value),
         name=name,
         relays=relays,
         routes=routes,

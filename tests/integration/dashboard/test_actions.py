@@ -40,6 +40,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_every_action_is_done_and_audited_in_the_user_s_name(stage: Stage) -> None:
     stage.fill()
     (one,) = stage.dead(kind="Other")
+    ours = [kind for kind in kinds.KINDS.values() if kind.page != "/cutovers"]  # The others are in test_cutovers.py.
     with stage.serve() as served:
         olga = served.user()
         assert "Requeue 3 dead messages finished" in olga.act("requeue", kind="Send*", error="is full")
@@ -60,11 +61,11 @@ def test_every_action_is_done_and_audited_in_the_user_s_name(stage: Stage) -> No
         olga.act("end", hold=1)
         assert stage.count("holds") == 0
         assert "1 done 6 due messages are held" in olga.act("hold", kind="Send*")
-        assert len(links(olga.page("/actions"), "/actions/")) == len(kinds.KINDS)
-        assert words(olga.page("/audit")).count(" olga on ") == len(kinds.KINDS)
+        assert len(links(olga.page("/actions"), "/actions/")) == len(ours)
+        assert words(olga.page("/audit")).count(" olga on ") == len(ours)
     audited = stage.sql("select command, os_user, role, reason from relay.audit")
     role = f"operator_{stage.conn.info.dbname}"
-    assert sorted(audited) == sorted((kind.command, "olga", role, "a test") for kind in kinds.KINDS.values())
+    assert sorted(audited) == sorted((kind.command, "olga", role, "a test") for kind in ours)
     (filter,) = stage.sql("select filter from relay.audit order by id")[0]
     assert filter == {"kind": "Send*", "error": "is full", "dashboard_action": 1}
 

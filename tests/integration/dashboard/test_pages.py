@@ -55,12 +55,12 @@ def test_every_page_says_what_is_there(stage: Stage) -> None:
         stage.sql("update relay.routes set hi = 30 where sink = 'emails'")
         expected = {
             "/": ["Dead messages: 3", "Keys that wait for an operator: 1", "refunds orders", "no such topic", "as of"],
-            "/messages?sink=orders": ["due 5", "behind a key 2", "order.created o-1 due", "Index: outbox_ready"],
-            "/messages?sink=orders&state=keys&key=blocked": ["order.paid blocked keys", "Index: outbox_waiting"],
-            "/messages?state=later": ["SendReminder later 0", "in 24 h", "Index: outbox_scheduled"],
-            "/dead": ["3 emails SendReceipt mailbox … is full", "mailbox 1003 is full", "Index: dead_pkey"],
+            "/messages?sink=orders": ["due 5", "behind a key 2", "order.created o-1 due"],
+            "/messages?sink=orders&state=keys&key=blocked": ["order.paid blocked keys"],
+            "/messages?state=later": ["SendReminder later 0", "in 24 h"],
+            "/dead": ["3 emails SendReceipt mailbox … is full", "mailbox 1003 is full"],
             "/messages?sink=unrouted": ["No such message waits"],
-            "/dead?sink=orders": ["No such message is dead", "Index: dead_by_sink"],
+            "/dead?sink=orders": ["No such message is dead"],
             "/keys": ["blocked orders 2", "when released its message is dead", "kind SendNewsletter"],
             "/relays": ["web-1:7:ab 0.1.0", "emails, orders", "emails web-1:7:ab 1"],
             "/sinks/orders": ["refunds orders", "web-1:7:ab 0.1.0", "routes order.*", "in 8 shards", 'type "memory"'],
@@ -397,3 +397,43 @@ def test_lists_come_from_the_standby_and_from_the_primary_when_it_is_away(
             proxy.cut()
             assert (said := words(olga.page("/dead"))) == Facts("primary ... instead ... standby")
             assert "No such message is dead" in said
+
+
+def test_every_problem_has_a_link_and_the_legends_agree_with_the_tiles(stage: Stage) -> None:
+    stage.fill()
+    stage.sql("update relay.figures_minutes set due = 15")
+    stage.sql("""update relay.relays set circuits = '{"emails": "refused"}'""")
+    stage.sql("update relay.sinks set paused_at = now(), paused_reason = 'test' where name = 'orders'")
+    stage.sql("update relay.outbox set run_at = 'infinity', hold = 1 where kind = 'SendReminder'")
+    stage.sql(
+        "insert into relay.outbox (sink, kind, payload) select 'emails', 'a', '1' from generate_series(1, 444);"
+        "insert into relay.outbox (sink, kind, payload) values ('mistyped', 'a', '1')"
+    )
+    stage.store_figures()
+    with stage.serve() as served:
+        vera = served.user("vera")
+        page, holds = vera.page("/"), words(vera.page("/keys"))
+    problems = re.findall(r'<li class="(?:bad|warn)">.*?</li>', page, re.DOTALL)
+    assert "refused" in "".join(problems)
+    assert [problem for problem in problems if "href" not in problem] == []
+    assert re.findall(r"<dt>Due</dt><dd>(.*?)<", page) == re.findall(r'"due">due <b>(.*?)<', page) == ["450"]
+    assert "held: 3" in words(page)
+    assert "kind SendNewsletter 3 " in holds
+
+
+def test_lists_show_queues_and_on_request_masked_arguments(stage: Stage) -> None:
+    job = '{"job_class": "SendJob", "locale": "de", "arguments": [{"number": "4111", "to": "<b>"}]}'
+    stage.sql(
+        "insert into relay.outbox (kind, payload, headers) select 'SendJob', %s, %s from generate_series(1, 2)",
+        job,
+        '{"sidekiq": {"queue": "mailers"}}',
+    )
+    stage.kill("id = 1")
+    with stage.serve(masks='["**.number"]') as served:
+        vera, olga = served.user("vera"), served.user()
+        for path in ("/dead?sink=emails", "/messages?sink=emails"):
+            plain, asked = words(olga.page(path)), olga.page(f"{path}&arguments=1")
+            assert ("queue mailers" in plain, "***" in plain, "_pkey" in plain) == (True, False, False)
+            assert 'queue mailers [{"number": "***", "to": "<b>"}]' in words(asked)
+            assert "every 5s" not in asked
+            assert not re.search("mailers|number", words(vera.page(f"{path}&arguments=1")))

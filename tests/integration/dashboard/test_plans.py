@@ -1,6 +1,6 @@
 """No page counts or scans: every statement of every page is explained on tables that are larger than a window.
 
-That no list reads a payload follows from the role: `relay_viewer` may not.
+That no list filters by a payload follows from the role: `relay_viewer` may read none.
 """
 
 from __future__ import annotations
@@ -91,9 +91,7 @@ def nodes(node: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
 
 @every_postgres
 @pytest.mark.parametrize("statistics", ["of empty tables", "fresh"])
-def test_a_page_reads_one_window_of_the_index_that_it_names(
-    stage: Stage, plans: list[Mapping[str, Any]], statistics: str
-) -> None:
+def test_a_page_reads_one_window_of_its_index(stage: Stage, plans: list[Mapping[str, Any]], statistics: str) -> None:
     for table in LARGE:
         stage.sql(f"alter table relay.{table} set (autovacuum_enabled = off); analyze relay.{table}")
     stage.dead(2, sink="orders")
@@ -116,8 +114,13 @@ def test_a_page_reads_one_window_of_the_index_that_it_names(
             if first in INDEXES:
                 used = {node.get("Index Name") for root in plans for node in nodes(root) if node["Actual Loops"]}
                 assert INDEXES[first] in used, first
-                assert f"<code>{INDEXES[first]}</code>" in page
             else:
                 assert first in (*details, *SEARCHES, "/messages") or not plans, (
                     f"{first} reads a large table: add it to INDEXES"
                 )
+        stage.sql("insert into relay.holds (kind, reason) values ('a', 'b')")
+        stage.sql("update relay.stuck_keys set hold = 1 where key = '2'")
+        plans.clear()
+        olga.page("/")
+        (held,) = (Plan("/", root) for root in plans)
+        assert ([node for table in LARGE for node in held.slow_nodes(table)], held.most_rows < WINDOW) == ([], True)

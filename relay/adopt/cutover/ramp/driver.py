@@ -67,7 +67,8 @@ class Driver:
             raise UsageError(f"expected a step of at least the current {before.share} %, got {self._plan.text()}")
         now = self._now()
         times = dict.fromkeys(("started_at", "step_at", "checked_at", "verified_at", "caught_up_at"), now)
-        progress = Progress.model_validate({"plan": self._plan, "step": ahead[0], "good_share": before.share, **times})
+        place = {"step": ahead[0], "first_step": ahead[0], "good_share": before.share}
+        progress = Progress.model_validate({"plan": self._plan, **place, **times})
         progress.checks = self._health.check(progress, now)
         if problems := progress.findings("fails", "unknown"):
             raise CheckFailed(f'the ramp of "{self._name}" has not begun: {problems}')

@@ -110,7 +110,7 @@ class Health:
             progress.caught_up_at = now
         progress.depth, age = depth, now - progress.caught_up_at
         since = "the oldest has waited for" if self._wanted.age else "their number has not fallen for"
-        found = f"messages in the broker: {depth:,} of at most {self._max_depth:,}; {since} {self._of_limit(age)}"
+        found = f"messages in the broker: {depth:,} (limit {self._max_depth:,}); {since} {self._of_limit(age)}"
         return _result("consumers", depth <= self._max_depth and age <= self._plan.max_age, found)
 
     def _failures(self, broker: Sink, progress: Progress) -> Check:
@@ -118,7 +118,7 @@ class Health:
         jobs = broker.failed_jobs(progress.step_at) if isinstance(broker, KeepsFailures) else ()
         failed = Counter(job for job in jobs if job.kind in kinds)
         allowed = int(progress.jobs * self._plan.max_failed / 100)
-        found = f"{counted(failed.total(), 'job')} failed in the consumers in this step, of at most {allowed:,}"
+        found = f"{counted(failed.total(), 'job')} failed in the consumers in this step (limit {allowed:,})"
         causes = "".join(f"; {jobs:,} of {job.kind} with {job.error}" for job, jobs in failed.most_common(3))
         return _result("failures", failed.total() <= allowed, found + causes)
 
@@ -144,7 +144,7 @@ class Health:
         return _result("verified", report.clean, found)
 
     def _of_limit(self, seconds: float) -> str:
-        return f"{max(seconds, 0):,.1f} s of at most {format_duration(self._plan.max_age)}"
+        return f"{max(seconds, 0):,.1f} s (limit {format_duration(self._plan.max_age)})"
 
 
 def _result(name: str, holds: bool, found: str) -> Check:

@@ -54,6 +54,8 @@ class Progress(BaseModel):
     state: Literal["running", "done", "stepped_back"] = "running"
     step: int
     """The index in `plan.steps` of the current step, or of the one that failed."""
+    first_step: int = 0
+    """The index of the step at which the ramp began. Earlier ones were below the share of that time."""
     good_share: int
     """The share of the last step that was completed, or else the share before the ramp."""
     started_at: float
@@ -106,7 +108,7 @@ class Ramp(NamedTuple):
         if self.state == "done":
             return f"the ramp has reached {step.share} %"
         if self.state == "stepped_back":
-            return f"the ramp stepped back from {step.share} % to {progress.good_share} %: {progress.reason}"
+            return f"the ramp stepped back from {step.share} % to {progress.good_share} %, because of {progress.reason}"
         if self.state == "overridden":
             return f"an operator took over from the ramp, whose last step was {step.share} %"
         return (

@@ -7,6 +7,7 @@ import time
 from contextlib import ExitStack, closing
 
 import pytest
+from confluent_kafka import Consumer, TopicPartition
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.ramp.driver import Driver
@@ -19,6 +20,8 @@ from relay.telemetry.stats_collector import StatsCollector
 from relay.telemetry.stats_gauges import Gauges
 from tests.facts import Facts
 from tests.harness.cutover import Cutover
+from tests.servers.base import wait_until
+from tests.servers.kafka import new_name
 from tests.servers.proxy import FaultProxy
 
 pytestmark = pytest.mark.full
@@ -76,10 +79,14 @@ class Ramping:
 def ramping(outbox, redis_url, redis_client):
     with ExitStack() as stack:
 
-        def make(sink=None, *, begin=True, **plan):
-            made = Ramping(stack, outbox, redis_client, {"type": "sidekiq", "url": redis_url, **(sink or {})}, **plan)
-            if begin:
-                made.driver.begin()
+        def make(sink=None, **plan):
+            keys = {
+                key: value
+                for key, value in {"type": "sidekiq", "url": redis_url, **(sink or {})}.items()
+                if value is not None
+            }
+            made = Ramping(stack, outbox, redis_client, keys, **plan)
+            made.driver.begin()
             return made
 
         yield make
@@ -120,6 +127,7 @@ def test_it_steps_back_to_the_last_good_share_and_says_why(ramping):
     assert reason == Facts("failures ... Send ... KeyError")
     assert "4111" not in done.stdout + done.stderr + reason
     assert ramp.gauge() == [{"adoption": "jobs", "state": "stepped_back", "checks": "failures"}]
+    assert ramp.cutover("status") == Facts("fails ... failures ... KeyError")
     # A supervisor starts the command again.
     assert ramp.cutover("ramp", code=3) == Facts("100 ... 50 ... KeyError ... --restart")
     assert ramp.rounds() == ("stepped_back", 50)
@@ -161,6 +169,19 @@ def test_a_broker_without_ages_is_judged_by_its_depth(ramping):
     ramp.driver.begin()
     ramp.redis.lpush("celery", *range(7))
     assert (ramp.rounds(1), ramp.results()["consumers"]) == (("stepped_back", 0), "fails")
+
+
+@pytest.mark.long
+def test_kafka_s_lag_counts_and_its_transaction_markers_do_not(ramping, kafka):
+    topic, group = kafka.new_topic(), new_name()
+    sink = {"type": "kafka", "client": kafka.client, "topic": topic, "consumer_groups": [group]}
+    ramp = ramping({**sink, "exactly_once": True, "claims_topic": new_name(), "url": None})
+    ramp.deliver()
+    assert ramp.rounds(4) == ("running", 50), "the group has read nothing"
+    with closing(Consumer({**kafka.client, "group.id": group})) as consumer:
+        consumer.commit(offsets=[TopicPartition(topic, 0, len(kafka.read(topic)))], asynchronous=False)
+    wait_until(lambda: ramp.rounds(1) == ("running", 100), interval=0.2, what="the next step")
+    assert ramp.results() == {"failures": "off"}
 
 
 def test_a_check_that_is_not_measured_stops_the_clock_and_then_steps_back(ramping, redis_url):

@@ -1,0 +1,55 @@
+"""Both sides of a cut-over over time: relays store samples of its counts, and the dashboard plots them."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from relay.adopt.cutover.status import MIN_MEASURED_JOBS, inserts_per_move
+from relay.adopt.inventory import count_jobs
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.statements import statement
+
+SAMPLE_INTERVAL_S: Final = 15.0
+MAX_POINTS: Final = 180
+
+
+class Sides(NamedTuple):
+    """One point of a cut-over's plots. Rates are in jobs per second since the point before, and shares in percent."""
+
+    at: float
+    """Seconds since 1970."""
+    share: int
+    measured_share: int | None
+    """None if too few jobs have left the source table."""
+    relay_rate: float
+    native_rate: float
+    """An estimate: the jobs that left the source table, and that no relay moved."""
+    relay_due: int
+    native_due: int
+
+
+def add_sample(database: Database, adoption: AdoptionSettings) -> None:
+    """Store a sample, unless no cut-over is running or another relay just did. Raises as `count_jobs` does."""
+    asked = {"adoption": adoption.name, "sink": adoption.sink, "seconds": 0.9 * SAMPLE_INTERVAL_S}
+    if not database.query(statement("adopt/cutover/samples/is_due"), asked):
+        return
+    counts, (schema, table) = count_jobs(database, adoption), adoption.at.table
+    ((_, _, inserts),) = database.query(statement("adopt/throttle/counts"), {"schema": schema, "table": table})
+    due, scheduled = sum(one.due for one in counts), sum(one.scheduled for one in counts)
+    native = {"inserts": inserts, "reinserts": inserts_per_move(adoption), "due": due, "waiting": due + scheduled}
+    database.run(statement("adopt/cutover/samples/add"), asked | native)
+
+
+def read_sides(database: Database, adoption: str) -> list[Sides]:
+    """Return the points of the last day, the oldest first."""
+    points = []
+    samples = database.query(statement("adopt/cutover/samples/read"), {"adoption": adoption, "most": MAX_POINTS})
+    for before, after in pairwise(samples):
+        seconds, _, written, moved, grown, _, _ = (new - old for old, new in zip(before, after, strict=True))
+        at, share, *_, native_due, relay_due = after
+        left = max(written - grown, moved)
+        measured = round(100 * moved / left) if left >= MIN_MEASURED_JOBS else None
+        points.append(Sides(at, share, measured, moved / seconds, (left - moved) / seconds, relay_due, native_due))
+    return points

@@ -1,0 +1,56 @@
+"""The queue and the arguments of the jobs in a list of messages, masked as on a message's own page."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from relay.dashboard import masks
+from relay.dashboard.queries import BoundedDatabase, Row
+from relay.statements import statement
+
+PAYLOAD_BYTES: Final = 4096
+"""The most bytes of a payload that are read. An ActiveJob's arguments can be found only if all of it fits."""
+
+
+class JobFacts(NamedTuple):
+    queue: str | None
+    arguments: str | None
+    """The beginning of the payload as JSON; None if it was not asked for, or is binary or large."""
+
+
+def read_jobs(
+    database: BoundedDatabase, rows: Sequence[Row], paths: Sequence[str], *, arguments: bool
+) -> dict[int, JobFacts]:
+    """Return the facts of the listed `rows` by id, without the values that the mask `paths` match."""
+    places = [row["place"] for row in rows if "place" in row] or None
+    asked = {"ids": [row["id"] for row in rows], "places": places, "payloads": arguments, "bytes": PAYLOAD_BYTES}
+
+    def text(root: str, data: bytes | None) -> str | None:
+        seen = data and masks.masked(data, masks.paths_under(root, paths), database.encoding)
+        return seen.decode(database.encoding, errors="replace") if seen else None
+
+    return {
+        id: JobFacts(_queue(text("headers", headers)), _arguments(text("payload", payload)))
+        for id, headers, payload in database.query(statement("dashboard/job_facts"), asked)
+    }
+
+
+def _queue(text: str | None) -> str | None:
+    headers = _object(text)
+    places = (headers.get("sidekiq"), headers.get("bullmq"), headers)
+    return next((str(place["queue"]) for place in places if isinstance(place, dict) and "queue" in place), None)
+
+
+def _arguments(text: str | None) -> str | None:
+    job = _object(text)
+    return json.dumps(job["arguments"], ensure_ascii=False) if job.keys() >= {"job_class", "arguments"} else text
+
+
+def _object(text: str | None) -> dict[str, Any]:
+    try:
+        found = json.loads(text or "")
+    except (ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
