@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 REFERENCE: Final = "payload-reference"
 """The header whose value is the URL of a message's body."""
+REFERENCE_NAMES: Final = frozenset({REFERENCE, f"header:{REFERENCE}"})
+"""The names under which consumers find that header: its own, and that of its field in a Redis stream."""
 
 
 class Reference(str):

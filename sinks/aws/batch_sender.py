@@ -82,6 +82,7 @@ class BatchSender:
         entries = (entry for entry in made if isinstance(entry, Entry) and self._outcomes[entry.position] is None)
         self._planner = CallPlanner(entries, self._call_limit, self._outcomes, ordered=self._config.ordered)
         self._send_all()
+        del self._planner  # It refers to this object, so the batch would stay in memory until the next collection.
         for position in list(self._outcomes.undecided()):
             self._outcomes[position] = self.failures.stopped or NO_TIME
         for position, (destination, deferred) in self._internal_failures.items():

@@ -97,10 +97,8 @@ class EntryMaker(ABC):
         body, encoded = _body(content)
         stored = None
         if message.headers and (reference := reference_of(message)):
-            stored, body = (
-                _length(body),
-                json_text([POINTER, {"s3BucketName": reference.bucket, "s3Key": reference.key}]),
-            )
+            stored = _length(body)
+            body = json_text([POINTER, {"s3BucketName": reference.bucket, "s3Key": reference.key}])
         attributes, size = self._attributes(content, encoded, stored)
         fields: dict[str, Any] = {self.body_field: body, "MessageAttributes": attributes}
         if fifo:

@@ -10,12 +10,9 @@ from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Any
 
-from sinks.references import REFERENCE, Reference
+from sinks.references import REFERENCE, REFERENCE_NAMES, Reference
 
 __all__ = ["BadReference", "resolve"]
-
-_NAMES = (REFERENCE, f"header:{REFERENCE}")
-"""The header's name, and that of its field in a Redis stream."""
 
 
 class BadReference(ValueError):
@@ -36,7 +33,7 @@ def resolve(
         BadReference: the reference names another bucket, or the object does not have the hash in its name.
     """
     pairs = headers.items() if isinstance(headers, Mapping) else headers or ()
-    url = next((value for name, value in pairs if _text(name) in _NAMES), None)
+    url = next((value for name, value in pairs if _text(name) in REFERENCE_NAMES), None)
     if url is None:
         return body
     reference = Reference(_text(url))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
@@ -13,11 +14,14 @@ from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, 
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.options import LargePayloads
-from sinks.references import REFERENCE, Referring
+from sinks.references import REFERENCE_NAMES, Referring
 
 if TYPE_CHECKING:
     from sinks.large_payloads.storage import Storage
 
+COLLECT_AFTER_BYTES: Final = 32 * 2**20
+"""The bytes of large payloads after which garbage is collected. Python's own trigger counts objects and not bytes, and
+a client's exception can keep a whole batch alive in a cycle."""
 SLOWEST_UPLOAD: Final = 100_000
 """The bytes per second below which an upload counts as stuck."""
 
@@ -65,6 +69,7 @@ class LargePayloadSink(Sink, Examined):
         self._above = options.above or min(sink.inline_bytes, sink.largest or sink.inline_bytes)
         """The size in bytes above which a message is large. It falls when the broker refuses a smaller one."""
         self._unanswered: _Prepared | None = None
+        self._uncollected_bytes = 0
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         # A fence answers a repeated token for the messages that it first saw, so those must stay the same.
@@ -86,17 +91,21 @@ class LargePayloadSink(Sink, Examined):
     def _prepare(self, batch: Batch) -> _Prepared:
         from sinks.large_payloads.storage import StorageError
 
+        if self._uncollected_bytes > COLLECT_AFTER_BYTES:
+            self._uncollected_bytes = 0
+            gc.collect()
         messages = list(batch.messages)
         outcomes = BatchOutcomes(messages, ordered=self.config.ordered)
         outage: Defer | None = None
         for position in outcomes.undecided():
             message = messages[position]
-            if REFERENCE in message.headers:
+            if not REFERENCE_NAMES.isdisjoint(message.headers):
                 # A writer's own would make consumers read another message's body.
-                headers = {name: value for name, value in message.headers.items() if name != REFERENCE}
+                headers = {name: value for name, value in message.headers.items() if name not in REFERENCE_NAMES}
                 message = messages[position] = message._replace(headers=headers)
             if message.id in batch.withdrawn or not _is_above(message, self._above):
                 continue
+            self._uncollected_bytes += len(message.data)
             if outage or batch.lost() or batch.stopping():
                 outcomes[position] = outage or NOT_SENT
                 continue

@@ -60,6 +60,9 @@ class Storage:
         try:
             if unknown := sorted(self._given.keys() - {*_OF_SESSION, *_OF_CLIENT}):
                 raise ValueError(f"there is no {unknown[0]}, only {', '.join(_OF_CLIENT + _OF_SESSION)}")
+            texts = self._given.keys() - {"use_ssl", "verify", "config"}
+            if wrong := sorted(name for name in texts if not isinstance(self._given[name], str)):
+                raise ValueError(f"{wrong[0]} must be a string")
             check_files(self._given, ["verify"])
             ours = Config(connect_timeout=timeout / 2, read_timeout=timeout)
             once = Config(retries={"total_max_attempts": 1, "mode": "standard"})

@@ -43,6 +43,7 @@ def test_the_doctor_checks_the_bucket_and_finds_no_message_too_large(system, mot
         ({**REDIS, "large_payloads": {"bucket": "s3://payloads/shop"}}, "large_payloads.bucket"),
         ({**REDIS, "large_payloads": {**TABLE, "prefix": "a/../b"}}, "large_payloads.prefix"),
         ({**REDIS, "large_payloads": {**TABLE, "client": {"secret": "hunter2"}}}, "large_payloads"),
+        ({**REDIS, "large_payloads": {**TABLE, "client": {"endpoint_url": 9000}}}, "large_payloads"),
         ({**REDIS, "large_payloads": {**TABLE, "client": {"config": {"nothing": 1}}}}, "large_payloads"),
     ],
 )

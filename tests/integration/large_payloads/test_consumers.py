@@ -25,7 +25,7 @@ TEXT = json.dumps(["zoë " * 400_000], ensure_ascii=False).encode()
 BYTES = bytes(range(256)) * 5000
 MESSAGES = [
     message(1, key="k", payload=TEXT, headers={f"h-{n}": n for n in range(9)} | {"ExtendedPayloadSize": "mine"}),
-    message(2, key="k"),
+    message(2, key="k", headers={"header:payload-reference": "forged"}),
     message(3, key="k", payload=None, body=BYTES),
 ]
 

@@ -3,18 +3,23 @@
 import gc
 import json
 import weakref
+from contextlib import suppress
 from unittest.mock import ANY
 
 import pytest
 
-from sinks.base import ARRIVED, DELIVERED, Defer, SinkUnavailable
+from sinks.base import ARRIVED, DELIVERED, Defer, SinkConfig, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
+from sinks.large_payloads import sink as wrapper
 from sinks.large_payloads import storage
+from sinks.sqs.sink import SqsSink
 from sinks.testing import batch, message
 from tests import redis_sinks
 from tests.harness.cutover import PATIENT
 from tests.servers.base import wait_until
+from tests.servers.moto import REGION
+from tests.servers.proxy import Direction
 from tests.servers.webhooks import Raw
 
 LARGE = b'"%b"' % (b"hunter2" * 300)
@@ -116,16 +121,28 @@ def test_nothing_is_stored_for_a_lost_claim_or_a_message_that_is_given_up(bucket
     assert (bucket.objects(), received()) == ([], [])
 
 
-def test_no_batch_is_kept_after_its_send(sink):
+@pytest.mark.parametrize("failing", [None, "storage", "broker"])
+def test_payloads_do_not_pile_up_between_python_s_own_collections(moto, bucket, proxy, monkeypatch, failing):
     class Headers(dict):
         """A dict that can be watched."""
 
-    headers = Headers(a=1)
-    watched = weakref.ref(headers)
-    sink.send(batch([message(1, payload=LARGE), message(2, headers=headers)]))
-    del headers
-    gc.collect()
-    assert watched() is None
+    monkeypatch.setattr(wrapper, "COLLECT_AFTER_BYTES", 2 * len(LARGE) if failing else 2**30)
+    take_down(proxy)
+    queue = moto.sqs.create_queue(QueueName=bucket.name)["QueueUrl"]
+    client = moto.client(proxy.port if failing == "broker" else None)
+    inner = SqsSink(SinkConfig("main", SqsSink.Options(queue=queue, region=REGION), 60.0, client=client))
+    watched = []
+    gc.disable()
+    try:
+        with bucket.before(inner, proxy.port if failing == "storage" else None, above="1KiB") as sink:
+            for _ in range(4):
+                headers = Headers(a=1)
+                watched.append(weakref.ref(headers))
+                with suppress(SinkUnavailable):
+                    sink.send(batch([message(1, payload=LARGE), message(2, headers=headers)]))
+            assert [one() for one in watched[:2]] == [None, None]
+    finally:
+        gc.enable()
 
 
 def test_a_storage_that_refuses_is_asked_once_in_a_batch_and_not_quoted(inner, bucket, receiver):
@@ -134,6 +151,14 @@ def test_a_storage_that_refuses_is_asked_once_in_a_batch_and_not_quoted(inner, b
         outcomes = sink.send(batch([message(number, payload=LARGE) for number in range(3)]))
     assert ({type(one) for one in outcomes}, len(receiver.requests)) == ({Defer}, 1)
     assert "hunter2" not in str(outcomes)
+
+
+def test_a_storage_that_hangs_holds_back_no_small_message(inner, bucket, proxy, received):
+    proxy.stall(Direction.TO_SERVER)
+    client = bucket.table(proxy.port)["client"] | {"config": {"read_timeout": 0.2}}
+    with bucket.before(inner, above="1KiB", client=client) as sink:
+        assert sink.send(batch([message(1, payload=LARGE), message(2)])) == [Defer(ANY, ANY), DELIVERED]
+    assert received() == [message(2).payload]
 
 
 def test_an_outage_counts_no_attempt_and_other_keys_flow(outbox, redis_url, bucket, proxy, received):
