@@ -16,7 +16,8 @@ from uuid import UUID
 
 import boto3
 from botocore.config import Config
-from botocore.exceptions import BotoCoreError, ClientError
+from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
+from botocore.exceptions import ConnectionError as NoConnection
 from botocore.parsers import ResponseParserError
 
 from sinks.base import BadOption
@@ -73,9 +74,14 @@ class Storage:
     def put(self, message_id: UUID, body: bytes) -> Reference:
         """Store a message's body, unless that was done lately. The object exists when this returns."""
         key = f"{self.folder}{message_id}/{sha256(body).hexdigest()}"
-        with self._calling() as s3:
-            if not self._is_fresh(s3, key):
-                s3.put_object(Bucket=self.bucket, Key=key, Body=body)
+        try:
+            with self._calling() as s3:
+                if not self._is_fresh(s3, key):
+                    s3.put_object(Bucket=self.bucket, Key=key, Body=body)
+        except StorageError as error:
+            if not isinstance(error.__cause__, NoConnection | HTTPClientError):
+                self.close()  # The next client loads the credentials again.
+            raise
         return Reference(f"s3://{self.bucket}/{key}")
 
     def find(self, message_ids: Collection[UUID]) -> list[StoredObject]:
@@ -144,7 +150,7 @@ class Storage:
 
     @contextmanager
     def _calling(self) -> Iterator[Any]:
-        """Yield the boto3 client. After an error it is replaced, so that the next call loads credentials again."""
+        """Yield the boto3 client, and convert its errors in the block to `StorageError`."""
         try:
             if self._client is None:
                 session = boto3.session.Session(**{name: self._given.get(name) for name in _OF_SESSION})
@@ -152,13 +158,13 @@ class Storage:
                 self._client = session.client("s3", **given | {"config": self._config})
             yield self._client
         except (BotoCoreError, ClientError, ResponseParserError, ValueError) as error:
-            self.close()
-            raise self._described(error) from error
+            raise _described(error) from error
 
-    def _described(self, error: Exception) -> StorageError:
-        if isinstance(error, ClientError):
-            parts = error.response.get("Error", {})
-            return StorageError(f"{parts.get('Code')}: {parts.get('Message', '')}"[:300], str(parts.get("Code")))
-        if isinstance(error, ResponseParserError):  # Its text quotes the response, which may quote the request.
-            return StorageError("the response is not in S3's format: check the endpoint and the proxy")
-        return StorageError(str(error)[:300])
+
+def _described(error: Exception) -> StorageError:
+    if isinstance(error, ClientError):
+        parts = error.response.get("Error", {})
+        return StorageError(f"{parts.get('Code')}: {parts.get('Message', '')}"[:300], str(parts.get("Code")))
+    if isinstance(error, ResponseParserError):  # Its text quotes the response, which may quote the request.
+        return StorageError("the response is not in S3's format: check the endpoint and the proxy")
+    return StorageError(str(error)[:300])

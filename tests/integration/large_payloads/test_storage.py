@@ -153,6 +153,17 @@ def test_a_storage_that_refuses_is_asked_once_in_a_batch_and_not_quoted(inner, b
     assert "hunter2" not in str(outcomes)
 
 
+def test_new_credentials_are_loaded_after_a_refusal(inner, bucket, receiver, tmp_path, monkeypatch):
+    file = tmp_path / "credentials"
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(file))
+    receiver.answer = lambda request: 200 if "Credential=NEW/" in request.headers["Authorization"] else 403
+    client = {"endpoint_url": receiver.url, "region_name": REGION, "profile_name": "relay"}
+    with bucket.before(inner, above="1KiB", client=client) as sink:
+        for key, expected in (("OLD", Defer(ANY, ANY)), ("NEW", DELIVERED)):
+            file.write_text(f"[relay]\naws_access_key_id = {key}\naws_secret_access_key = dummy\n")
+            assert sink.send(batch([message(1, payload=LARGE)])) == [expected]
+
+
 def test_a_storage_that_hangs_holds_back_no_small_message(inner, bucket, proxy, received):
     proxy.stall(Direction.TO_SERVER)
     client = bucket.table(proxy.port)["client"] | {"config": {"read_timeout": 0.2}}
