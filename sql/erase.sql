@@ -36,8 +36,8 @@ select m.message_id
 
 -- name: find
 -- The matching messages by place and sink: those in the history batches `lowest` to `highest` or, without these bounds, the pending
--- and dead ones. Each row has their number, and the ids and addresses (a ctid, or a history batch) of the first `most`. No payload is
--- read. A replayed copy has a new id and the old created_at.
+-- and dead ones. Each row has their number, and the ids, addresses (a ctid, or a history batch) and message_ids of the first `most`.
+-- No payload is read. A replayed copy has a new id and the old created_at.
 with stored as not materialized (
   select 'pending' as place, o.sink, o.id, o.ctid::text as address, o.message_id, o.kind, o.key, o.headers, o.created_at
     from relay.outbox o
@@ -58,7 +58,7 @@ with stored as not materialized (
      and (%(key)s::text is null or %(key)s::text = any(b.keys))
 )
 select s.place, s.sink, count(*),
-       (array_agg(s.id))[:%(most)s], (array_agg(s.address))[:%(most)s]
+       (array_agg(s.id))[:%(most)s], (array_agg(s.address))[:%(most)s], (array_agg(s.message_id))[:%(most)s]
   from stored s
  where (%(message_ids)s::uuid[] is null or s.message_id = any(%(message_ids)s::uuid[]))
    and (%(sink)s::text is null or s.sink = %(sink)s)

@@ -25,6 +25,7 @@ from psycopg import Connection
 from psycopg.errors import DeadlockDetected
 
 from relay.admin import audit, jids
+from relay.admin.stored_payloads import StoredPayloads
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.errors import RelayError
@@ -84,6 +85,7 @@ class Found(NamedTuple):
     """The ids of the first `PAGE_MESSAGES`."""
     addresses: list[str | None]
     """For each of `ids`: its ctid if it is pending, or its batch in the history."""
+    message_ids: list[UUID]
 
 
 @dataclass(slots=True)
@@ -100,6 +102,8 @@ class Erasure:
     """The sink and hash of each key that lost a message and is still blocked, because it has other messages."""
     unblocked: set[tuple[str, int]] = field(default_factory=set)
     """The sink and hash of each key that is no longer blocked, because none of its messages is left."""
+    payloads: StoredPayloads | None = None
+    """The objects of large payloads, which are deleted with their messages; None if no sink has any."""
 
 
 def _silent(what: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
@@ -140,13 +144,21 @@ def find(database: Database, selection: Selection, progress: Progress = _silent)
     return groups
 
 
-def erase(database: Database, selection: Selection, *, wait: float, progress: Progress = _silent) -> Erasure:
+def erase(
+    database: Database,
+    selection: Selection,
+    *,
+    wait: float,
+    progress: Progress = _silent,
+    payloads: StoredPayloads | None = None,
+) -> Erasure:
     """Erase the selected messages. A claimed one is erased from wherever its settle leaves it.
 
     Args:
         wait: the seconds without any progress after which claimed and locked messages are left as `remaining`.
+        payloads: the storages in which to delete the messages' objects too.
     """
-    result = Erasure()
+    result = Erasure(payloads=payloads)
     after = 0
     while True:
         # A selected message in a batch up to this number is pending in the next snapshot, or its batch has committed.
@@ -159,10 +171,17 @@ def erase(database: Database, selection: Selection, *, wait: float, progress: Pr
         if result.remaining or result.erased.total() == before:
             break
         after = drawn
+    if payloads is not None:
+        payloads.finish(named_alone(selection))
     for sink, key_hash in stuck_keys(database, selection):
         with database.transaction() as conn:
             audit.record(conn, _clean_keys(conn, sink, [key_hash], [], result))
     return result
+
+
+def named_alone(selection: Selection) -> list[UUID]:
+    """Return the message_ids that are selected even if the database has forgotten them: those without conditions."""
+    return list(selection.message_ids or ()) if (selection.key, selection.header, selection.kind) == (None,) * 3 else []
 
 
 def stuck_keys(database: Database, selection: Selection) -> list[tuple[Any, ...]]:
@@ -225,6 +244,9 @@ def _erase_all(
         groups = _find(database, selection, step)
         before = result.erased.total()
         for found in groups:
+            if result.payloads is not None:
+                # First, because after an interruption nothing would lead from the selection to the objects.
+                result.payloads.delete(found.message_ids, pending=found.place == "pending")
             for ids, addresses in _batches(found):
                 erased = _erase_batch(database, found, {"sink": found.sink, "ids": ids, "addresses": addresses}, result)
                 result.erased += Counter({(found.sink, found.place): erased})

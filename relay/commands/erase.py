@@ -51,6 +51,7 @@ def erase(
     from relay.admin import audit
     from relay.admin import erase as work
     from relay.admin.messages import header_values
+    from relay.admin.stored_payloads import stored_payloads
 
     ids, message_ids = split([*named, *more])
     if not (ids or message_ids) and key is None and header is None:
@@ -60,17 +61,24 @@ def erase(
     _refuse_repeated(reason, {"--key": key, "--header": header and str(header[1])})
     name, values = (header[0], header_values(header[1])) if header else (None, None)
     wanted = work.Selection(message_ids, key, name, values, sink, kind)
-    with database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, _):
+    with (
+        database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, settings),
+        stored_payloads(settings, sink) as payloads,
+    ):
         warn_if_unknown_sink(database, sink)
         selection = work.select(database, wanted, ids, progress)
-        result = work.Erasure()
+        result = work.Erasure(payloads=payloads)
         if dry_run or not yes:
-            for found in work.find(database, selection, progress):
+            groups = work.find(database, selection, progress)
+            for found in groups:
                 result.erased[found.sink, found.place] += found.messages
-        if result.erased and not dry_run:
+            if payloads is not None:
+                payloads.search({*work.named_alone(selection)}.union(*(found.message_ids for found in groups)))
+        if (result.erased or (payloads and (payloads.found or payloads.errors))) and not dry_run:
             for line in _lines(result.erased):
                 print_notice(line)
-            confirm(f"Erase {counted(result.erased.total(), 'message')}? This cannot be undone.")
+            objects = f" and {counted(len(payloads.found), 'stored payload')}" if payloads else ""
+            confirm(f"Erase {counted(result.erased.total(), 'message')}{objects}? This cannot be undone.")
         elif not (dry_run or yes) and work.stuck_keys(database, selection):
             confirm("The key has no messages, but is stuck or blocked. Erase that record?")
         if not dry_run:
@@ -83,7 +91,7 @@ def erase(
             }
             chosen = {option: value for option, value in audited.items() if value is not None}
             with audit.acting(context.command_path, chosen, reason):
-                result = work.erase(database, selection, wait=wait, progress=progress)
+                result = work.erase(database, selection, wait=wait, progress=progress, payloads=payloads)
         mentions = work.mentions(database, selection)
         statistics = work.old_statistics(database)
     if statistics:
@@ -92,6 +100,11 @@ def erase(
             "relay docs guides/erase.md#statistics-from-before-an-upgrade"
         )
     _show(result, mentions, dry_run=dry_run, as_json=as_json)
+    errors = [f"the storage of sink {name}: {error}" for name, error in payloads.errors.items()] if payloads else []
+    for error in errors:
+        print_notice(f"Warning: {shown(error)}")
+    if payloads and payloads.left:
+        raise RelayError(f"stored payloads may remain: {len(payloads.left):,}; run this again with their message_ids")
     if result.remaining:
         raise RelayError(
             f"not erased, because a relay has claimed them or a transaction has locked them: {result.remaining:,}; "
@@ -118,6 +131,8 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
     from relay.admin.erase import PLACES
 
     counts = result.erased
+    left = sorted(result.payloads.left) if result.payloads else []
+    objects = len(result.payloads.found - {*left}) if result.payloads else 0
     if as_json:
         sinks = {sink: {place: counts[sink, place] for place in PLACES} for sink, _ in sorted(counts)}
         print_json(
@@ -132,6 +147,8 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
                 "keys_blocked": len(result.blocked),
                 "keys_unblocked": len(result.unblocked),
                 "mentions": mentions,
+                "objects": objects,
+                "objects_left": left,
             }
         )
         return
@@ -139,7 +156,10 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
         click.echo(line)
     total = counted(counts.total(), "message")
     click.echo(f"would erase {total}; nothing was changed" if dry_run else f"erased {total}")
+    for url in left:
+        click.echo(f"not deleted: {shown(url)}")
     remarks = {
+        f"stored payloads that {'would be' if dry_run else 'were'} deleted: {{:,}}": objects,
         "messages that a relay was sending meanwhile, so the broker may have them: {:,}": len(result.claimed),
         "keys that stay blocked, because they have other messages: {:,}: relay keys blocked": len(result.blocked),
         "keys that are no longer blocked, because none of their messages is left: {:,}": len(result.unblocked),
@@ -148,3 +168,5 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
     for text, number in remarks.items():
         if number:
             click.echo(text.format(number))
+    for url in result.payloads.urls if result.payloads else ():
+        click.echo(f"payloads of delivered messages without a history are found only by message_id: {url}")

@@ -13,6 +13,8 @@ from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
 from sinks.large_payloads import sink as wrapper
 from sinks.large_payloads import storage
+from sinks.large_payloads.doctor import examine_storage
+from sinks.large_payloads.options import LargePayloads
 from sinks.sqs.sink import SqsSink
 from sinks.testing import batch, message
 from tests import redis_sinks
@@ -194,12 +196,14 @@ def rule(**parts):
     return {"Status": "Enabled", "Filter": {"Prefix": ""}, "Expiration": {"Days": 15}, **parts}
 
 
-def test_the_doctor_checks_access_and_expiry_and_leaves_nothing(moto, bucket, proxy, sink):
+def test_the_doctor_checks_access_and_expiry_and_leaves_nothing(moto, bucket, proxy, request):
+    objects = storage.Storage(LargePayloads(**bucket.table(proxy.port)), "sink", 60)
+    request.addfinalizer(objects.close)
+
     def codes(*rules):
         if rules:
             moto.s3.put_bucket_lifecycle_configuration(Bucket=bucket.name, LifecycleConfiguration={"Rules": rules})
-        found = sink.examine(Backlog(destinations=(f"s3://{bucket.name}/sink/",)), 120)
-        return [one.kind.code for one in found if one.kind.code.startswith("storage")]
+        return [one.kind.code for one in examine_storage(objects)]
 
     assert codes() == ["storage_no_expiry"]
     assert codes(rule()) == codes(rule(Filter={"Prefix": "sink/"})) == []
