@@ -65,7 +65,7 @@ def test_urls_as_other_clients_write_them(url, addresses, login, virtual_host):
         (RABBITMQ, "url", "amqp://relay@host"),
         (RABBITMQ, "url", "amqp://a/one,amqp://b/two"),
         (RABBITMQ, "url", "redis://:s3cret@host"),
-        (RABBITMQ, "exchange", "{kind}"),
+        (RABBITMQ, "exchange", "{kind"),
         (RABBITMQ, "routing_key", "x" * 255 + "{kind}"),
         (RABBITMQ, "routing_key", "amq.{kind}"),
         (RABBITMQ, "routing_key", "{key:}"),
