@@ -138,7 +138,7 @@ class Database:
         """
         with self._one_statement() as conn:
             cursor = conn.execute(sql, params, binary=True)
-            return cursor.fetchall() if cursor.description else []
+            return [] if cursor.rownumber is None else cursor.fetchall()
 
     def run(self, sql: LiteralString, params: dict[str, Any] | None = None) -> int:
         """Run one statement in its own transaction; return how many rows it changed. Raises as `query` does."""
