@@ -11,6 +11,7 @@ NAMES = (
     "insert",
     "delay",
     "horizon",
+    "scan_starts",
     "meltdown",
     "latency",
     "memory",
