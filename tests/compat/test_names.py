@@ -24,6 +24,7 @@ PUBLIC_MODULES = {
 }  # fmt: skip
 """The modules that applications and plug-ins import, by schema."""
 PUBLIC_MODULES[25] = PUBLIC_MODULES[22] = PUBLIC_MODULES[21] = PUBLIC_MODULES[20]
+PUBLIC_MODULES[31] = PUBLIC_MODULES[25]
 
 CHANGED_BY_20 = [
     # Defaults that schema 20 changed. The page on upgrading has them.

@@ -140,3 +140,13 @@ def test_the_release_delivers_messages_with_a_priority_and_a_group(release, rele
     released.must(release, "apply")
     released.must(release, "run", "--drain")
     assert [copy["data"] for copy in released.in_file("main")] == ["[0]", "[1]", "[2]"]
+
+
+def test_a_role_that_claims_with_grants_of_its_own_keeps_claiming(release, released):
+    if release.schema < 25:
+        pytest.skip("its claims call no function that it could be granted")
+    role = f"own_{released.url.rpartition('_')[2]}"
+    released.sql(f"create role {role}; grant execute on function relay.claimed_since to {role}")
+    released.must(TREE, "migrate")
+    may_call = f"select has_function_privilege('{role}', 'relay.claim_rows'::regproc, 'execute')"
+    assert released.sql(may_call) == [(True,)]
