@@ -843,9 +843,11 @@ CREATE FUNCTION relay.enqueue(kind text, args json, run_at timestamp with time z
 #variable_conflict use_column
 declare
   v_message_id constant uuid := gen_random_uuid();
-  v_rows bigint;
 begin
-  if num_nonnulls($9, $10, $11) = 0 then
+  if num_nonnulls($5, $9, $10, $11) = 0 then
+    insert into relay.outbox (kind, payload, run_at, max_attempts, headers, key, sink, message_id)
+    values ($1, $2, $3, $4, $6, $7, $8, v_message_id);
+  elsif num_nonnulls($9, $10, $11) = 0 then
     insert into relay.outbox (kind, payload, run_at, max_attempts, dedupe_key, headers, key, sink, message_id)
     values ($1, $2, $3, $4, $5, $6, $7, $8, v_message_id)
     on conflict do nothing;
@@ -855,8 +857,7 @@ begin
     values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, v_message_id)
     on conflict do nothing;
   end if;
-  get diagnostics v_rows = row_count;
-  return case when v_rows > 0 then v_message_id end;
+  return case when found then v_message_id end;
 end
 $_$;
 

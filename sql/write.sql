@@ -12,7 +12,7 @@ select exists (select from pg_catalog.pg_namespace where nspname operator(pg_cat
        pg_catalog.pg_current_xact_id_if_assigned() is not null
 
 -- name: insert_message
--- Insert one message that has a dedupe_key or a long payload.
+-- Insert one message. Only one with a dedupe_key pays for ON CONFLICT.
 -- Returns its id, or no row for a duplicate. RETURNING names no column, so it needs no SELECT.
 insert into relay.outbox (kind, key, payload, body, headers, message_id, run_at, max_attempts, sink
                           , dedupe_key  -- dedupe
@@ -33,7 +33,7 @@ values (%(kind)s::pg_catalog.text, %(key)s::pg_catalog.text, %(payload)s::pg_cat
         , %(on_duplicate)s::pg_catalog.text, pg_catalog.make_interval(secs => %(max_wait)s::pg_catalog.float8)  -- optional
         , %(priority)s::pg_catalog.text  -- priority
         )
-on conflict do nothing
+on conflict do nothing  -- dedupe
 returning %(message_id)s::pg_catalog.text
 
 -- name: insert_messages

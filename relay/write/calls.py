@@ -58,7 +58,8 @@ def _is_long(row: Row) -> bool:
 
 
 def _calls(rows: Sequence[Row]) -> Iterator[Call]:
-    in_arrays = not _is_long(rows[0])
+    # Arrays cost the server more than one row does.
+    in_arrays = not _is_long(rows[0]) and (len(rows) > 1 or rows[0].dedupe_key is not None)
     # Only the database knows which rows are duplicates. Without a dedupe_key all ids are known here.
     if in_arrays and all(row.dedupe_key is None for row in rows):
         yield Call(_insert("write/insert_messages", rows), columns(rows), returns_rows=False)

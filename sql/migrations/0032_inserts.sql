@@ -184,6 +184,34 @@ create or replace trigger route_2_special before insert on relay.outbox
 create trigger check_update after update of kind, payload, body, headers, max_attempts, dedupe_key, priority on relay.outbox
   for each row execute function relay.route();
 
+-- As before, but only a message with a dedupe_key pays for ON CONFLICT. A statement names a column only if the caller uses it.
+create or replace function relay.enqueue(kind text, args json, run_at timestamptz default null, max_attempts integer default null,
+                                         dedupe_key text default null, headers jsonb default null, key text default null,
+                                         sink text default null, expires_at timestamptz default null,
+                                         on_duplicate text default null, max_wait interval default null) returns uuid
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+#variable_conflict use_column
+declare
+  v_message_id constant uuid := gen_random_uuid();
+begin
+  if num_nonnulls($5, $9, $10, $11) = 0 then
+    insert into relay.outbox (kind, payload, run_at, max_attempts, headers, key, sink, message_id)
+    values ($1, $2, $3, $4, $6, $7, $8, v_message_id);
+  elsif num_nonnulls($9, $10, $11) = 0 then
+    insert into relay.outbox (kind, payload, run_at, max_attempts, dedupe_key, headers, key, sink, message_id)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, v_message_id)
+    on conflict do nothing;
+  else
+    insert into relay.outbox (kind, payload, run_at, max_attempts, dedupe_key, headers, key, sink, expires_at, on_duplicate,
+                              max_wait, message_id)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, v_message_id)
+    on conflict do nothing;
+  end if;
+  return case when found then v_message_id end;
+end
+$$;
+
 -- These fire the triggers that compile the routes and set the sequence.
 update relay.routes set kind = kind where false;
 update relay.relays set worker = worker where false;

@@ -379,3 +379,18 @@ comment on function relay.claim_shards is 'Claim shards of an ordered sink, and 
 
 revoke all on function relay.size_of, relay.read_claimed, relay.has_turns, relay.settle_delivered, relay.claim_rows,
                        relay.claim_shards from public;
+
+-- A role that claims with grants of its own keeps claiming.
+do $$
+declare
+  v_role text;
+begin
+  for v_role in
+    select g.grantee::regrole::text from pg_proc p cross join aclexplode(p.proacl) g
+     where p.oid = 'relay.claimed_since'::regproc and g.grantee not in (0, p.proowner)
+  loop
+    execute 'grant execute on function relay.size_of, relay.read_claimed, relay.has_turns, relay.settle_delivered,'
+            ' relay.claim_rows, relay.claim_shards to ' || v_role;
+  end loop;
+end
+$$;
