@@ -25,6 +25,20 @@ def test_pending_job(relay, conn):
     assert value(conn, "select array_agg(kind) from relay.outbox") == ["Other"]
 
 
+def test_the_functions_for_applications_read_only_that_job(relay, conn):
+    conn.execute(
+        "insert into relay.outbox (sink, kind, payload, headers, run_at)"
+        " select 'emails', 'Ship', '[]', '{\"sidekiq\": {}}', 'tomorrow' from generate_series(1, 2000)"
+    )
+    jid = value(conn, "select left(replace(message_id::text, '-', ''), 24) from relay.outbox limit 1")
+    read = "select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relid = 'relay.outbox'::regclass"
+    with conn.transaction():
+        before = value(conn, read)
+        assert value(conn, f"select kind from relay.find_job('{jid}')") == "Ship"
+        assert value(conn, f"select relay.reschedule_job('{jid}', null) and relay.cancel_job('{jid}')")
+        assert value(conn, read) - before < 100
+
+
 def test_dead_job(relay, conn):
     bury(conn, 2)
     conn.execute("update relay.dead set message_id = %s where id = 2", [COPY])

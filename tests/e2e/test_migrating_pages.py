@@ -52,6 +52,12 @@ def commands(library: str) -> list[list[str]]:
     return [line.split() for line in re.findall(r"^\$ relay ([^#\n]*)", blocks(library, "console"), re.MULTILINE)]
 
 
+def test_delayed_jobs_page_ends_on_the_gem_with_the_sink_that_it_has_configured() -> None:
+    page = (PAGES / "delayed_job.md").read_text()
+    assert re.findall(r"queue_adapter = :(\w+)", page)[-1] == "outbox_relay"
+    assert re.findall(r'job_sink = "(\w+)"', page) == [*tomllib.loads(blocks("delayed_job", "toml"))["sinks"]]
+
+
 @pytest.mark.parametrize("library", ["delayed_job", *TABLES])
 def test_page_says_what_the_library_says(library: str) -> None:
     at = default_adoption(library).at
