@@ -33,7 +33,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test downloads compiled test-fast test-long check format docs schema release dist constraints crash drill model soak fuzz bench clean
+.PHONY: help venv demo test downloads compiled test-fast test-long check format docs recording schema release dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -43,6 +43,7 @@ help:
 	@echo 'make test-long         all tests: also drills, other versions, the image and coverage'
 	@echo 'make check             format, lint, types, layers, and the links of the manual'
 	@echo 'make docs              the searchable manual, in build/site'
+	@echo 'make recording         record the demo again, as docs/pictures/demo.gif; needs VHS'
 	@echo 'make format            put files into the form that check wants'
 	@echo 'make schema            write sql/schema.sql from the migrations'
 	@echo 'make release           the next patch version; VERSION=1.2.0 names another'
@@ -113,14 +114,21 @@ test-long: check $(VENV)/fuzz-installed
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage report
 
+# Zensical misses a link to a folder or out of docs/, and a page that the navigation lacks. These tests find them.
 check: venv docs
+	$(BIN)/pytest -q tests/unit/test_docs.py -k link
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 
+# `python -m` lets Zensical import release/. Its cache would miss a change of a command's help.
 docs: venv
-	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+	$(BIN)/python -m zensical build --strict --clean
+
+recording: $(VENV)/demo-installed
+	@command -v vhs >/dev/null || { echo 'Install VHS first, for example the package vhs of Homebrew or conda-forge.' >&2; exit 1; }
+	env -u MAKELEVEL -u MAKEFLAGS vhs docs/pictures/demo.tape
 
 format: venv
 	$(BIN)/ruff format .

@@ -1,12 +1,10 @@
-# `make docs` builds the site in build/site; `.venv/bin/mkdocs serve` previews it.
+# The configuration of Zensical. `make docs` builds the site in build/site; `.venv/bin/python -m zensical serve` previews it.
 site_name: Outbox Relay
 site_dir: build/site
 strict: true
 use_directory_urls: false
-hooks: [mkdocs_hooks.py]
 
 theme:
-  name: material
   font: false
   features: [content.code.copy, navigation.footer, search.highlight]
 
@@ -16,6 +14,7 @@ plugins:
       separator: '[\s\-,:;!=\[\]()"/]+|\.(?!\d)'
 
 markdown_extensions:
+  - release.command_reference:CommandReference
   - pymdownx.superfences
   - toc:
       permalink: true
@@ -23,10 +22,8 @@ markdown_extensions:
       slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }
 
 validation:
-  omitted_files: warn
-  absolute_links: warn
-  unrecognized_links: warn
-  anchors: warn
+  invalid_links: true
+  invalid_link_anchors: true
 
 nav:
   - Home: index.md

@@ -13,7 +13,6 @@ from pathlib import Path
 import pytest
 from pydantic import BaseModel
 
-from mkdocs_hooks import on_page_markdown
 from relay.cli import COMMANDS
 from relay.config.adoptions import AdoptKeys
 from relay.config.dashboard import DashboardSettings, User
@@ -23,6 +22,7 @@ from relay.config.settings import DatabaseSettings, LogSettings, Route, RunSetti
 from relay.config.watchdog import Rule, WatchdogSettings
 from relay.telemetry.metrics import Metrics
 from relay.telemetry.stats_gauges import METRICS
+from release.command_reference import with_commands
 from tests.unit.commands.test_cli import call
 from tests.unit.configured import write
 
@@ -102,6 +102,18 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     assert set(ROOT.glob("docs/**/*.md")) <= reached
 
 
+def test_no_link_leaves_the_manual() -> None:
+    """The site and the package have only docs/."""
+    manual = ROOT / "docs"
+    targets = {(document.parent / link).resolve() for document, link in links() if manual in document.parents}
+    assert [target for target in targets if not target.is_relative_to(manual)] == []
+
+
+def test_the_navigation_links_to_every_page() -> None:
+    listed = re.findall(r": (\S+\.md)$", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
+    assert {ROOT / "docs" / page for page in listed} == set(ROOT.glob("docs/**/*.md"))
+
+
 def configurations() -> Iterator[object]:
     for document in DOCUMENTS:
         for number, (language, text) in enumerate(BLOCK.findall(document.read_text())):
@@ -164,7 +176,7 @@ def test_every_library_and_its_keys_are_documented() -> None:
 
 
 def test_every_command_is_documented() -> None:
-    text = on_page_markdown((ROOT / "docs/reference/cli.md").read_text())
+    text = with_commands((ROOT / "docs/reference/cli.md").read_text())
     assert [name for name in [*COMMANDS, "dead requeue"] if f"## relay {name}\n" not in text] == []
 
 

@@ -1,4 +1,4 @@
-"""A MkDocs hook that fills the command reference with the `--help` text of every command."""
+"""A Markdown extension that fills the site's command reference with the `--help` text of every command."""
 
 from __future__ import annotations
 
@@ -6,13 +6,29 @@ from collections.abc import Iterator
 from typing import Final
 
 import click
+from markdown import Extension, Markdown
+from markdown.preprocessors import Preprocessor
 
 from relay.cli import cli
 
 PLACEHOLDER: Final = "<!-- commands -->"
+BEFORE_CODE_BLOCKS: Final = 100
+"""The preprocessor's priority. Its text has code blocks, so it must run before the preprocessor for those."""
 
 
-def on_page_markdown(markdown: str, **_: object) -> str:
+class CommandReference(Extension):
+    """The extension that `mkdocs.yml` names."""
+
+    def extendMarkdown(self, md: Markdown) -> None:
+        md.preprocessors.register(_Filler(md), "command_reference", BEFORE_CODE_BLOCKS)
+
+
+class _Filler(Preprocessor):
+    def run(self, lines: list[str]) -> list[str]:
+        return with_commands("\n".join(lines)).split("\n")
+
+
+def with_commands(markdown: str) -> str:
     """Replace the placeholder, if the page has one."""
     if PLACEHOLDER not in markdown:
         return markdown
