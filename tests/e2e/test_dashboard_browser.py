@@ -215,6 +215,7 @@ def act(page: Page, name: str) -> None:
 def test_every_action_by_keyboard_alone(browser: Browser, served: Served, stage: Stage) -> None:
     assert STEPS.keys() == KINDS.keys()
     stage.sql(f"grant relay_worker to operator_{stage.conn.info.dbname}; grant all on jobs to relay_worker")
+    stage.sql("delete from relay.claims")  # A rollback would wait for it.
     olga = served.user()
     with tab(browser, served) as page:
         sign_in(page)

@@ -47,6 +47,8 @@ class Request(NamedTuple):
 
     reason: str | None
     adoptions: Mapping[str, AdoptionSettings]
+    report: Callable[[Mapping[str, int]], bool]
+    """Stores progress, for work that cannot yield its batches. Returns False if the action was stopped."""
 
 
 @dataclass(frozen=True)
@@ -244,8 +246,12 @@ def _roll_back(database: Database, chosen: Selection, request: Request) -> Batch
     adoption = request.adoptions.get(chosen["adoption"])
     if adoption is None or adoption.sink is None:
         raise UsageError("Nothing was changed: the dashboard's configuration does not have this adoption")
-    done = steps.roll_back(database, adoption, adoption.sink, on_notice=_ignore, advance=_ignore)
-    yield {"changed": 1, "back": done.back, "not_back": count_messages(database, adoption).waiting}
+
+    def advance(jobs: int) -> None:
+        request.report({"back": jobs})
+
+    steps.roll_back(database, adoption, adoption.sink, on_notice=_ignore, advance=advance)
+    yield {"changed": 1, "not_back": count_messages(database, adoption).waiting}
     head_start.turn_off(database, adoption, _ignore)
 
 
@@ -310,8 +316,8 @@ KINDS: Final = {
     ),
     "rollback": ActionKind(
         "Roll back", "relay cutover rollback",
-        "Relays take no more jobs, and those in the outbox return to the source table. Nothing is sent to the sink "
-        "meanwhile. Jobs that the broker has stay there. This ends a ramp.",
+        "Relays take no more jobs, and those in the outbox return to the source table. It first waits for claims "
+        "under way, and nothing is sent to the sink meanwhile. Jobs that the broker has stay there. This ends a ramp.",
         "cut-over", "/cutovers", ("adoption",), _count_rollback, _roll_back, destroys=True,
     ),
 }  # fmt: skip

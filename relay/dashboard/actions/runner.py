@@ -110,13 +110,18 @@ class ActionRunner:
             # As the commands record them.
             params["ids"] = json.loads(row["chosen"])["ids"]
             del params["id"]
+
+        def report(more: Mapping[str, int]) -> bool:
+            return database.query(statement("dashboard/report_action"), {**identity, "more": json.dumps(more)}) == [
+                (True,)
+            ]
+
         with audit.acting(kind.command, params, row["reason"], user=person):
-            for batch in kind.run(database, json.loads(row["chosen"]), Request(row["reason"], self._adoptions)):
+            for batch in kind.run(database, json.loads(row["chosen"]), Request(row["reason"], self._adoptions, report)):
                 more = {fate: things for fate, things in batch.items() if fate != "followed"}
                 if batch.get("followed"):
                     followed = {"messages": json.dumps(batch["followed"], default=str)}
                     database.run(statement("dashboard/follow_messages"), identity | followed)
-                is_ours = database.query(statement("dashboard/report_action"), {**identity, "more": json.dumps(more)})
-                if is_ours != [(True,)] or self._closing.is_set():
+                if not report(more) or self._closing.is_set():
                     return False
         return True
