@@ -43,7 +43,7 @@ help:
 	@echo 'make test-long         all tests: also drills, other versions, the image and coverage'
 	@echo 'make check             format, lint, types, layers, and the links of the manual'
 	@echo 'make docs              the searchable manual, in build/site'
-	@echo 'make recording         record the demo again, as docs/pictures/demo.gif; needs VHS'
+	@echo 'make recording         record the demo again, as docs/pictures/demo.gif; needs vhs and gifsicle'
 	@echo 'make format            put files into the form that check wants'
 	@echo 'make schema            write sql/schema.sql from the migrations'
 	@echo 'make release           the next patch version; VERSION=1.2.0 names another'
@@ -127,8 +127,9 @@ docs: venv
 	$(BIN)/python -m zensical build --strict --clean
 
 recording: $(VENV)/demo-installed
-	@command -v vhs >/dev/null || { echo 'Install VHS first, for example the package vhs of Homebrew or conda-forge.' >&2; exit 1; }
+	@command -v vhs >/dev/null && command -v gifsicle >/dev/null || { echo 'Install the programs vhs and gifsicle first.' >&2; exit 1; }
 	env -u MAKELEVEL -u MAKEFLAGS vhs docs/pictures/demo.tape
+	gifsicle --batch --optimize=3 --colors 16 docs/pictures/demo.gif
 
 format: venv
 	$(BIN)/ruff format .

@@ -30,8 +30,11 @@ nav:
   - Getting started:
       - Installation: start/install.md
       - Concepts: start/concepts.md
-      - First relay: start/first-relay.md
+      - Tasks to Celery: start/tasks-to-celery.md
+      - Events to Kafka: start/events-to-kafka.md
+      - First relay with alerts: start/first-relay.md
       - Guarantees: start/guarantees.md
+      - Alternatives: start/alternatives.md
   - Writing messages:
       - SQL: writing/sql.md
       - Python: writing/python.md

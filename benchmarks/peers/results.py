@@ -1,4 +1,4 @@
-"""The results of a run: figures with their targets, Markdown tables for the docs, and the chart for the README."""
+"""The results of a run: figures with their targets, and Markdown tables and a chart for the docs."""
 
 from __future__ import annotations
 

@@ -13,6 +13,11 @@ Set CursorBlink false
 Type "make demo"
 Sleep 500ms
 Enter
-Sleep 2s
+Sleep 1s
+
+# The start of the servers is cut out. The rest plays at its real speed.
+Hide
+Wait+Screen@5m /ready after/
+Show
 Wait@5m
 Sleep 8s
