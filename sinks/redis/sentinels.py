@@ -23,7 +23,11 @@ from sinks.redis.url import Address, Location, RedisOptions
 VIEW_TTL_S: Final = 1.0
 SILENT_SKIP_S: Final = 30.0
 """Seconds for which a sentinel that did not reply is skipped, if the others suffice."""
-DOWN: Final = {"s_down", "o_down", "disconnected"}
+DOWN: Final = {"s_down", "o_down"}
+CONNECTING_MS: Final = 3000
+"""Milliseconds for which a replica counts although a sentinel has no connection to it. A former primary is in that
+state for a moment after each fail-over, and can then be promoted again.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,9 +145,11 @@ class SentinelFence(ServerFence):
         flags = set(master["flags"].split(","))
         # Once a replica is promoted, the address is the new one while the other fields still describe the old one.
         same = primary == (master["ip"], int(master["port"]))
-        if same and DOWN & flags:
+        if same and (DOWN & flags or "disconnected" in flags):
             raise _Unconfirmed("it reports the primary as down")
         candidates = sum(_promotable(each, primary) for each in map(_fields, answers[1]))
+        if not (same or DOWN & flags):
+            candidates += 1  # The former primary is about to be listed as a replica.
         return SentinelView(primary, int(master["config-epoch"]), candidates, same and "failover_in_progress" in flags)
 
 
@@ -158,4 +164,6 @@ def _promotable(replica: Mapping[str, str], primary: Address) -> bool:
     """
     if (replica["ip"], int(replica["port"])) == primary:
         return False
-    return not DOWN & set(replica["flags"].split(",")) and replica.get("slave-priority") != "0"
+    flags = set(replica["flags"].split(","))
+    is_gone = "disconnected" in flags and int(replica["last-ok-ping-reply"]) > CONNECTING_MS
+    return not (DOWN & flags or is_gone) and replica.get("slave-priority") != "0"
