@@ -60,7 +60,7 @@ def notifications(database: Database, listener: Database, origin: str, timeout: 
         if listener.pooled:
             yield KINDS["pooler"].found(f"{origin} leads through a pooler", SHOW_URLS)
             return
-        conn.execute(statement("process/listen_probe").replace("$probe", channel).encode())
+        conn.execute(statement("process/listen").replace("$probe", channel).encode())
         database.query(statement("process/notify_probe"), {"channel": channel})
         if list(conn.notifies(timeout=seconds, stop_after=1)):
             return

@@ -27,7 +27,7 @@ def test_no_function_of_ours_can_be_attached_or_called_beyond_what_is_granted(wo
         """
         select p.oid::regprocedure::text, p.prorettype = 'trigger'::regtype,
                has_function_privilege(%s, p.oid, 'execute') and has_schema_privilege(%s, 'relay', 'usage'),
-               array(select format('null::%%s', format_type(t, null)) from unnest(p.proargtypes) t)
+               array(select format('(select null::%%s)', format_type(t, null)) from unnest(p.proargtypes) t)
           from pg_proc p where p.pronamespace = 'relay'::regnamespace
     """,
         world.names[role],

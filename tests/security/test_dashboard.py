@@ -28,6 +28,7 @@ FILTERS: dict[str, dict[str, Any]] = {
     "hold": {"kind": "Other"},
     "end": {"hold": 1},
 }
+OF_CUTOVERS = ("set", "pause_cutover", "rollback")
 TABLES = ("outbox", "dead", "stuck_keys", "sinks", "holds", "actions", "audit")
 SECRET = "s" * 32
 SCRIPT = "\"'><script>alert(1)</script><img src=x onerror=alert(1)>"
@@ -67,7 +68,7 @@ def test_a_stranger_sees_no_page(served: Served) -> None:
 
 def test_only_an_operator_s_own_form_changes_anything(stage: Stage, served: Served) -> None:
     olga, vera, stranger = served.user("olga"), served.user("vera"), served.stranger()
-    assert FILTERS.keys() == KINDS.keys()
+    assert {*FILTERS, *OF_CUTOVERS} == KINDS.keys()
     ours = olga.token()
     refused: list[tuple[Client, str, dict[str, str]]] = [
         (stranger, stranger.token(), {}),
@@ -80,6 +81,9 @@ def test_only_an_operator_s_own_form_changes_anything(stage: Stage, served: Serv
         (olga, ours, {"Origin": "null"}),
         (olga, ours, {"Sec-Fetch-Site": "same-site"}),
     ]
+    for name in OF_CUTOVERS:
+        for client, token, headers in refused:
+            assert client.post("/actions", headers, token=token, action=name, adoption="jobs").status_code == 403
     for name, filter in FILTERS.items():
         action = olga.count(name, **filter)
         phrase = "".join(re.findall(r"Type <code>(.*?)</code>", olga.page(action)))
