@@ -30,10 +30,10 @@ def group(request: pytest.FixtureRequest) -> Iterator[Sentinel]:
         yield group
 
 
-def sends(sink: RedisStreamSink, number: int) -> bool:
-    """Whether it gets a message through."""
+def sends(sink: RedisStreamSink, what: int | Batch) -> bool:
+    """Whether it gets a new message through, or a batch that it is asked about again under the same token."""
     with suppress(SinkUnavailable):
-        return list(sink.send(batch([message(number)]))) == [DELIVERED]
+        return list(sink.send(what if isinstance(what, Batch) else batch([message(what)]))) == [DELIVERED]
     return False
 
 
@@ -45,9 +45,10 @@ def test_sentinels_name_the_next_primary_when_one_dies(group: Sentinel) -> None:
         assert sends(sink, 1)
         wait_until(lambda: len(payloads(promoted)) == 1, what="the replica having the message")
         group.primary.server.kill()
+        second = batch([message(2)])
         with pytest.raises(SinkUnavailable):
-            sink.send(batch([message(2)]))
-        wait_until(lambda: sends(sink, 2), what="the next primary")
+            sink.send(second)
+        wait_until(lambda: sends(sink, second), what="the next primary")
         assert [payload[1:2] for payload in payloads(promoted)] == [b"1", b"2"]
 
 
@@ -60,7 +61,8 @@ def test_primary_that_was_demoted_is_left(group: Sentinel) -> None:
         wait_until(lambda: promoted.info("replication")["role"] == "master", what="the new primary")
         with group.primary.client() as client:
             wait_until(lambda: client.info("replication")["role"] == "slave", what="the demotion")
-        wait_until(lambda: sends(sink, 2), what="a message getting through")
+        second = batch([message(2)])
+        wait_until(lambda: sends(sink, second), what="a message getting through")
         assert len(payloads(promoted)) == 2
 
 
