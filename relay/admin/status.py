@@ -76,7 +76,7 @@ class Status:
     """Up to 100 destinations that are unavailable now, each with the reason and its number of waiting messages."""
     inventory: list[RelayStatus] = field(default_factory=list)
     """The running relays."""
-    paces: dict[str, LimitState] = field(default_factory=dict)
+    limits: dict[str, LimitState] = field(default_factory=dict)
     """The state of the rate limit and window, by sink name. Sinks with neither, or with an idle rate, are absent."""
     holds: list[ActiveHold] = field(default_factory=list)
     unlisted_sinks: int = 0
@@ -96,9 +96,9 @@ class Status:
         }
         return [line.format(number) for line, number in lines.items() if number]
 
-    def paced(self, sink: SinkStatus) -> str | None:
+    def limit_reason(self, sink: SinkStatus) -> str | None:
         """Return the reason why the sink's rate or window delays its due messages, or None if neither does."""
-        return self.paces[sink.name].waits if sink.waiting and sink.name in self.paces else None
+        return self.limits[sink.name].waits if sink.waiting and sink.name in self.limits else None
 
     def problems(self, *, max_age: float, max_dead: int) -> list[str]:
         """Return a line for each problem in this snapshot that needs an operator.
@@ -126,7 +126,7 @@ class Status:
                 found.append(f'sink "{sink.name}", dead messages: {sink.dead:,}: relay dead list --sink {sink.name}')
             if sink.waiting and sink.oldest_due_seconds is not None and sink.oldest_due_seconds > max_age:
                 late = f'sink "{sink.name}" has a message that is due for {sink.oldest_due_seconds:,.0f} seconds'
-                found.append(f"{late} ({paced})" if (paced := self.paced(sink)) else late)
+                found.append(f"{late} ({reason})" if (reason := self.limit_reason(sink)) else late)
         for one in self.unavailable:
             found.append(
                 f'sink "{one.sink}", destination "{one.name}" is unavailable for {one.seconds:,.0f} seconds,'

@@ -102,7 +102,7 @@ def _read(database: Database, sinks: Sequence[str]) -> Status:
         now,
         sinks=[sink for sink in now.sinks if sink.name in sinks],
         unavailable=[one for one in now.unavailable if one.sink in sinks],
-        paces={name: one for name, one in now.paces.items() if name in sinks},
+        limits={name: one for name, one in now.limits.items() if name in sinks},
         holds=[hold for hold in now.holds if hold.sink in (None, *sinks)],
     )
 
@@ -130,11 +130,11 @@ def _print(now: Status) -> None:
             f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
             f"{counted(one.waiting, 'message')} waiting: {one.reason}"
         )
-    _print_lines(*(f"{sink.name} waits: {paced}" for sink in now.sinks if (paced := now.paced(sink))))
+    _print_lines(*(f"{sink.name} waits: {reason}" for sink in now.sinks if (reason := now.limit_reason(sink))))
     _print_lines(
         *(
             f"{name}: its window limits nothing, as the broker cannot be read: {one.failure}"
-            for name, one in now.paces.items()
+            for name, one in now.limits.items()
             if one.blind
         )
     )
@@ -185,8 +185,8 @@ def _document(now: Status) -> dict[str, Any]:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
     for sink in now.sinks:
-        if sink.name in now.paces:
-            sinks[sink.name]["pace"] = {"waits": now.paced(sink), **now.paces[sink.name].facts()}
+        if sink.name in now.limits:
+            sinks[sink.name]["pace"] = {"waits": now.limit_reason(sink), **now.limits[sink.name].facts()}
     relays = [_json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in now.inventory]
     more = {name: getattr(now, name) for name in ("unlisted_sinks", "unlisted_destinations", "unrouted_dead")}
     more["version_warnings"] = [warning._asdict() for warning in now.version_warnings]

@@ -38,7 +38,7 @@ class Sender:
         sink: an object that no other thread uses.
         renew: called before the sink is opened, and every `Sink.secrets_interval_s`; returns a new one if its secrets
             have changed.
-        pacer: the sink's rate limiter, which also learns of outages.
+        limiter: the sink's rate limiter, which also learns of outages.
     """
 
     def __init__(
@@ -47,9 +47,9 @@ class Sender:
         sink: Sink,
         shutdown: Shutdown,
         renew: Callable[[Sink], Sink] = lambda sink: sink,
-        pacer: Limiter | None = None,
+        limiter: Limiter | None = None,
     ) -> None:
-        self._pacer = pacer
+        self._limiter = limiter
         self.sink = sink
         self._renew = renew
         self._settings = shared.settings
@@ -128,7 +128,7 @@ class Sender:
             if answered:
                 self.worked()
 
-    def paced(self, allowance: Allowance) -> float:
+    def limited(self, allowance: Allowance) -> float:
         """Return the seconds to wait after the rate limit or the window allowed no message. If it was the window and
         the circuit is open, also probe the broker.
         """
@@ -153,8 +153,8 @@ class Sender:
         """Open the circuit, tell the rate limiter, and log a new outage. `delivered` is the number of messages of the
         batch that the broker still took: if there are any, it is throttling and not down.
         """
-        if self._pacer is not None:
-            self._pacer.failed(throttled=delivered > 0)
+        if self._limiter is not None:
+            self._limiter.failed(throttled=delivered > 0)
         # No warning during a stop: a sink may then defer unsent messages although its broker works.
         if self._circuit.failed(sanitize(reason), delivered) and not self._shutdown.is_set():
             log.warning(

@@ -120,9 +120,9 @@ class Engine:
         self._settings = queue.shared.settings
         self.name = self._settings.name
         self.queue = queue
-        paced = self._settings.rate or self._settings.window
-        self._pacer = Limiter(queue.database, self._settings, metrics) if paced else None
-        self._sender = Sender(queue.shared, sink, shutdown, renew, self._pacer)
+        is_limited = self._settings.rate or self._settings.window
+        self._limiter = Limiter(queue.database, self._settings, metrics) if is_limited else None
+        self._sender = Sender(queue.shared, sink, shutdown, renew, self._limiter)
         queue.shared.destinations.of(sink)
         self._timer = SendTimer(self._settings.batch_messages, shutdown.is_set)
         self._searches = Searches()
@@ -194,10 +194,10 @@ class Engine:
         try:
             if self._shared.mismatch is not None and token is None:
                 self._calls.call(self.queue.refuse_mismatch, "claim")
-            if self._pacer is not None:
-                allowance = self._calls.call(partial(self._pacer.allowance, limit), "pace")
+            if self._limiter is not None:
+                allowance = self._calls.call(partial(self._limiter.allowance, limit), "pace")
                 if not (limit := allowance.messages):
-                    return self._sender.paced(allowance)
+                    return self._sender.limited(allowance)
             claim = self._calls.call(lambda: self._claim(limit, token), "claim")
         except RelayError:
             return self._calls.wait()
@@ -251,7 +251,7 @@ class Engine:
         is_troubled = self._shared.unavailable or self._searches.is_planned or self._unconfirmed is not None
         if (
             is_troubled
-            or self._pacer
+            or self._limiter
             or self._shutdown.is_set()
             or not (self._claims_ahead and self.queue.can_claim_ahead)
         ):
@@ -349,10 +349,10 @@ class Engine:
 
     def _may_send(self, claim: Claim, messages: int) -> bool:
         """Take `messages` from the sink's rate and window. Return False if they refuse, or the database fails."""
-        if self._pacer is None or not messages:
+        if self._limiter is None or not messages:
             return True
         try:
-            return self._calls.call(partial(self._pacer.take, messages, claim.shares), "pace")
+            return self._calls.call(partial(self._limiter.take, messages, claim.shares), "pace")
         except RelayError:
             self._shutdown.wait(self._calls.wait())
             return False
@@ -380,7 +380,7 @@ class Engine:
         self._metrics.took("settle", self.name, answered_at)
         self._metrics.settled(self.name, settlement, claim.claimed_us + round((answered_at - self._claimed_at) * 1e6))
         log_settlement(self.name, settlement, self._shared.destinations)
-        if settlement.on_hold and self._pacer is not None:
+        if settlement.on_hold and self._limiter is not None:
             with suppress(RelayError):  # Later claims park them too.
                 park_ahead(self.queue.database, self._settings, claim.rows[0].id)
         return True

@@ -35,7 +35,7 @@ class Turns:
         self._settings = settings
         self._open_claims = open_claims
         self._watermarks = marks
-        self._is_paced = bool(settings.rate or settings.window)
+        self._is_limited = bool(settings.rate or settings.window)
         self.is_used = settings.fair_by is not None
         """True once the sink is known to have priorities or groups. Until then, `choose` runs no statement."""
         self.has_backlog = True
@@ -47,16 +47,16 @@ class Turns:
     @property
     def is_watching(self) -> bool:
         """True if a claim of the oldest must take nothing when it sees a priority or a group, and call `use`."""
-        return not self.is_used and (self._is_paced or self.has_backlog)
+        return not self.is_used and (self._is_limited or self.has_backlog)
 
     @property
     def is_choosing(self) -> bool:
         """True if `choose` may return a choice."""
-        return self.is_used and (self._is_paced or self.has_backlog)
+        return self.is_used and (self._is_limited or self.has_backlog)
 
     def is_exact(self, choice: Choice) -> bool:
         """Return whether a rate or a window keeps the claim small, so that exact shares matter more than speed."""
-        return self._is_paced and choice.quantum == 1
+        return self._is_limited and choice.quantum == 1
 
     def use(self) -> None:
         """Note that the sink has a message with a priority or a group."""
@@ -78,7 +78,7 @@ class Turns:
         if self._memory.generation != view.watermarks.generation or self._memory.choices >= FORGET_EVERY:
             self._memory = Memory(len(view.watermarks.after), view.watermarks.generation)
         self._memory.choices += 1
-        shares = Shares.loads(stored if self._is_paced and stored else self._shares)
+        shares = Shares.loads(stored if self._is_limited and stored else self._shares)
         choice = Choice(self._settings, view, self._memory, shares, limit)
         self._is_contested = choice.is_contested
         return choice if choice.is_contested else None
@@ -88,7 +88,7 @@ class Turns:
         after = choice.shares.turn if self.is_exact(choice) else None
         choice.shares.charge(choice.messages, sent, choice.levels[1:], choice.limit)
         self._shares = choice.shares.dumps()
-        return NextShares(self._shares, after) if self._is_paced else None
+        return NextShares(self._shares, after) if self._is_limited else None
 
     def oldest(self, rows: Sequence[Row], limit: int, *, more: bool = False) -> None:
         """Note a claim of up to `limit` of the oldest messages. One that is over half full may have left a backlog.

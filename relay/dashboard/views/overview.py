@@ -60,7 +60,7 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
         "sinks": sinks,
         "applied": applied,
         "counted": {one.name: one for one in stats.value.snapshot.sinks} if stats.value else {},
-        "paces": visit.panel(lambda database: read_limit_states(database, list(applied)), name="paces"),
+        "limits": visit.panel(lambda database: read_limit_states(database, list(applied)), name="limits"),
         "destinations": visit.panel(
             lambda database: database.rows(statement("dashboard/destinations"), **asked),
             name=None if sink else "destinations",

@@ -1,3 +1,3 @@
-from tests.integration.rate_limits.paced import paced
+from tests.integration.rate_limits.limited import limited
 
-__all__ = ["paced"]
+__all__ = ["limited"]

@@ -26,10 +26,10 @@ fleets = pytest.mark.parametrize(
 class Fleet:
     """Relays that all reach for the same tokens at once."""
 
-    def __init__(self, paced, relays, **keys):
-        self.sink = paced(**{"type": "memory", "rate": "1/h", "burst": 1000, **keys})
+    def __init__(self, limited, relays, **keys):
+        self.sink = limited(**{"type": "memory", "rate": "1/h", "burst": 1000, **keys})
         self.sink.engines = [self.sink.engine() for _ in range(relays)]
-        self.sink.pacer.allowance(1)
+        self.sink.limiter.allowance(1)
 
     def write(self, messages, kind, key, priority="null"):
         """The arguments after the first are SQL, in which `n` is the message's number."""
@@ -56,9 +56,9 @@ class Fleet:
 
 
 @pytest.fixture
-def fleet(paced):
+def fleet(limited):
     memory.forget("main")
-    yield lambda relays, **keys: Fleet(paced, relays, **keys)
+    yield lambda relays, **keys: Fleet(limited, relays, **keys)
     memory.forget("main")
 
 
@@ -135,6 +135,6 @@ def test_a_claim_whose_turn_another_relay_has_had_is_given_back(fleet, order):
     claim = late.claim(2)
     sink.send(2)
     sink.sink.outbox.sql("update relay.paces set tokens = 100")
-    assert not sink.sink.pacer.take(2, claim.shares)
+    assert not sink.sink.limiter.take(2, claim.shares)
     late.release(claim, unknown=False, reason=None)
-    assert sink.sink.pacer.take(2, late.claim(2).shares)
+    assert sink.sink.limiter.take(2, late.claim(2).shares)

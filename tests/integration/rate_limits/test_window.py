@@ -19,29 +19,29 @@ from sinks.redis.sidekiq import SidekiqSink
 from sinks.window import Load, Wanted
 from tests.facts import Facts
 from tests.harness.outbox import Outbox
-from tests.integration.rate_limits.paced import MakePaced, Paced
+from tests.integration.rate_limits.limited import Limited, MakeLimited
 from tests.servers.base import wait_until
 
 QUEUE = "queue:default"
 
 
 @pytest.fixture
-def sink(outbox: Outbox, paced: MakePaced, redis_url: str) -> Paced:
-    made = paced(type="sidekiq", url=redis_url, window={"depth": 10, "age": "1h"}, batch_messages=4)
+def sink(outbox: Outbox, limited: MakeLimited, redis_url: str) -> Limited:
+    made = limited(type="sidekiq", url=redis_url, window={"depth": 10, "age": "1h"}, batch_messages=4)
     outbox.insert(50, "Note")
     return made
 
 
 @pytest.fixture
-def denied(outbox: Outbox, paced: MakePaced, redis_url: str, redis_client: Any) -> Iterator[Paced]:
+def denied(outbox: Outbox, limited: MakeLimited, redis_url: str, redis_client: Any) -> Iterator[Limited]:
     """Its user may push, and not read."""
     redis_client.execute_command("ACL", "SETUSER", "pusher", "on", ">secret", "~*", "+@all", "-smembers")
     client = {"username": "pusher", "password": "secret"}
-    yield paced(type="sidekiq", url=redis_url, client=client, window={"depth": 10, "open_after": "1h"})
+    yield limited(type="sidekiq", url=redis_url, client=client, window={"depth": 10, "open_after": "1h"})
     redis_client.execute_command("ACL", "DELUSER", "pusher")
 
 
-def test_only_what_was_consumed_is_refilled(sink: Paced, redis_client: Any) -> None:
+def test_only_what_was_consumed_is_refilled(sink: Limited, redis_client: Any) -> None:
     assert sink.send() == 0
     redis_client.sadd("queues", "other")
     redis_client.lpush("queue:other", "not ours")
@@ -58,15 +58,15 @@ def test_only_what_was_consumed_is_refilled(sink: Paced, redis_client: Any) -> N
     assert sink.metrics.registry.get_sample_value("relay_window_depth_messages", {"sink": "main"}) == 4
 
 
-def test_a_batch_on_its_way_counts(sink: Paced) -> None:
+def test_a_batch_on_its_way_counts(sink: Limited) -> None:
     sink.read()
     assert new_queue(sink.database(), sink.settings, "slow").claim(4)
-    assert sink.pacer.take(4)
+    assert sink.limiter.take(4)
     sink.read()
     assert sink.send() == 6
 
 
-def test_a_batch_that_is_sent_during_a_read_counts(sink: Paced, redis_client: Any) -> None:
+def test_a_batch_that_is_sent_during_a_read_counts(sink: Limited, redis_client: Any) -> None:
     sink.read()
     load = SidekiqSink.load
 
@@ -80,7 +80,7 @@ def test_a_batch_that_is_sent_during_a_read_counts(sink: Paced, redis_client: An
     assert (sink.send(), redis_client.llen(QUEUE)) == (0, 10)
 
 
-def test_a_worker_that_comes_second_gives_its_claim_back(sink: Paced, redis_client: Any) -> None:
+def test_a_worker_that_comes_second_gives_its_claim_back(sink: Limited, redis_client: Any) -> None:
     sink.read()
     assert sink.send() == 10
     with patch.object(Limiter, "allowance", return_value=Allowance(4)), patch.object(Queue, "settle") as settle:
@@ -92,13 +92,13 @@ def test_a_worker_that_comes_second_gives_its_claim_back(sink: Paced, redis_clie
     assert sink.send() == 10
 
 
-def test_a_read_of_relays_that_are_gone_allows_nothing(sink: Paced) -> None:
+def test_a_read_of_relays_that_are_gone_allows_nothing(sink: Limited) -> None:
     sink.read()
     sink.age("answered_at", 3600)
     assert sink.send() == 0
 
 
-def test_an_old_job_closes_it(sink: Paced, redis_client: Any) -> None:
+def test_an_old_job_closes_it(sink: Limited, redis_client: Any) -> None:
     redis_client.sadd("queues", "default")
     redis_client.lpush(QUEUE, json.dumps({"enqueued_at": redis_client.time()[0] - 7200.5}))
     sink.read()
@@ -109,8 +109,8 @@ def test_an_old_job_closes_it(sink: Paced, redis_client: Any) -> None:
     assert sink.send() == 10
 
 
-def test_memory_closes_it(outbox: Outbox, paced: MakePaced, redis_url: str, redis_client: Any) -> None:
-    sink = paced(type="redis-stream", url=redis_url, stream="{kind}", window={"memory": "20%"})
+def test_memory_closes_it(outbox: Outbox, limited: MakeLimited, redis_url: str, redis_client: Any) -> None:
+    sink = limited(type="redis-stream", url=redis_url, stream="{kind}", window={"memory": "20%"})
     outbox.insert(30)
     redis_client.config_set("maxmemory", 2 * redis_client.info("memory")["used_memory"])
     try:
@@ -123,7 +123,7 @@ def test_memory_closes_it(outbox: Outbox, paced: MakePaced, redis_url: str, redi
     assert sink.send() == 30
 
 
-def test_without_a_signal_it_opens_and_says_so(outbox: Outbox, denied: Paced, redis_client: Any) -> None:
+def test_without_a_signal_it_opens_and_says_so(outbox: Outbox, denied: Limited, redis_client: Any) -> None:
     outbox.insert(30, "Note")
     with capture_logs() as events:
         denied.read()
@@ -134,8 +134,8 @@ def test_without_a_signal_it_opens_and_says_so(outbox: Outbox, denied: Paced, re
         denied.read()
         assert denied.send() == 30
         assert any("limits nothing" in line for line in find_problems(denied.database()))
-        denied.pacer.failed(throttled=False)
-        assert denied.pacer.allowance(5).messages == 0, "after an outage the broker is read first"
+        denied.limiter.failed(throttled=False)
+        assert denied.limiter.allowance(5).messages == 0, "after an outage the broker is read first"
         redis_client.execute_command("ACL", "SETUSER", "pusher", "+smembers")
         redis_client.rpop(QUEUE, 23)
         outbox.insert(30, "Note")
@@ -145,7 +145,7 @@ def test_without_a_signal_it_opens_and_says_so(outbox: Outbox, denied: Paced, re
     assert codes == ["window_signal_lost", "window_opened", "window_signal_recovered"]
 
 
-def test_time_without_relays_is_no_time_without_a_signal(outbox: Outbox, denied: Paced) -> None:
+def test_time_without_relays_is_no_time_without_a_signal(outbox: Outbox, denied: Limited) -> None:
     outbox.insert(30, "Note")
     denied.read()
     denied.age("failed_since", 7200)

@@ -1,4 +1,4 @@
-"""Several relays of one paced sink, step by step in this process. Time passes by SQL."""
+"""Several relays of one limited sink, step by step in this process. Time passes by SQL."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from relay.telemetry.metrics import Metrics
 from tests.harness.outbox import LONG_LEASE, Outbox
 
 
-class Paced:
+class Limited:
     """The sink `main` with these keys."""
 
     def __init__(self, outbox: Outbox, stack: ExitStack, keys: dict[str, Any]) -> None:
@@ -31,13 +31,13 @@ class Paced:
         self.metrics = Metrics()
         self.engines = [self.engine(), self.engine()]
         self.watch = stack.enter_context(closing(WindowPoller(self.database(), self.settings, self.metrics)))
-        self.pacer = Limiter(self.database(), self.settings, self.metrics)
+        self.limiter = Limiter(self.database(), self.settings, self.metrics)
 
     def database(self) -> Database:
         return self._stack.enter_context(closing(Database(self.outbox.url)))
 
     def queue(self) -> Queue:
-        return new_queue(self.database(), self.settings, "paced")
+        return new_queue(self.database(), self.settings, "limited")
 
     def engine(self) -> Engine:
         sink = self.settings.sink_class(self.settings.config)
@@ -62,13 +62,13 @@ class Paced:
     def waits(self) -> str | None:
         """What `relay status` says."""
         status = read_status(self.database())
-        return status.paced(status.sinks[0])
+        return status.limit_reason(status.sinks[0])
 
 
-MakePaced = Callable[..., Paced]
+MakeLimited = Callable[..., Limited]
 
 
 @pytest.fixture
-def paced(outbox: Outbox) -> Iterator[MakePaced]:
+def limited(outbox: Outbox) -> Iterator[MakeLimited]:
     with ExitStack() as stack:
-        yield lambda **keys: Paced(outbox, stack, keys)
+        yield lambda **keys: Limited(outbox, stack, keys)
