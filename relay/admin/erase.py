@@ -111,7 +111,7 @@ def _silent(what: str, total: int | None) -> AbstractContextManager[Callable[[in
 
 
 def select(
-    database: Database, wanted: Selection, ids: list[int] | None = None, progress: Progress = _silent
+    database: Database, wanted: Selection, ids: list[int] | None = None, on_progress: Progress = _silent
 ) -> Selection:
     """Return `wanted` without messages that are written from now on.
 
@@ -128,18 +128,18 @@ def select(
     named = {"ids": ids or [], "jids": jids.prefixes(wanted.message_ids)}
     if ids is not None or named["jids"]:
         rows = _query(database, "undelivered_ids", **named)
-        for step in _history_steps(database, Selection(), progress):
+        for step in _history_steps(database, Selection(), on_progress):
             rows += _query(database, "delivered_ids", **named, **step._asdict())
         wanted = replace(wanted, message_ids=[*(wanted.message_ids or ()), *dict.fromkeys(one for (one,) in rows)])
     return replace(wanted, last=last, began=began)
 
 
-def find(database: Database, selection: Selection, progress: Progress = _silent) -> list[Found]:
+def find(database: Database, selection: Selection, on_progress: Progress = _silent) -> list[Found]:
     """Return the selected messages in groups, each of one sink and place. `selection` is a result of `select`. A
     message that is delivered meanwhile may be in two groups.
     """
     groups = _find(database, selection, UNDELIVERED)
-    for step in _history_steps(database, selection, progress):
+    for step in _history_steps(database, selection, on_progress):
         groups += _find(database, selection, step)
     return groups
 
@@ -149,7 +149,7 @@ def erase(
     selection: Selection,
     *,
     wait: float,
-    progress: Progress = _silent,
+    on_progress: Progress = _silent,
     payloads: StoredPayloads | None = None,
 ) -> Erasure:
     """Erase the selected messages. A claimed one is erased from wherever its settle leaves it.
@@ -163,10 +163,10 @@ def erase(
     while True:
         # A selected message in a batch up to this number is pending in the next snapshot, or its batch has committed.
         ((drawn, _),) = database.query(statement("erase/begin"))
-        with progress("erased", None) as advance:
+        with on_progress("erased", None) as advance:
             _erase_all(database, selection, UNDELIVERED, result, wait=wait, advance=advance)
         before = result.erased.total()
-        for step in _history_steps(database, selection, progress, after):
+        for step in _history_steps(database, selection, on_progress, after):
             _erase_all(database, selection, step, result, wait=wait)
         if result.remaining or result.erased.total() == before:
             break
@@ -211,12 +211,12 @@ def _find(database: Database, selection: Selection, step: Step) -> list[Found]:
     return [Found(*row) for row in _query(database, "find", **asdict(selection), **step._asdict(), most=PAGE_MESSAGES)]
 
 
-def _history_steps(database: Database, selection: Selection, progress: Progress, after: int = 0) -> Iterator[Step]:
+def _history_steps(database: Database, selection: Selection, on_progress: Progress, after: int = 0) -> Iterator[Step]:
     """Yield the steps through the batches behind `after` that exist now, oldest first."""
     ((upto,),) = _query(database, "last_batch", sink=selection.sink)
     asked = {**asdict(selection), "upto": upto, "bytes": STEP_BYTES, "batches": STEP_ROWS}
     first, percent = None, 0
-    with progress("percent of the history searched", 100) as advance:
+    with on_progress("percent of the history searched", 100) as advance:
         while after < upto:
             ((lowest, after),) = _query(database, "next_batches", **asked, after=after)
             if lowest is None:

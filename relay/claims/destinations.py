@@ -102,7 +102,7 @@ class Destinations:
         self.sole: str | None = None
         """The sink's only destination; None if it depends on the message, or is unknown."""
 
-    def of(self, sink: Sink) -> None:
+    def bind(self, sink: Sink) -> None:
         """Remember the sink's function that names a message's destination, and set `sole`."""
         self._name_of, self.sole = sink.destination, sink.sole_destination
         self.check_names(Message(0, "x", None, b"{}", None, _AnyHeaders(), UUID(int=0), 1, 0))

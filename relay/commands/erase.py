@@ -91,7 +91,7 @@ def erase(
             }
             chosen = {option: value for option, value in audited.items() if value is not None}
             with audit.acting(context.command_path, chosen, reason):
-                result = work.erase(database, selection, wait=wait, progress=progress, payloads=payloads)
+                result = work.erase(database, selection, wait=wait, on_progress=progress, payloads=payloads)
         mentions = work.mentions(database, selection)
         statistics = work.old_statistics(database)
     if statistics:

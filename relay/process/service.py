@@ -212,12 +212,12 @@ class Service:
         if self._listener:
             self._thread("listener", self._listener.run)
         database = context.database("figures", TIMEOUT_S)
-        turn = StatsCollector(
+        collector = StatsCollector(
             database, context.relay_name, exported=self._http is not None, counters=context.metrics.counters.totals
         )
-        context.metrics.registry.register(Gauges(turn.current))
+        context.metrics.registry.register(Gauges(collector.current))
         self._stats_thread = self._thread(
-            "figures", lambda: turn.run(lambda: self._supervisor.began, context.shutdown.wait_for_abort)
+            "figures", lambda: collector.run(lambda: self._supervisor.began, context.shutdown.wait_for_abort)
         )
 
     def _wait_for_stop(self) -> None:

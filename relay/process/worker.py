@@ -123,7 +123,7 @@ class Engine:
         is_limited = self._settings.rate or self._settings.window
         self._limiter = Limiter(queue.database, self._settings, metrics) if is_limited else None
         self._sender = Sender(queue.shared, sink, shutdown, renew, self._limiter)
-        queue.shared.destinations.of(sink)
+        queue.shared.destinations.bind(sink)
         self._timer = SendTimer(self._settings.batch_messages, shutdown.is_set)
         self._searches = Searches()
         self._search: Search | None = None

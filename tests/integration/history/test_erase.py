@@ -148,7 +148,7 @@ def test_a_claimed_message_is_erased_after_its_settle(site):
         batches = []
         selection = erase.select(database, erase.Selection(key=SECRET))
         running = pool.submit(
-            erase.erase, database, selection, wait=60, progress=lambda *_: nullcontext(batches.append)
+            erase.erase, database, selection, wait=60, on_progress=lambda *_: nullcontext(batches.append)
         )
         wait_until(lambda: batches)
         (later,) = site.outbox.insert(key=SECRET)
@@ -263,5 +263,5 @@ def test_copies_that_a_replay_makes_between_two_steps_are_erased(site, searches,
 
     with closing(Database(site.url)) as database:
         selection = erase.select(database, erase.Selection(key="1"))
-        result = erase.erase(database, selection, wait=60, progress=lambda *_: nullcontext(replay_once))
+        result = erase.erase(database, selection, wait=60, on_progress=lambda *_: nullcontext(replay_once))
     assert (result.erased.total(), site.outbox.count(), len(history(site))) == (10 + 8, 0, 40)

@@ -26,7 +26,7 @@ class ByKind(Sink):
 
 def known() -> Destinations:
     destinations = Destinations()
-    destinations.of(ByKind(SinkConfig("sink", None)))
+    destinations.bind(ByKind(SinkConfig("sink", None)))
     return destinations
 
 
