@@ -5,13 +5,13 @@
 
 -- name: claim_rows
 select *
-  from relay.claim_rows(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(apart)s,
+  from relay.claim_rows(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s,
                         %(watch)s, %(server)s::timestamptz, %(since)s::bigint, %(earlier)s::bigint[],
                         ({settle/settle_delivered}), %(after)s::bigint, %(with_returned)s, %(chosen)s::tid[])
 
 -- name: claim_shards
 select *
-  from relay.claim_shards(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(apart)s,
+  from relay.claim_shards(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s,
                           %(watch)s, %(server)s::timestamptz, %(since)s::bigint, %(earlier)s::bigint[],
                           ({settle/settle_delivered}), %(watermarks)s, %(watermarks_of)s::float8, %(wanted)s::integer,
                           %(besides)s::smallint[], %(shards)s::smallint[], %(uptos)s::bigint[], %(key_uptos)s::jsonb)

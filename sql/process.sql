@@ -58,7 +58,7 @@ select s.name
 -- name: poll
 -- All that an idle relay has to know each second: see relay/process/poll.py.
 select array_remove(array[case when exists ({maintenance/wrong_identities}) then 'replica_identity' end,
-                          case when exists ({handovers/list}) then 'handovers' end,
+                          case when exists ({sink_switches/list}) then 'handovers' end,
                           case when exists ({maintenance/ended_holds}) then 'holds' end,
                           case when ({maintenance/any_expired}) then 'expiry' end,
                           case when (select min(w.nth) from relay.withdrawn w) is not null then 'withdrawals' end,

@@ -387,7 +387,7 @@ begin
 end
 $$;
 
-CREATE FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) RETURNS SETOF relay.claimed_message
+CREATE FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, without_data boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) RETURNS SETOF relay.claimed_message
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET enable_seqscan TO 'off'
@@ -427,8 +427,8 @@ begin
       into v_places, v_ids, v_unread, v_known
       from (select sized.*, row_number() over first_to_this as nth,
                    sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
-              from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, apart) as size,
-                           apart or f.deaths >= 2 as is_alone
+              from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, without_data) as size,
+                           without_data or f.deaths >= 2 as is_alone
                       from (select *
                               from (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                       from relay.outbox r
@@ -470,9 +470,9 @@ begin
 end
 $$;
 
-COMMENT ON FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) IS 'Claim messages of an unordered sink, and return them.';
+COMMENT ON FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, without_data boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) IS 'Claim messages of an unordered sink, and return them.';
 
-CREATE FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, watermarks bigint[], watermarks_of double precision, wanted integer, besides smallint[], shards smallint[], uptos bigint[], key_uptos jsonb) RETURNS SETOF relay.claimed_message
+CREATE FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, without_data boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, watermarks bigint[], watermarks_of double precision, wanted integer, besides smallint[], shards smallint[], uptos bigint[], key_uptos jsonb) RETURNS SETOF relay.claimed_message
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET enable_seqscan TO 'off'
@@ -493,7 +493,7 @@ declare
   v_locked smallint[];
   v_next integer := 1;
   v_each integer;
-  v_has_handover boolean;
+  v_has_switch boolean;
   v_last relay.claimed_message;
 begin
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
@@ -551,7 +551,7 @@ begin
         from (select sized.*, row_number() over first_to_this as nth,
                      sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
                 from (select o.ctid as place, o.id, slice.shard, slice.nth as slice,
-                             relay.size_of(o.key, o.payload, o.body, o.headers, apart) as size, apart or o.deaths >= 2 as is_alone,
+                             relay.size_of(o.key, o.payload, o.body, o.headers, without_data) as size, without_data or o.deaths >= 2 as is_alone,
                              case when o.key is not null and exists (select from relay.stuck_keys k where k.sink = sink)
                                   then (select o.id > k.upto from relay.stuck_keys k
                                          where k.sink = sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key)
@@ -601,17 +601,17 @@ begin
      cross join lateral relay.read_claimed(sink, taken.places, taken.unread, true) m;
     if found then
       -- This snapshot is younger than the messages, and they are younger than their routes, so it cannot miss a sink switch.
-      v_has_handover := exists (select from relay.handovers h where h.new_sink = sink);
+      v_has_switch := exists (select from relay.handovers h where h.new_sink = sink);
       exit;
     end if;
   end loop;
   v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns,
-                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_handover', v_has_handover);
+                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_switch', v_has_switch);
   return next v_last;
 end
 $$;
 
-COMMENT ON FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, apart boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, watermarks bigint[], watermarks_of double precision, wanted integer, besides smallint[], shards smallint[], uptos bigint[], key_uptos jsonb) IS 'Claim shards of an ordered sink, and return their first messages.';
+COMMENT ON FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, without_data boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, watermarks bigint[], watermarks_of double precision, wanted integer, besides smallint[], shards smallint[], uptos bigint[], key_uptos jsonb) IS 'Claim shards of an ordered sink, and return their first messages.';
 
 CREATE FUNCTION relay.claimed_since(sink text, known uuid[], server timestamp with time zone, since bigint, earlier bigint[]) RETURNS bigint[]
     LANGUAGE plpgsql

@@ -139,7 +139,7 @@ select format('adoption "%s" leaves jobs in its table: %s', a.name,
  order by a.name
 
 -- name: slow_handovers
--- Hand-overs that have made keys wait for more than a minute.
+-- Sink switches that have made keys wait for more than a minute.
 select format('sink "%s" waits for a hand-over from sink "%s" since %s UTC; buckets with messages there: %s, that its '
               'consumers have not passed (only relays with consumer_groups look): %s. '
               'See relay status and relay keys blocked --sink %2$s',

@@ -158,7 +158,7 @@ def _apply(
         changes = difference(conn.execute, settings, keep_history=keep_history)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("sinks or routes were changed meanwhile; nothing was applied: run it again")
-        if changes.handovers or any(_leaves_messages(change.old, change.new) for change in changes.sinks):
+        if changes.switches or any(_leaves_messages(change.old, change.new) for change in changes.sinks):
             conn.execute(statement("apply/lock_writers"))
             check_no_stranded_messages(lambda sql, params: conn.execute(sql, params).fetchall(), changes)
         _write(conn, changes)
@@ -222,6 +222,6 @@ def _write(conn: Connection[Any], changes: Difference) -> None:
         if rows:
             columns = {column: [getattr(row, column) for row in rows] for column in rows[0]._fields}
             conn.execute(statement(f"apply/{name}"), columns)
-    for one in changes.handovers:
+    for one in changes.switches:
         patterns = {"old_kinds": [*map(like, one.old_kinds)], "new_kinds": [*map(like, one.new_kinds)]}
-        conn.execute(statement("handovers/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)})
+        conn.execute(statement("sink_switches/begin"), one._asdict() | patterns | {"buckets": sorted(one.buckets)})

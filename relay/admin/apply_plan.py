@@ -57,7 +57,7 @@ class RowChange(NamedTuple, Generic[T]):
     new: T | None
 
 
-class PlannedHandover(NamedTuple):
+class PlannedSwitch(NamedTuple):
     """A sink switch that an apply will begin: `buckets` move from one ordered sink's routes to another's.
 
     `old_kinds` and `new_kinds` are the kind patterns of those routes. New messages in `new_sink` wait for the earlier
@@ -79,7 +79,7 @@ class Difference:
     routes: list[RowChange[RouteRow]]
     wanted: list[RouteRow]
     """The routes that the database will have: all configured ones, except those to a sink that is being seeded."""
-    handovers: list[PlannedHandover]
+    switches: list[PlannedSwitch]
 
     def __iter__(self) -> Iterator[RowChange[SinkRow] | RowChange[RouteRow]]:
         yield from self.sinks
@@ -145,7 +145,7 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     old = list(map(RouteRow._make, query(statement("apply/configured_routes"))))
     # Removed sinks count too: such a sink is empty, but its buckets may still wait for a third sink.
     ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}
-    return Difference(_changes(there, sinks), _changes(old, routes), routes, _handovers(old, routes, ordered))
+    return Difference(_changes(there, sinks), _changes(old, routes), routes, _switches(old, routes, ordered))
 
 
 def _with_history_kept(wanted: list[SinkRow], kept: list[SinkRow]) -> list[SinkRow]:
@@ -156,13 +156,13 @@ def _with_history_kept(wanted: list[SinkRow], kept: list[SinkRow]) -> list[SinkR
     return list(sinks.values())
 
 
-def _handovers(old: list[RouteRow], new: list[RouteRow], ordered: set[str]) -> list[PlannedHandover]:
+def _switches(old: list[RouteRow], new: list[RouteRow], ordered: set[str]) -> list[PlannedSwitch]:
     lost, gained = _only_in(old, new), _only_in(new, old)
-    found: dict[tuple[str, str], PlannedHandover] = {}
+    found: dict[tuple[str, str], PlannedSwitch] = {}
     for (old_sink, old_kinds), (new_sink, new_kinds) in product(lost, gained):
         buckets = lost[old_sink, old_kinds] & gained[new_sink, new_kinds]
         if buckets and old_sink != new_sink and {old_sink, new_sink} <= ordered and overlap(old_kinds, new_kinds):
-            one = found.setdefault((old_sink, new_sink), PlannedHandover(old_sink, set(), new_sink, set(), set()))
+            one = found.setdefault((old_sink, new_sink), PlannedSwitch(old_sink, set(), new_sink, set(), set()))
             one.old_kinds.add(old_kinds)
             one.new_kinds.add(new_kinds)
             one.buckets.update(buckets)

@@ -40,7 +40,7 @@ class BatchSizer:
         return self._fits if self._careful is None else min(self._fits, self._careful)
 
     @property
-    def apart(self) -> bool:
+    def without_data(self) -> bool:
         """True if the next claim must take one message, and leave its data for a separate read."""
         return self._careful == 1
 
@@ -57,7 +57,7 @@ class BatchSizer:
             self._fits = min(self._messages, 2 * messages) if by_bytes else self._messages
 
     def failed(self) -> None:
-        """Lower `limit` to 1 and set `apart`, because a message may have made the last claim fail."""
+        """Lower `limit` to 1 and set `without_data`, because a message may have made the last claim fail."""
         self._careful = 1
 
 

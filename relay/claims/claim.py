@@ -186,7 +186,7 @@ class Claim:
     shards: tuple[int, ...] = ()
     waiting: list[Row] = field(default_factory=list)
     """Rows that are not sent, because an earlier message of their key waits."""
-    handed_over: Mapping[int, str] = field(default_factory=dict)
+    switching: Mapping[int, str] = field(default_factory=dict)
     """The reason, by id, for each message that waits in a sink switch for earlier ones in the old sink."""
     stuck: bool = False
     """True if one of its keys is in `relay.stuck_keys`."""

@@ -28,7 +28,7 @@ from sinks.base import (
 LONGEST_REASON = 500
 """The longest reason that is stored, in characters."""
 LONGEST_WAIT_S = 365 * 86_400.0
-HANDOVER_S = 600.0
+SWITCH_RETRY_S = 600.0
 """Seconds after which a key that waits for a sink switch is retried, in case the end of the switch missed it."""
 ON_HOLD = Retry("on hold", counted=False)
 
@@ -78,13 +78,13 @@ def _waiting(claim: Claim) -> dict[int, Outcome]:
     """
     decided: dict[int, Outcome] = {}
     keys: dict[str | None, Outcome] = {}
-    if not (claim.handed_over or any(row.hold for row in claim.rows)):
+    if not (claim.switching or any(row.hold for row in claim.rows)):
         return decided
     for at, row in enumerate(claim.rows):
         if row.key in keys:
             decided[at] = keys[row.key]
-        elif row.hold or row.id in claim.handed_over:
-            decided[at] = ON_HOLD if row.hold else Retry(claim.handed_over[row.id], HANDOVER_S, counted=False)
+        elif row.hold or row.id in claim.switching:
+            decided[at] = ON_HOLD if row.hold else Retry(claim.switching[row.id], SWITCH_RETRY_S, counted=False)
             if claim.ordered and row.key is not None:
                 keys[row.key] = decided[at]
     return decided

@@ -133,7 +133,7 @@ class Queue(ABC):
     @property
     def can_claim_ahead(self) -> bool:
         """True if the next claim takes the oldest messages, so that a plain settle can make it in the same call."""
-        return not (self._turns.is_choosing or self._sizer.apart)
+        return not (self._turns.is_choosing or self._sizer.without_data)
 
     @property
     def has_backlog(self) -> bool:
@@ -194,7 +194,13 @@ class Queue(ABC):
         """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
         settings = self._settings
         usual = {"sink": settings.name, "worker": self._worker, "lease": settings.lease, "bytes": settings.batch_bytes}
-        params = NO_SETTLE | usual | {"apart": self._sizer.apart, "watch": False} | self._open_claims.params() | params
+        params = (
+            NO_SETTLE
+            | usual
+            | {"without_data": self._sizer.without_data, "watch": False}
+            | self._open_claims.params()
+            | params
+        )
         if conn is None:
             return answer_of(self._database.query(statement(name), params))
         return answer_of(conn.execute(statement(name), params, binary=True).fetchall())

@@ -67,7 +67,7 @@ class ShardQueue(Queue):
             return self._claim_shards(len(wanted), token, self._watermarks.snapshot, only, conn)
 
         self._held = set()
-        for _ in range(0 if self._sizer.apart else CHOICES):
+        for _ in range(0 if self._sizer.without_data else CHOICES):
             choice = self._turns.choose(limit, held=self._held)
             self._held = choice.view.held if choice else set()
             if not (choice and choice.messages):
@@ -122,9 +122,9 @@ class ShardQueue(Queue):
         claim.stuck = bool([row for row in claim.rows if row.send_limit is not None])
         if claim.unread is None and (claim.stuck or claim.unsent):
             _leave_out(claim)
-        if answer.facts["has_handover"]:
+        if answer.facts["has_switch"]:
             asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
-            claim.handed_over = dict(self._database.query(statement("handovers/waiting"), asked))
+            claim.switching = dict(self._database.query(statement("sink_switches/waiting"), asked))
         return claim
 
     def read(self, claim: Claim, largest: int) -> None:

@@ -161,7 +161,7 @@ def _show(
         row: Any = new or old
         title = f"route {row.kind} → {row.sink}" if "kind" in row._fields else f"sink {row.name}"
         click.echo(f"{_sign(old, new)} {title}: {was}{_fields_text(row)}")
-    for one in changes.handovers:
+    for one in changes.switches:
         click.echo(
             f"hand-over of {counted(len(one.buckets), 'bucket')}: new messages in {one.new_sink} "
             f"wait for the earlier ones in {one.old_sink}"

@@ -11,7 +11,7 @@ from relay.claims.parking import count_waiting
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
-from relay.maintenance import handovers
+from relay.maintenance import sink_switches
 from relay.maintenance.destinations import MAX_COUNTED
 from relay.maintenance.holds import ended_holds
 from relay.process.supervisor import known_sinks
@@ -28,8 +28,8 @@ def is_drained(database: Database, sinks: Sequence[str]) -> bool:
     """
     if not _is_idle(database, sinks):
         return False
-    # The last delivery may have ended a hand-over, which releases keys.
-    handovers.advance(database)
+    # The last delivery may have ended a sink switch, which releases keys.
+    sink_switches.advance(database)
     return _is_idle(database, sinks)
 
 

@@ -16,7 +16,6 @@ from relay.errors import DatabaseUnavailable, RelayError
 from relay.maintenance.claim_reaper import Reaper
 from relay.maintenance.destinations import DestinationProbes
 from relay.maintenance.expiry import Expiry
-from relay.maintenance.handovers import Handovers
 from relay.maintenance.history_retention import HistoryRetention
 from relay.maintenance.holds import HoldRelease
 from relay.maintenance.job import Job, Result
@@ -26,6 +25,7 @@ from relay.maintenance.promoter import Promoter
 from relay.maintenance.replica_identity import ReplicaIdentity
 from relay.maintenance.rerouting import Rerouting
 from relay.maintenance.rewinds import RewindWatch
+from relay.maintenance.sink_switches import SinkSwitches
 from relay.maintenance.stuck_keys import StuckKeyRetries
 from relay.maintenance.withdrawals import Withdrawals
 from relay.outage_retries import Backoff
@@ -106,7 +106,7 @@ class Scheduler:
             LedgerRetention(database),
             HistoryRetention(database),  # Before the workers start: a settle needs today's partition.
             Supervision(database, supervisor, registrar, poll),
-            Handovers(database),
+            SinkSwitches(database),
             HoldRelease(database),
             Expiry(database, context.metrics, supervisor.is_in_database),
             Withdrawals(database),

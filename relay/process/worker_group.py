@@ -9,7 +9,7 @@ from functools import partial
 from relay.claims.queue import SharedState
 from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
-from relay.maintenance.handovers import follow_consumers
+from relay.maintenance.sink_switches import follow_consumers
 from relay.process.context import Context
 from relay.process.shutdown import Shutdown
 from relay.process.worker import Engine, Worker, new_queue

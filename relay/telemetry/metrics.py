@@ -80,9 +80,7 @@ class Metrics:
         self.listener_up = gauge("relay_listener_up", "1 while notifications arrive.")
         self.notify_queue_usage = gauge("relay_notify_queue_usage", "Part of the notification queue that is in use.")
         self.unsettled = gauge("relay_unsettled_claims", "Claims whose outcome the database refuses to take.", sink)
-        self.limited_seconds = counter(
-            "relay_paced_seconds", "Time that workers waited for a rate or window.", ["sink", "by"]
-        )
+        self.limited = counter("relay_paced_seconds", "Time that workers waited for a rate or window.", ["sink", "by"])
         self.rate = gauge("relay_rate_limit", "Messages a second that all relays together may send now.", sink)
         self._window = {
             "depth": gauge("relay_window_depth_messages", "Messages in the broker that no consumer has taken.", sink),

@@ -145,14 +145,14 @@ comment on function relay.settle_delivered is
   'End a claim, and delete its delivered messages, after copying them to the history. If the claim is gone, nothing is written.';
 
 -- Both claims cut the batch by size before payloads are read, but always take one message. That one comes alone and without its
--- data if it is too large, if relays died with it, or with `apart`. Its data is read once the claim exists, so that a death of the
+-- data if it is too large, if relays died with it, or with `without_data`. Its data is read once the claim exists, so that a death of the
 -- reader counts as an attempt. With `watch`, they take nothing if a message has a priority or a group. `server`, `since` and
 -- `earlier` are for relay.open_claims. `settled` is the result of a settle in the same call: if its claim was gone, they take
 -- nothing either.
 
 -- It takes the oldest messages above the id `after`, or else those at the ctids `chosen`, in that order. With `with_returned`, it
 -- starts earlier if a message has come back under an older id. It changes no message.
-create function relay.claim_rows(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, apart boolean,
+create function relay.claim_rows(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, without_data boolean,
                                  watch boolean, server timestamptz, since bigint, earlier bigint[], settled json,
                                  after bigint, with_returned boolean, chosen tid[]) returns setof relay.claimed_message
 language plpgsql
@@ -189,8 +189,8 @@ begin
       into v_places, v_ids, v_unread, v_known
       from (select sized.*, row_number() over first_to_this as nth,
                    sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
-              from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, apart) as size,
-                           apart or f.deaths >= 2 as is_alone
+              from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, without_data) as size,
+                           without_data or f.deaths >= 2 as is_alone
                       from (select *
                               from (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                       from relay.outbox r
@@ -239,7 +239,7 @@ comment on function relay.claim_rows is 'Claim messages of an unordered sink, an
 -- fewer pages than much of one.
 -- With `shards`, it takes only these, each up to its id in `uptos`. `key_uptos` limits that to some keys, by their hash, each up to
 -- its id. Without it, each of `uptos` is one message, and the claim ends before the first that is not to be had.
-create function relay.claim_shards(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, apart boolean,
+create function relay.claim_shards(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, without_data boolean,
                                    watch boolean, server timestamptz, since bigint, earlier bigint[], settled json,
                                    watermarks bigint[], watermarks_of float8, wanted integer, besides smallint[],
                                    shards smallint[], uptos bigint[], key_uptos jsonb) returns setof relay.claimed_message
@@ -258,7 +258,7 @@ declare
   v_locked smallint[];
   v_next integer := 1;
   v_each integer;
-  v_has_handover boolean;
+  v_has_switch boolean;
   v_last relay.claimed_message;
 begin
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
@@ -316,7 +316,7 @@ begin
         from (select sized.*, row_number() over first_to_this as nth,
                      sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
                 from (select o.ctid as place, o.id, slice.shard, slice.nth as slice,
-                             relay.size_of(o.key, o.payload, o.body, o.headers, apart) as size, apart or o.deaths >= 2 as is_alone,
+                             relay.size_of(o.key, o.payload, o.body, o.headers, without_data) as size, without_data or o.deaths >= 2 as is_alone,
                              case when o.key is not null and exists (select from relay.stuck_keys k where k.sink = sink)
                                   then (select o.id > k.upto from relay.stuck_keys k
                                          where k.sink = sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key)
@@ -366,12 +366,12 @@ begin
      cross join lateral relay.read_claimed(sink, taken.places, taken.unread, true) m;
     if found then
       -- This snapshot is younger than the messages, and they are younger than their routes, so it cannot miss a sink switch.
-      v_has_handover := exists (select from relay.handovers h where h.new_sink = sink);
+      v_has_switch := exists (select from relay.handovers h where h.new_sink = sink);
       exit;
     end if;
   end loop;
   v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns,
-                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_handover', v_has_handover);
+                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_switch', v_has_switch);
   return next v_last;
 end
 $$;

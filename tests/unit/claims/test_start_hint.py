@@ -94,7 +94,7 @@ def test_what_came_back_is_found_wherever_the_hint_was() -> None:
 
 def test_claims_are_cut_only_while_bytes_decide() -> None:
     sizer = BatchSizer(100, 1000)
-    assert (sizer.limit, sizer.apart) == (100, False)
+    assert (sizer.limit, sizer.without_data) == (100, False)
     sizer.took(10, 501)
     assert sizer.limit == 20
     sizer.took(0, 0)
@@ -110,12 +110,12 @@ def test_after_a_failure_one_is_taken_alone_and_then_twice_as_many_each_time() -
     sizer.failed()
     limits = []
     for _ in range(4):
-        limits.append((sizer.limit, sizer.apart))
+        limits.append((sizer.limit, sizer.without_data))
         sizer.took(1, 1)
     assert limits == [(1, True), (2, False), (4, False), (8, False)]
     sizer.failed()
     sizer.took(0, 0)  # nothing is left that could be the cause
-    assert (sizer.limit, sizer.apart) == (8, False)
+    assert (sizer.limit, sizer.without_data) == (8, False)
 
 
 def test_while_it_is_careful_bytes_decide_too() -> None:

@@ -1,7 +1,7 @@
-"""Advances and ends sink switches (hand-overs), bucket by bucket.
+"""Advances and ends sink switches, bucket by bucket. The schema, the log and command output call them hand-overs.
 
-`relay apply` begins a hand-over when routes move buckets of keys from one ordered sink to another. Until the old sink
-has sent a bucket's messages, claims of the new sink park its keys (`waiting` in `sql/handovers.sql`).
+`relay apply` begins a switch when routes move buckets of keys from one ordered sink to another. Until the old sink
+has sent a bucket's messages, claims of the new sink park its keys (`waiting` in `sql/sink_switches.sql`).
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ log = structlog.get_logger("relay")
 POLL_INTERVAL_S = 2.0
 FAILURE_WAIT_S = 10.0
 MAX_MESSAGES = 100_000
-"""The most messages of the old sink that one run reads, for each hand-over."""
+"""The most messages of the old sink that one run reads, for each switch."""
 MAX_KEYS = 10_000
-"""The most keys that one run releases, for each hand-over."""
+"""The most keys that one run releases, for each switch."""
 
 
 def advance(database: Database) -> int:
@@ -35,16 +35,16 @@ def advance(database: Database) -> int:
     the switch once none is left. Return the number of keys.
     """
     released = 0
-    for (number,) in database.query(statement("handovers/list")):
+    for (number,) in database.query(statement("sink_switches/list")):
         params = {"id": number, "messages": MAX_MESSAGES, "keys": MAX_KEYS}
-        ((unsent,),) = database.query(statement("handovers/unsent"), params)
-        database.run(statement("handovers/advance"), {**params, "unsent": unsent, "consumed": []})
-        released += database.run(statement("handovers/release"), params)
-        database.run(statement("handovers/end"), params)
+        ((unsent,),) = database.query(statement("sink_switches/unsent"), params)
+        database.run(statement("sink_switches/advance"), {**params, "unsent": unsent, "consumed": []})
+        released += database.run(statement("sink_switches/release"), params)
+        database.run(statement("sink_switches/end"), params)
     return released
 
 
-class Handovers(Job):
+class SinkSwitches(Job):
     """Advances every sink switch: releases the keys that the old sink has finished."""
 
     name = "handovers"
@@ -69,12 +69,14 @@ def follow_consumers(
     with closing(database):
         while isinstance(sink, Consumed) and not wait(POLL_INTERVAL_S):
             try:
-                if sent := database.query(statement("handovers/sent"), {"sink": settings.name}):
+                if sent := database.query(statement("sink_switches/sent"), {"sink": settings.name}):
                     sink = renew(sink)
                     if not _wait_for_consumers(sink, wait):
                         return
                 for number, buckets in sent:
-                    database.run(statement("handovers/advance"), {"id": number, "unsent": None, "consumed": buckets})
+                    database.run(
+                        statement("sink_switches/advance"), {"id": number, "unsent": None, "consumed": buckets}
+                    )
             except (SinkUnavailable, RelayError, BadReference) as error:
                 log.warning(
                     "the position of the consumers cannot be read",

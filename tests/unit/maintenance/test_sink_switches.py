@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 from relay.config.interpolation import BadReference
-from relay.maintenance.handovers import follow_consumers
+from relay.maintenance.sink_switches import follow_consumers
 from sinks.base import SinkUnavailable
 from sinks.redis.stream import RedisStreamSink
 

@@ -1,4 +1,4 @@
--- Hand-overs: when routes move keys from one ordered sink to another, the new sink waits until the old one has sent them.
+-- Sink switches: when routes move keys from one ordered sink to another, the new sink waits until the old one has sent them.
 
 -- name: begin
 -- Writers are locked out, so an id that is drawn now separates the old routes from the new.
@@ -26,8 +26,8 @@ select claimed.id, waits.reason
 select h.id from relay.handovers h order by h.id
 
 -- name: unsent
--- The buckets that the old sink has not finished: it has a keyed message from before the hand-over that is ready, claimed or
--- parked; or a blocked key; or it waits for the bucket in a hand-over of its own. Scheduled messages have no order before they
+-- The buckets that the old sink has not finished: it has a keyed message from before the switch that is ready, claimed or
+-- parked; or a blocked key; or it waits for the bucket in a switch of its own. Scheduled messages have no order before they
 -- are due. At most `messages` ready rows are read; if there are more, every bucket counts as unsent.
 with h as materialized (
   select * from relay.handovers where id = %(id)s and unsent <> '{}'
@@ -84,7 +84,7 @@ select h.id, array(select b from unnest(h.buckets) b where b <> all (h.unsent))
  where h.old_sink = %(sink)s and not h.buckets <@ h.unsent
 
 -- name: release
--- Make keys due whose bucket no longer waits. That is always safe: each claim checks the hand-overs again.
+-- Make keys due whose bucket no longer waits. That is always safe: each claim checks the switches again.
 update relay.stuck_keys
    set retry_at = now(), reason = null
  where ctid = any (array(
@@ -96,7 +96,7 @@ update relay.stuck_keys
             for update of k skip locked))
 
 -- name: end
--- Delete a finished hand-over, once no claim that saw it can still park keys, and all keys are released.
+-- Delete a finished switch, once no claim that saw it can still park keys, and all keys are released.
 delete from relay.handovers h
  where h.id = %(id)s and h.buckets = '{}' and h.changed_at < now() - interval '2 seconds'
    and not exists (select from relay.claims c where c.sink = h.new_sink and c.claimed_at < h.changed_at + interval '1 second')

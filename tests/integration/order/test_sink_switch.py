@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, TopicPartition
 
 from relay.config.load import load
 from relay.database.connection import Database
-from relay.maintenance.handovers import advance
+from relay.maintenance.sink_switches import advance
 from tests.harness.cutover import PATIENT
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -149,7 +149,7 @@ def test_random_shares_while_sinks_hang(outbox: Outbox) -> None:
     assert_in_order(outbox, 24 * KEYS)
 
 
-def handed_over(outbox: Outbox, old: dict[str, Any]) -> None:
+def switched(outbox: Outbox, old: dict[str, Any]) -> None:
     share(outbox, {"a": old}, a=100)
     write(outbox)
     share(outbox, {"a": old}, b=100)
@@ -166,7 +166,7 @@ def checkpoint(outbox: Outbox) -> Any:
 
 def test_consumers_of_a_stream(outbox: Outbox, redis_url: str, redis_client: Any) -> None:
     redis_client.xgroup_create("a", "billing", "0", mkstream=True)
-    handed_over(outbox, {"type": "redis-stream", "url": redis_url, "consumer_groups": ["billing"]})
+    switched(outbox, {"type": "redis-stream", "url": redis_url, "consumer_groups": ["billing"]})
     with outbox.relay(), checkpoint(outbox) as sink:
         has_passed = sink.checkpoint()
         assert not has_passed()
@@ -182,7 +182,7 @@ def test_consumers_of_a_stream(outbox: Outbox, redis_url: str, redis_client: Any
 def test_consumers_of_kafka(outbox: Outbox, kafka: KafkaCluster) -> None:
     topic, group = kafka.new_topic(), new_name()
     old = {"type": "kafka", "client": kafka.client, "topic": topic, "exactly_once": True, "claims_topic": new_name()}
-    handed_over(outbox, {**old, "consumer_groups": [group]})
+    switched(outbox, {**old, "consumer_groups": [group]})
     with outbox.relay(), checkpoint(outbox) as sink, closing(Consumer({**kafka.client, "group.id": group})) as consumer:
         last = kafka.read(topic)[-1].offset
         has_passed = sink.checkpoint()
@@ -196,7 +196,7 @@ def test_consumers_of_kafka(outbox: Outbox, kafka: KafkaCluster) -> None:
 
 def test_unknown_group_is_told_and_can_be_taken_out(outbox: Outbox, redis_url: str) -> None:
     old = {"type": "redis-stream", "url": redis_url}
-    handed_over(outbox, {**old, "consumer_groups": ["misspelled"]})
+    switched(outbox, {**old, "consumer_groups": ["misspelled"]})
     with outbox.relay() as relay:
         wait_until(lambda: any("no consumer group" in event["reason"] for event in relay.events("handover_failed")))
         share(outbox, {"a": old}, b=100)
