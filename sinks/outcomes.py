@@ -1,4 +1,7 @@
-"""The outcomes of a message, and the errors of a whole batch. Import them from `sinks.base`."""
+"""The outcomes of a message, and the errors of a whole batch. Import them from `sinks.base`.
+
+A sink returns an outcome. `sinks.local` has exceptions of the same names, which an application's handler raises.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Slows a mover down while the library's own workers run, and records the sessions that use the native table.
 
-Native workers must skip the rows that a batch has locked, or wait for them. So while they run, a relay takes small
+Legacy workers must skip the rows that a batch has locked, or wait for them. So while they run, a relay takes small
 batches, and pauses. At a share below 100 they are assumed to run. At 100 the table's statistics decide, as few
 libraries register their workers: a worker updates or deletes rows, and relays subtract their own changes, which they
 count in `relay.own_changes`.
@@ -29,13 +29,13 @@ MAX_BATCHES_PER_S: Final = 33
 """The maximum number of small batches per second. A rate that would need more gets larger batches instead."""
 POLL_INTERVAL_S: Final = 0.25
 QUIET_S: Final = 15.0
-"""Seconds without a change by native workers after which they count as stopped. Statistics can lag by 10 s."""
+"""Seconds without a change by legacy workers after which they count as stopped. Statistics can lag by 10 s."""
 EXACT_COUNTS: Final = 150_000
 """The first `server_version` of PostgreSQL in which a session can flush its statistics at a commit."""
 
 
 class Throttle:
-    """Detects the native workers of one adoption, and limits a mover's batch size and rate while they run."""
+    """Detects the legacy workers of one adoption, and limits a mover's batch size and rate while they run."""
 
     def __init__(self, adoption: AdoptionSettings) -> None:
         schema, table = adoption.at.table

@@ -1,7 +1,8 @@
 """The API for an application's handlers: the message, and the exceptions that choose an outcome.
 
 A handler that returns has done its work, whatever it returns. It may raise `Retry`, `Reject` or `Defer`; any other
-exception is a `Retry`.
+exception is a `Retry`. The local sink turns each into the outcome of the same name in `sinks.base`, which is a value
+that a sink returns.
 """
 
 from __future__ import annotations

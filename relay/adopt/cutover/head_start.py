@@ -1,9 +1,9 @@
 """Head starts: a trigger delays new jobs of the share by a few seconds, so that a relay takes them first.
 
-Native workers know nothing of shares, and an idle one would take a new job before any relay sees it. So a trigger on
+Legacy workers know nothing of shares, and an idle one would take a new job before any relay sees it. So a trigger on
 the native table gives each new job of the share a time a few seconds ahead; to the library it is a scheduled job.
 Relays publish these times in `relay.head_starts`, and take a job with such a time at once. If no relay renews the time,
-it passes: native workers run the jobs, and the trigger changes no more of them.
+it passes: legacy workers run the jobs, and the trigger changes no more of them.
 
 A cut-over works without the trigger, so a failure to create or drop it is a warning, and fails no step.
 """

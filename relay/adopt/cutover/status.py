@@ -94,7 +94,7 @@ class Leaks(NamedTuple):
     sessions: list[NativeSession]
     """The clients seen. Relays only sample `pg_stat_activity`, so a client that connects briefly may be missed."""
     workers: list[str]
-    """The names of the live native workers, according to the library's tables."""
+    """The names of the live legacy workers, according to the library's tables."""
     inserted_at: datetime | None
     """When inserts into the source table were last noticed; None if there were none since the last change of share."""
 
