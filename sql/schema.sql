@@ -551,7 +551,8 @@ begin
         from (select sized.*, row_number() over first_to_this as nth,
                      sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
                 from (select o.ctid as place, o.id, slice.shard, slice.nth as slice,
-                             relay.size_of(o.key, o.payload, o.body, o.headers, without_data) as size, without_data or o.deaths >= 2 as is_alone,
+                             relay.size_of(o.key, o.payload, o.body, o.headers, without_data) as size,
+                             without_data or o.deaths >= 2 as is_alone,
                              case when o.key is not null and exists (select from relay.stuck_keys k where k.sink = sink)
                                   then (select o.id > k.upto from relay.stuck_keys k
                                          where k.sink = sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key)
