@@ -1,7 +1,7 @@
 """The backoff of the process itself while the database, a broker or a thread keeps failing.
 
-`retrying` repeats one call, by tenacity. `Backoff` is for loops that keep their own state. The retries of a message are
-not here: they are `retry` and `stick_keys` in `sql/settle.sql`.
+`Backoff` gives the delays. A loop that keeps its own state uses it directly, and `retrying` repeats one call with it,
+by tenacity. The retries of a message are not here: they are `retry` and `stick_keys` in `sql/settle.sql`.
 """
 
 from __future__ import annotations
@@ -9,14 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from tenacity import (
-    RetryCallState,
-    Retrying,
-    retry_if_exception_type,
-    stop_never,
-    wait_exponential,
-    wait_random_exponential,
-)
+from tenacity import RetryCallState, Retrying, retry_if_exception_type, stop_never
 
 
 class Stopped(Exception):
@@ -35,8 +28,7 @@ def retrying(
     """A callable that runs a function until it raises none of `errors`. It raises `Stopped` if `wait` ends a pause.
 
     Args:
-        base: the first pause, in seconds. Each further one is twice as long; jitter takes up to half of it.
-        cap: the longest pause, in seconds.
+        base, cap: as for `Backoff`.
         wait: waits so many seconds for the stop event; True if that was set.
         failed: called before each pause, with the error and the number of the attempt, from 1 on.
         stop: a condition of tenacity; if it holds, the last error is raised.
@@ -52,7 +44,7 @@ def retrying(
 
     return Retrying(
         retry=retry_if_exception_type(errors),
-        wait=wait_exponential(base / 2, cap / 2) + wait_random_exponential(base / 2, cap / 2),
+        wait=lambda state: Backoff(base, cap).delay_s(state.attempt_number),
         stop=stop,
         sleep=sleep,
         before_sleep=before_sleep,
@@ -68,24 +60,27 @@ def last_error(state: RetryCallState) -> BaseException | None:
 class Backoff:
     """The delays of one operation that keeps failing. They double with each failure, until `reset`.
 
+    Random jitter takes up to half of each delay.
+
     Args:
         base: the first delay, in seconds.
         cap: the longest delay, in seconds.
-        floor: the smallest fraction of each delay that random jitter may leave, from 0 to 1.
     """
 
-    def __init__(self, base: float, cap: float, floor: float = 0.5) -> None:
+    def __init__(self, base: float, cap: float) -> None:
         self._base = base
         self._cap = cap
-        self._floor = floor
         self.failures = 0
 
     def next(self) -> float:
         """Count a failure, and return the seconds to wait."""
         self.failures += 1
+        return self.delay_s(self.failures)
+
+    def delay_s(self, failures: int) -> float:
+        """Return the seconds to wait after this many failures in a row."""
         # The exponent is capped before the power is taken: 2.0 ** 1100 raises.
-        longest = min(self._cap, self._base * 2.0 ** min(self.failures - 1, 60))
-        return longest * (self._floor + (1.0 - self._floor) * random.random())
+        return min(self._cap, self._base * 2.0 ** min(failures - 1, 60)) * random.uniform(0.5, 1.0)
 
     def reset(self) -> None:
         self.failures = 0
