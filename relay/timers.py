@@ -6,6 +6,14 @@ import math
 import time
 
 
+def period_s(took_s: float, share: float, *, shortest_s: float = 0.0, longest_s: float = math.inf) -> float:
+    """Return the seconds from run to run with which work that took `took_s` takes the fraction `share` of the time.
+
+    The result is kept between `shortest_s` and `longest_s`.
+    """
+    return min(max(took_s / share, shortest_s), longest_s)
+
+
 class Interval:
     """A timer that is due at once, and again `seconds` after each restart. It uses the monotonic clock."""
 

@@ -14,6 +14,7 @@ from relay.claims.batch_size import UNSENT
 from relay.claims.circuit import PROBE_MESSAGES
 from relay.database.connection import Database
 from relay.statements import statement
+from relay.timers import period_s
 from sinks.base import DELIVERED, Outcome, Reject
 
 FAILING_BATCHES = 3
@@ -81,7 +82,7 @@ class Searches:
 
     def claimed(self, seconds: float) -> None:
         """Note the time that the claim of a search took."""
-        self._not_before = time.monotonic() + seconds / TIME_SHARE if seconds > SLOW_S else 0.0
+        self._not_before = time.monotonic() + period_s(seconds, TIME_SHARE) if seconds > SLOW_S else 0.0
 
     def after_probe(self, first_id: int, earlier: int) -> None:
         """Plan a search, because a probe that began with this message was refused whole, like `earlier` ones."""

@@ -16,6 +16,8 @@ import threading
 import time
 from typing import NamedTuple
 
+from relay.timers import period_s
+
 FULL_SCAN_SHARE = 0.05
 """The largest fraction of the time that full scans may take."""
 LONGEST_PAUSE_S = 5.0
@@ -87,7 +89,8 @@ class StartHint:
         with self._lock:
             if scan.is_full:
                 self._full_scan_started = scan.started
-                self._full_scan_at = time.monotonic() + min(seconds * (1 / FULL_SCAN_SHARE - 1), LONGEST_PAUSE_S)
+                pause_s = period_s(seconds, FULL_SCAN_SHARE) - seconds
+                self._full_scan_at = time.monotonic() + min(pause_s, LONGEST_PAUSE_S)
             if last is not None:
                 self._highest = max(self._highest, last)
             if scan.is_full and last is not None:

@@ -22,6 +22,7 @@ from weakref import WeakKeyDictionary
 from relay.claims.start_hint import LONGEST_PAUSE_S
 from relay.database.connection import Database
 from relay.statements import statement
+from relay.timers import period_s
 
 ADVANCE_INTERVAL_S = 0.05
 SCAN_INTERVAL_S = 1.0
@@ -143,8 +144,9 @@ class Watermarks:
                 self._limit(commit_horizon, generation)
         elif now >= self._full_scan_at:
             self._scan(database, self.snapshot.commit_horizon, generation, now)
-        ended = time.monotonic()
-        self._advance_at = min(now + max(ADVANCE_INTERVAL_S, (ended - now) / SHARE), ended + LONGEST_PAUSE_S)
+        took_s = time.monotonic() - now
+        longest_s = took_s + LONGEST_PAUSE_S
+        self._advance_at = now + period_s(took_s, SHARE, shortest_s=ADVANCE_INTERVAL_S, longest_s=longest_s)
 
     def _limit(self, commit_horizon: int, generation: int) -> None:
         """Set the commit horizon, unless the watermarks were reset meanwhile."""
@@ -167,4 +169,4 @@ class Watermarks:
             self.snapshot = self.snapshot._replace(after=tuple(found), commit_horizon=commit_horizon)
         self._scan_at = now + SCAN_INTERVAL_S
         if everywhere:
-            self._full_scan_at = now + max(FULL_SCAN_INTERVAL_S, (time.monotonic() - now) / SHARE)
+            self._full_scan_at = now + period_s(time.monotonic() - now, SHARE, shortest_s=FULL_SCAN_INTERVAL_S)

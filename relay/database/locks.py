@@ -19,6 +19,7 @@ from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
 from relay.errors import ActionRequired
 from relay.statements import statement
+from relay.timers import period_s
 
 LOCK_TIME_LIMIT_S = 60.0
 """The default time limit for all attempts together, in seconds."""
@@ -59,7 +60,9 @@ def retry_for_locks(
 
     attempts = Retrying(
         retry=retry_if_exception(_met_a_lock),
-        wait=lambda _: max(PAUSE_S, (time.monotonic() - attempt_began) / SHARE) * random.uniform(1.0, 1.25),
+        wait=lambda _: (
+            period_s(time.monotonic() - attempt_began, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
+        ),
         stop=stop_before_delay(time_limit),
         before=begin,
         before_sleep=lambda _: on_notice(f"waiting for locks, held by: {holders(database, schema)}"),

@@ -8,6 +8,7 @@ from typing import ClassVar, NamedTuple
 import structlog
 
 from relay.database.connection import Database
+from relay.timers import period_s
 
 log = structlog.get_logger("relay")
 
@@ -49,7 +50,7 @@ class Job(ABC):
         """Return the seconds until the next run, after one that took `took_s` seconds and left no work."""
         if self.max_interval_s is None:
             return self.interval_s
-        return min(max(self.interval_s, took_s / MAX_TIME_SHARE), self.max_interval_s)
+        return period_s(took_s, MAX_TIME_SHARE, shortest_s=self.interval_s, longest_s=self.max_interval_s)
 
     def log_failure(self, reason: str) -> None:
         """Log the first of a series of failed runs. Jobs that have a log code of their own override this."""
