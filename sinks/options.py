@@ -1,8 +1,12 @@
-"""The base class of a sink's options, and errors about options. Import the classes from `sinks.base`."""
+"""The base class of a sink's options, errors about options, and the files that options name.
+
+Import the classes from `sinks.base`.
+"""
 
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -64,3 +68,23 @@ def check_files(options: Mapping[str, Any], names: Iterable[str]) -> None:
     missing = [name for name, path in paths.items() if isinstance(path, str) and not os.access(path, os.R_OK)]
     if missing:
         raise BadClient({name: f"a file that can be read at {paths[name]}" for name in missing})
+
+
+def tls_context(ca_file: str | None, cert_file: str | None, key_file: str | None) -> ssl.SSLContext:
+    """Read the files of the options with these names, and return a client's context that verifies the server.
+
+    Raises:
+        BadOption: a file cannot be used.
+    """
+    try:
+        context = ssl.create_default_context(cafile=ca_file)
+    except OSError as error:
+        raise BadOption("ca_file", f"a PEM file of certificates ({error.strerror})") from None
+    if cert_file:
+        try:
+            # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
+            context.load_cert_chain(cert_file, key_file, password="")
+        except OSError as error:
+            expected = f"a PEM file of a certificate, with its unencrypted key there or in key_file ({error.strerror})"
+            raise BadOption("cert_file", expected) from None
+    return context

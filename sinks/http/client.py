@@ -15,11 +15,12 @@ from typing import Any, Final
 
 import aiohttp
 
-from sinks.base import SinkConfig, SinkUnavailable
+from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.http.connector import LARGEST_HEAD, Connector, MalformedResponse
-from sinks.http.errors import Failure, describe, failure_of_error, failure_of_status, retry_after
+from sinks.http.errors import Failure, failure_of_error, failure_of_status, retry_after
 from sinks.http.options import HttpOptions
 from sinks.http.request import Request
+from sinks.options import tls_context
 
 LARGEST_BODY: Final = 64 * 1024
 BODY_WAIT_S: Final = 0.25
@@ -29,27 +30,18 @@ IDLE_S: Final = 1.5
 closing has an unknown outcome."""
 
 
-def tls_context(options: HttpOptions) -> ssl.SSLContext:
-    """Return the TLS settings of `options`. Raises `OSError` if a file is missing or invalid."""
-    context = ssl.create_default_context(cafile=options.ca_file)
-    if options.cert_file:
-        # With no password at all, OpenSSL would ask the terminal for that of an encrypted key.
-        context.load_cert_chain(options.cert_file, options.key_file, password="")
-    return context
-
-
 class HttpClient:
     """Sends requests without redirects, cookies, decompression or retries. Raises `SinkUnavailable` if the TLS files
     cannot be loaded. `tls` is False if no URL needs them."""
 
     def __init__(self, config: SinkConfig[HttpOptions], *, tls: bool) -> None:
-        self._options = config.options
+        self._options = options = config.options
         self._timeout = config.send_timeout
         self._loaded = self._file_times()
         try:
-            context = tls_context(config.options) if tls else True
-        except OSError as error:
-            raise SinkUnavailable(f"ca_file, cert_file or key_file: {describe(error)}", unknown=False) from None
+            context = tls_context(options.ca_file, options.cert_file, options.key_file) if tls else True
+        except BadOption as error:
+            raise SinkUnavailable(str(error), unknown=False) from None
         self._loop = asyncio.new_event_loop()
         self._session = self._loop.run_until_complete(self._new_session(context))
 

@@ -13,10 +13,10 @@ from typing import Final
 from yarl import URL
 
 from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
-from sinks.http.client import tls_context
 from sinks.http.errors import describe
 from sinks.http.options import Endpoint, HttpOptions
 from sinks.http.url import UrlTemplate
+from sinks.options import tls_context
 
 MOST_CONNECTIONS: Final = 64
 
@@ -70,7 +70,7 @@ def examine_endpoints(
     if options.proxy:
         yield NOT_CHECKED.found("the connections to the endpoints: they go through a proxy")
         return
-    context = tls_context(options)
+    context = tls_context(options.ca_file, options.cert_file, options.key_file)
     with ThreadPoolExecutor(MOST_CONNECTIONS) as pool:
         errors = {origin: pool.submit(_connect, origin, context, seconds / 2) for origin in set(origins.values())}
         for name, origin in origins.items():

@@ -11,16 +11,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from typing import Any, Final
 
-from sinks.base import BadOption, Batch, Defer, Message, Outcome, Reject, Sink, SinkConfig, Unsendable
+from sinks.base import Batch, Defer, Message, Outcome, Reject, Sink, SinkConfig, Unsendable
 from sinks.doctor import Backlog, Examined, Finding
-from sinks.http.client import BODY_WAIT_S, HttpClient, tls_context
+from sinks.http.client import BODY_WAIT_S, HttpClient
 from sinks.http.delivery import Delivery, Target
 from sinks.http.doctor import examine_endpoints
 from sinks.http.endpoint_state import state_of
-from sinks.http.errors import describe
 from sinks.http.options import ENDPOINT_NAME, ENDPOINT_NAMES, HttpOptions, endpoints_of
 from sinks.http.request import RequestMaker
 from sinks.key_order import BatchOutcomes
+from sinks.options import tls_context
 
 MOST_DEFAULT_WORKERS: Final = 8
 
@@ -42,11 +42,7 @@ class HttpSink(Sink[HttpOptions], Examined):
             self._targets[name] = Target(name, maker, state_of(config.name, name, str(maker.url.origin)))
         self._client: HttpClient | None = None
         if config.options.ca_file or config.options.cert_file:
-            try:
-                tls_context(config.options)
-            except OSError as error:
-                key = "cert_file" if config.options.cert_file else "ca_file"
-                raise BadOption(key, f"certificates and an unencrypted key in PEM: {describe(error)}") from None
+            tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
 
     @classmethod
     def defaults(cls, options: HttpOptions) -> Mapping[str, Any]:

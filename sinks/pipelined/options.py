@@ -12,6 +12,7 @@ from urllib.parse import unquote, urlsplit
 from pydantic import Field, field_validator
 
 from sinks.base import BadOption, SinkOptions
+from sinks.options import tls_context
 
 
 class Address(NamedTuple):
@@ -120,17 +121,4 @@ class BrokerOptions(SinkOptions):
             return None
         if self.key_file and not self.cert_file:
             raise BadOption("key_file", "no such key without cert_file")
-        try:
-            context = ssl.create_default_context(cafile=self.ca_file)
-        except OSError as error:
-            raise BadOption("ca_file", f"a PEM file of certificates ({error.strerror})") from None
-        if self.cert_file:
-            try:
-                # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
-                context.load_cert_chain(self.cert_file, self.key_file, password="")
-            except OSError as error:
-                expected = (
-                    f"a PEM file of a certificate, with its unencrypted key there or in key_file ({error.strerror})"
-                )
-                raise BadOption("cert_file", expected) from None
-        return context
+        return tls_context(self.ca_file, self.cert_file, self.key_file)
