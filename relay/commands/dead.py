@@ -14,7 +14,15 @@ from relay.admin import jids
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, describe_copies, split
-from relay.commands.options import DEFAULT_LIMIT, change_options, moment, paging_options, single_option, stacked
+from relay.commands.options import (
+    change_options,
+    moment,
+    page_limit,
+    paging_options,
+    show_options,
+    single_option,
+    stacked,
+)
 from relay.commands.output import (
     LONGEST_ERROR,
     LONGEST_TEXT,
@@ -92,7 +100,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
     """List dead messages in the order of their ids."""
     from relay.admin import dead
 
-    limit = limit or (None if everything or as_json else DEFAULT_LIMIT)
+    limit = page_limit(limit, everything=everything, as_json=as_json)
     with database_of(options, "relay dead list", SCAN_TIMEOUT_S) as (database, _):
         chosen = _filters_from_options(database, **given)
         messages = (message for page in dead.pages(database, chosen, after=after) for message in page)
@@ -105,8 +113,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 @dead.command()
 @click.argument("id", type=any_id, metavar="ID|MESSAGE_ID|JID")
 @single_option("--sink", metavar="NAME", help="The sink, if the message is dead in several.")
-@click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON).")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@show_options
 @click.pass_obj
 def show(options: Globals, id: int | UUID, sink: str | None, payload: bool, as_json: bool) -> None:
     """Show a dead message: its sink, its headers and every error."""

@@ -17,13 +17,14 @@ from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, describe_copies, split
 from relay.commands.options import (
-    DEFAULT_LIMIT,
     Word,
     change_options,
     content_options,
     future_moment,
     moment,
+    page_limit,
     paging_options,
+    show_options,
     single_option,
     stacked,
 )
@@ -124,7 +125,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
     """List live messages in the order of their ids, without payloads."""
     from relay.admin.messages import listed
 
-    limit = limit or (None if everything or as_json else DEFAULT_LIMIT)
+    limit = page_limit(limit, everything=everything, as_json=as_json)
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         found = listed(database, _filters_from_options(database, **given), after=after, limit=limit and limit + 1)
         print_page(found, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
@@ -134,8 +135,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 @click.argument("id", type=any_id, required=False, metavar="[ID|MESSAGE_ID|JID]")
 @single_option("--dedupe-key", metavar="TEXT", help="The message with this dedupe_key.")
 @single_option("--sink", metavar="NAME", help="The sink, if the message goes to several.")
-@click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON).")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@show_options
 @click.pass_obj
 def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: bool, **given: Any) -> None:
     """Show a live message: its state, what it waits for, its headers and errors."""

@@ -195,6 +195,17 @@ paging_options = stacked(
     click.option("--json", "as_json", is_flag=True, help="One JSON document: a list."),
 )
 
+
+def page_limit(limit: int | None, *, everything: bool, as_json: bool) -> int | None:
+    """Return the most rows to list, by `paging_options` and `--all`; None for no limit."""
+    return limit or (None if everything or as_json else DEFAULT_LIMIT)
+
+
+show_options = stacked(
+    click.option("--payload", is_flag=True, help="Show the payload too (base64 if it is not JSON)."),
+    click.option("--json", "as_json", is_flag=True, help="One JSON document."),
+)
+
 change_options = stacked(
     reason(),
     click.option("--yes", is_flag=True, help="Do not ask for confirmation."),

@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final, LiteralString
 
 from relay.errors import ActionRequired, SchemaMismatch
@@ -93,17 +94,23 @@ class Migration:
         return [ConcurrentStep(action, match[action], match[0]) for action, match in found]
 
 
+def _files() -> dict[int, Path]:
+    """Return the migration files of this release by version, in order."""
+    return {int(file.name.partition("_")[0]): file for file in sorted((folder() / "migrations").glob("[0-9]*_*.sql"))}
+
+
 def migrations() -> list[Migration]:
-    """Return all migration files of this release, in order."""
-    files = sorted((folder() / "migrations").glob("[0-9]*_*.sql"))
+    """Return all migrations of this release, in order."""
     # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
-    parts = [(file.stem.partition("_"), file.read_text(encoding="utf-8").translate(TO_ASCII)) for file in files]
-    return [Migration(int(number), name, text) for (number, _, name), text in parts]
+    return [
+        Migration(version, file.stem.partition("_")[2], file.read_text(encoding="utf-8").translate(TO_ASCII))
+        for version, file in _files().items()
+    ]
 
 
 def newest_version() -> int:
     """Return the version of the schema that this release was written for."""
-    return max(int(file.name.partition("_")[0]) for file in (folder() / "migrations").glob("[0-9]*_*.sql"))
+    return max(_files())
 
 
 def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:

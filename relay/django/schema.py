@@ -42,6 +42,7 @@ def upgrade(connection: Any) -> None:
     if not connection.get_autocommit():
         migrate(connection)
         return
+    # Not `retry_for_locks`: that needs tenacity and psycopg 3, and a project that only writes may have neither.
     for attempts_left in reversed(range(LOCK_ATTEMPTS)):
         try:
             _apply_missing(connection)
