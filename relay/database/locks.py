@@ -58,11 +58,12 @@ def retry_for_locks(
         nonlocal attempt_began
         attempt_began = time.monotonic()
 
+    def pause_s(_: RetryCallState) -> float:
+        return period_s(time.monotonic() - attempt_began, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
+
     attempts = Retrying(
         retry=retry_if_exception(_met_a_lock),
-        wait=lambda _: (
-            period_s(time.monotonic() - attempt_began, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
-        ),
+        wait=pause_s,
         stop=stop_before_delay(time_limit),
         before=begin,
         before_sleep=lambda _: on_notice(f"waiting for locks, held by: {holders(database, schema)}"),
