@@ -10,7 +10,7 @@ import griffe
 import pytest
 
 from tests.compat.deployment import install_plugins
-from tests.compat.releases import TREE
+from tests.compat.releases import ROOT, TREE
 
 PUBLIC_MODULES = {
     2: [
@@ -24,7 +24,12 @@ PUBLIC_MODULES = {
 }  # fmt: skip
 """The modules that applications and plug-ins import, by schema."""
 PUBLIC_MODULES[25] = PUBLIC_MODULES[22] = PUBLIC_MODULES[21] = PUBLIC_MODULES[20]
-PUBLIC_MODULES[31] = PUBLIC_MODULES[25]
+PUBLIC_MODULES[31] = [
+    *PUBLIC_MODULES[25],
+    "relay.celery", "relay.django", "relay.django.local", "relay.django.task_backend", "relay.django.testing",
+]  # fmt: skip
+NEWLY_PUBLIC = ["sinks.large_payloads"]
+"""Public modules that no release in `COMMITS` has. They move to `PUBLIC_MODULES` with the first that does."""
 
 CHANGED_BY_20 = [
     # Defaults that schema 20 changed. The page on upgrading has them.
@@ -104,6 +109,19 @@ def test_most_of_the_corpus_was_valid(release, offered):
     assert len(valid) > len(corpus(release)) / 2
 
 
+def test_the_manual_lists_the_public_modules():
+    page = (ROOT / "docs/operations/upgrading.md").read_text()
+    section = page.partition("### Public Python modules")[2].partition("\n#")[0]
+    rows = "".join(re.findall(r"^\|.*", section, re.MULTILINE))
+    assert set(re.findall(r"`([\w.]+)`", rows)) == set(NEWLY_PUBLIC).union(*PUBLIC_MODULES.values())
+
+
+def test_the_manual_imports_only_public_modules():
+    pages = "".join(page.read_text() for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")])
+    imported = set(re.findall(r"\bfrom ((?:relay|sinks)[\w.]*) import ", pages))
+    assert {"relay"} < imported <= {*NEWLY_PUBLIC, *PUBLIC_MODULES[max(PUBLIC_MODULES)]}
+
+
 def public_names(module):
     """Those in `__all__`; else what the module defines or hands on, without its logger."""
     handed_on = re.findall(r"import (\w+) as \1\b", module.source)
@@ -143,8 +161,10 @@ def test_python_names_and_signatures_stay(release):
     lost, compared = [], 0
     for module in PUBLIC_MODULES[release.schema]:
         for name in public_names(before[module]):
-            # By way of the real module: a name that has moved is found by its `__getattr__`.
-            found = getattr(__import__(module, fromlist=["_"]), str(name), None)
+            if module.startswith("relay.django."):  # Only a Django project can import these.
+                found = after[module].members.get(str(name))
+            else:  # By way of the real module: a name that has moved is found by its `__getattr__`.
+                found = getattr(__import__(module, fromlist=["_"]), str(name), None)
             if found is None:
                 lost.append(f"{module}.{name} is gone")
                 continue
