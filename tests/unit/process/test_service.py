@@ -59,7 +59,7 @@ def test_health_is_that_of_the_worst_running_process(service):
 
 def test_a_relay_that_drains_asks_for_no_notifications(service):
     """Other relays would stand by for one that is about to end."""
-    service._listener = Mock(is_listening=True)
+    service._listener, service._drain = Mock(is_listening=True), False
     assert service._can_listen()
     service._drain = True
     assert not service._can_listen()
