@@ -94,9 +94,9 @@ class Migration:
         return [ConcurrentStep(action, match[action], match[0]) for action, match in found]
 
 
-def _files() -> dict[int, Path]:
-    """Return the migration files of this release by version, in order."""
-    return {int(file.name.partition("_")[0]): file for file in sorted((folder() / "migrations").glob("[0-9]*_*.sql"))}
+def _files() -> list[tuple[int, Path]]:
+    """Return the migration files of this release in order, each with its version."""
+    return [(int(file.name.partition("_")[0]), file) for file in sorted((folder() / "migrations").glob("[0-9]*_*.sql"))]
 
 
 def migrations() -> list[Migration]:
@@ -104,13 +104,13 @@ def migrations() -> list[Migration]:
     # A database that is not UTF-8 may refuse the box-drawing characters in the comments.
     return [
         Migration(version, file.stem.partition("_")[2], file.read_text(encoding="utf-8").translate(TO_ASCII))
-        for version, file in _files().items()
+        for version, file in _files()
     ]
 
 
 def newest_version() -> int:
     """Return the version of the schema that this release was written for."""
-    return max(_files())
+    return max(version for version, _ in _files())
 
 
 def applied_versions(query: Query, *, only_reads: bool = False) -> set[int]:
