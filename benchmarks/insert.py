@@ -62,7 +62,7 @@ def main() -> None:
 
 
 def single_rows(report: Report, here: Stage, postgres: int) -> None:
-    """PostgreSQL prepares a table's checks, trigger conditions and index conditions again for each statement."""
+    """PostgreSQL prepares a table's defaults, trigger conditions and index conditions again for each statement."""
     here.conn.execute(PLAIN_TABLE)
     here.conn.execute("set synchronous_commit = off")
     backend, payload = here.conn.info.backend_pid, '"' + "x" * (PAYLOAD_BYTES - 2) + '"'
@@ -74,6 +74,8 @@ def single_rows(report: Report, here: Stage, postgres: int) -> None:
         cpu_s[table].append(cpu_of(backend) - before)
     for table, times in cpu_s.items():
         report.add(f"server CPU, one row into {table}, PostgreSQL {postgres}", min(times) / STATEMENTS * 1e6, "µs")
+    ratio = min(cpu_s["relay.outbox"]) / min(cpu_s["plain"])
+    report.add(f"one row against a plain table, PostgreSQL {postgres}", ratio, "times", at_most=1.6)
 
 
 def seconds(here: Stage, sink: str | None, shard: int | None) -> float:

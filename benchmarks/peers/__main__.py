@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from benchmarks.peers.contestants import CONTESTANTS, Contestant, Servers
+from benchmarks.peers.destinations import PARTITIONS
 from benchmarks.peers.meters import resume, suspend
 from benchmarks.peers.results import Results
 from benchmarks.peers.rounds import Backlog, Steady, backlog_round, steady_round
@@ -34,7 +35,7 @@ def main() -> None:
     report.versions["postgresql"] = str(options.postgres)
     messages = {name: max(1, round(options.messages * CONTESTANTS[name].share)) for name in options.only}
     with tempfile.TemporaryDirectory(prefix="relay-peers-") as folder, ExitStack() as stack:
-        servers = Servers(stack, Path(folder), options.postgres)
+        servers = Servers(stack, Path(folder), options.postgres, options.partitions)
         contestants = []
         for name in options.only:
             contestants.append(contestant := CONTESTANTS[name](servers))
@@ -66,6 +67,7 @@ def parse() -> argparse.Namespace:
     add("--messages", type=int, default=300_000, help="size of the backlog (default: 300000)")
     add("--seconds", type=int, default=5, help="length of a round at the steady rate; 0 omits them (default: 5)")
     add("--postgres", type=int, default=15, help="major version of PostgreSQL (default: 15)")
+    add("--partitions", type=int, default=PARTITIONS, help=f"partitions of each Kafka topic (default: {PARTITIONS})")
     add("--picture", type=Path, default=RESULTS / "peers.svg", metavar="FILE", help="where to write the chart")
     options = parser.parse_args()
     if options.rounds < 1 or options.messages < 1 or options.seconds < 0:

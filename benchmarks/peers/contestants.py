@@ -14,7 +14,7 @@ import psutil
 import psycopg
 import requests
 
-from benchmarks.peers.destinations import KEY, PAYLOAD, Destination, Journal, RedisKey, Topic
+from benchmarks.peers.destinations import KEY, PARTITIONS, PAYLOAD, Destination, Journal, RedisKey, Topic
 from benchmarks.peers.meters import tree
 from benchmarks.stage import SERVER
 from tests.servers import debezium, kafka
@@ -40,6 +40,7 @@ class Servers:
     stack: ExitStack
     folder: Path
     postgres: int
+    partitions: int = PARTITIONS
 
     @cached_property
     def kafka(self) -> kafka.KafkaCluster:
@@ -142,7 +143,7 @@ class RelayToKafka(Relay):
     name, title, sink, ordered = "relay-kafka", "Outbox Relay to Kafka, in order", "kafka", True
 
     def start(self) -> None:
-        self.destination = Topic(self.servers.kafka, self.name)
+        self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.versions["kafka"] = kafka.VERSION
         self.serve(KAFKA_SERVERS=self.servers.kafka.bootstrap)
 
@@ -171,7 +172,7 @@ class BareLoop(Contestant):
     unfinished = "select from outbox limit 1"
 
     def start(self) -> None:
-        self.destination = Topic(self.servers.kafka, self.name)
+        self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.conn.execute(
             "create table outbox (id bigint generated always as identity primary key,"
             " message_id uuid not null default gen_random_uuid(), key text, payload json)"
@@ -209,7 +210,7 @@ class Debezium(Contestant):
     """The connector waits for the whole poll interval unless a batch is full."""
 
     def start(self) -> None:
-        self.destination = Topic(self.servers.kafka, self.name)
+        self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.versions["debezium"] = debezium.JARS[0].rpartition(":")[2]
         self.conn.execute(
             "create table outbox (id uuid primary key default gen_random_uuid(), aggregatetype text not null,"

@@ -49,12 +49,12 @@ class Destination(Protocol):
 class Topic:
     """A new Kafka topic."""
 
-    def __init__(self, kafka: KafkaCluster, name: str) -> None:
-        self.name = kafka.new_topic(name, partitions=PARTITIONS)
+    def __init__(self, kafka: KafkaCluster, name: str, partitions: int = PARTITIONS) -> None:
+        self.name = kafka.new_topic(name, partitions=partitions)
         self.pids = [broker.server.pid for broker in kafka.brokers if broker.server]
         self._client = kafka.client
         self._admin = kafka.admin()
-        self._taken = dict.fromkeys(range(PARTITIONS), 0)
+        self._taken = dict.fromkeys(range(partitions), 0)
 
     def count(self) -> int:
         return sum(self._ends().values()) - sum(self._taken.values())
@@ -78,7 +78,7 @@ class Topic:
         self._taken = self._ends()
 
     def _ends(self) -> dict[int, int]:
-        latest = {TopicPartition(self.name, number): OffsetSpec.latest() for number in range(PARTITIONS)}
+        latest = {TopicPartition(self.name, number): OffsetSpec.latest() for number in self._taken}
         return {one.partition: end.result(30).offset for one, end in self._admin.list_offsets(latest).items()}
 
 
