@@ -62,7 +62,7 @@ def configured(folder, kind, key, template, name="jobs"):
         ("kafka", "topic", "a" * 220 + "{message_id}", "jobs"),
         ("kafka", "schema_registry.subject", "{topic}-value\n", "jobs"),
         ("kafka", "schema_registry.key_subject", "{header.subject:..}", "jobs"),
-        ("sidekiq", "queue", "{header.queue:low priority}", "jobs"),
+        ("sidekiq", "queue", "{header.queue:low\tpriority}", "jobs"),
         ("celery", "queue", "{header.queue:unacked}", "jobs"),
         ("celery", "queue", "{sink}", "unacked"),
         ("redis-stream", "stream", "{header.to:schedule}", "jobs"),
