@@ -12,15 +12,19 @@ import hashlib
 import re
 from abc import ABC, abstractmethod
 from functools import lru_cache
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from sinks.aws.attributes import ENCODING, ILLEGAL, PACKED, STORED_SIZE, add_headers, data_type
 from sinks.aws.options import AwsOptions
 from sinks.base import Batch, Message, Outcome, Reject, Retry, SinkConfig, Unsendable
+from sinks.deprecation import moved
 from sinks.envelopes.cloudevents import CONTENT_TYPE, structured
 from sinks.references import REFERENCE, reference_of
 from sinks.template import Template, TemplateError
 from sinks.wire import json_text, replay_of, rfc3339
+
+if not TYPE_CHECKING:
+    __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
 
 _GROUP_ID = re.compile(r"[!-~]{1,128}")
 

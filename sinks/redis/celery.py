@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final
 from pydantic import field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
+from sinks.deprecation import moved
 from sinks.envelopes.celery import task_id_of, to_task
 from sinks.envelopes.celery_client import ClientHeader, client_header, client_task
 from sinks.redis.connection import bulk, pairs
@@ -22,6 +23,8 @@ from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, digits_kept, quoted
+
+__getattr__ = moved(__name__, {name: f"sinks.envelopes.celery:{name}" for name in ("TaskHeaders", "CeleryHeader")})
 
 QUEUE_NAMES: Final = (
     "a queue's name without control characters, which is no key of Celery (unacked, _kombu.…, celery-task-meta-…), of "

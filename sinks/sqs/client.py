@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sinks.aws.client import AwsClient
 from sinks.aws.options import LARGEST
+from sinks.deprecation import moved
 from sinks.sqs.options import names_of
+
+if not TYPE_CHECKING:
+    _MOVED = {"Queue": "Destination", "QUEUE_TTL_S": "LOOKUP_TTL_S", "IDLE_S": "IDLE_S"}
+    __getattr__ = moved(__name__, {name: f"sinks.aws.client:{now}" for name, now in _MOVED.items()})
 
 _COUNTS = (
     "ApproximateNumberOfMessages",

@@ -3,13 +3,19 @@
 from __future__ import annotations
 
 import math
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sinks.aws import entries
 from sinks.base import Message, SinkConfig, Unsendable
+from sinks.deprecation import moved
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
 from sinks.template import TemplateError
 from sinks.wire import DUE_AT, destination_of, due_at
+
+if not TYPE_CHECKING:
+    _MOVED = "PACKED ENCODING ILLEGAL OWN_GROUP NotYet Entry legal_group add_headers"
+    _PLACES = {name: f"sinks.aws.entries:{name}" for name in _MOVED.split()}
+    __getattr__ = moved(__name__, _PLACES | {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
 
 LONGEST_DELAY_S: Final = 900
 """The largest `DelaySeconds`, from botocore's service model."""

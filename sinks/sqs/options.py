@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import os
 import re
-from typing import Final, Literal
+from typing import TYPE_CHECKING, Final, Literal
 
 from pydantic import field_validator
 
 from sinks.aws.options import AwsOptions
 from sinks.base import SinkConfig
+from sinks.deprecation import moved
 from sinks.template import Template
+
+if not TYPE_CHECKING:
+    _MOVED = ("boto_config", "check_options", "client_options", "sending_config")
+    __getattr__ = moved(__name__, {name: f"sinks.aws.options:{name}" for name in ("LARGEST", *_MOVED)})
 
 QUEUE_FORMS: Final = (
     "a queue's name (1 to 80 letters, digits, hyphens and underscores, at the end .fifo or not), its URL, or its ARN"

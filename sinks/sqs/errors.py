@@ -1,0 +1,14 @@
+"""The former place of `sinks.aws.errors`."""
+
+from sinks.deprecation import moved
+
+_MOVED = (
+    "NO_TIME NOT_IN_RESPONSE NotSent Unanswered Refused Cause ACCOUNT_WIDE describe refused_by cause_of "
+    "deferral refused_alone too_large read_answer is_internal_failure outcome_of_entry is_conclusive "
+)
+__getattr__ = moved(
+    __name__,
+    {name: f"sinks.aws.errors:{name}" for name in _MOVED.split()}
+    | {"SqsError": "sinks.aws.errors:AwsError"}
+    | {"sqs_errors": "sinks.aws.errors:aws_errors"},
+)
