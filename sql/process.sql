@@ -65,7 +65,7 @@ select array_remove(array[case when exists ({maintenance/wrong_identities}) then
                           case when exists ({maintenance/expired_claims}) then 'reaper' end], null),
        array({process/ready_sinks}), array({process/covered_sinks}),
        (select json_agg(json_build_array(known.name, known.shards, known.paused)) from ({process/known_sinks}) known),
-       next_due.*, open_xids.*
+       next_due.*, (select id from ({claims/last_id}) drawn (id, server)), open_xids.*
   from ({maintenance/next_due}) next_due (seconds, destinations)
  cross join ({claims/open_xids}) open_xids (server, claims, running, next_xid)
 

@@ -394,6 +394,7 @@ CREATE FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease doubl
     SET enable_bitmapscan TO 'off'
     SET enable_sort TO 'off'
     SET jit TO 'off'
+    SET extra_float_digits TO '1'
     SET plan_cache_mode TO 'force_generic_plan'
     SET work_mem TO '64MB'
     AS $$
@@ -408,6 +409,8 @@ declare
   v_taken bigint[];
   v_last relay.claimed_message;
 begin
+  -- Whoever pauses the sink sees by this lock that a claim is under way, and waits for it.
+  lock table relay.claims in row exclusive mode;
   if with_returned then
     after := least(after, (select o.id - 1 from relay.outbox o
                             where o.sink = sink and o.shard = 0 and o.run_at is null and o.due_at is not null
@@ -479,6 +482,7 @@ CREATE FUNCTION relay.claim_shards(token uuid, sink text, worker text, lease dou
     SET enable_bitmapscan TO 'off'
     SET enable_sort TO 'off'
     SET jit TO 'off'
+    SET extra_float_digits TO '1'
     SET plan_cache_mode TO 'force_generic_plan'
     SET work_mem TO '64MB'
     AS $$
@@ -2118,6 +2122,7 @@ CREATE FUNCTION relay.settle_delivered(token uuid, places tid[], lowest bigint, 
     SET enable_bitmapscan TO 'off'
     SET enable_sort TO 'off'
     SET jit TO 'off'
+    SET extra_float_digits TO '1'
     SET plan_cache_mode TO 'force_generic_plan'
     AS $$
 #variable_conflict use_variable

@@ -22,6 +22,10 @@ select coalesce(pg_xact_status(%(transaction)s::xid8) = 'committed', false)
 insert into relay.witnesses (worker) values (%(worker)s)
     on conflict (worker) do update set written_at = clock_timestamp()
 
+-- name: lock_claim
+-- Before write_ledger. It waits for an earlier try of the settle that is still committing. No row if the claim has ended.
+select from relay.claims c where c.token = %(token)s for update
+
 -- name: write_ledger
 -- Before settle_delivered: record the delivered messages of running cut-overs in the ledger.
 insert into relay.ledger (at, id, created_at, key_hash, digest, message_id, adoption, sink, kind, destination, position)

@@ -390,6 +390,8 @@ def _write_ledger(conn: psycopg.Connection[Any], claim: Claim, delivered: Sequen
     """During a cut-over, write the delivered messages to the ledger."""
     if claim.receipts is None or claim.receipts.ledger is None or not delivered:
         return
+    if not conn.execute(statement("settle/lock_claim"), {"token": claim.token}).rowcount:
+        return
     found = [claim.receipts.by_id.get(row.id) or Receipt(None, digest(row.payload or row.body)) for row in delivered]
     entries = {
         "sink": claim.sink,

@@ -50,6 +50,7 @@ class Poll(Job):
         self._watches = watches
         self._open_claims = open_claims
         self._is_first = True
+        self._last_id = 0
         self.asked_at = 0.0
         self.answer: PollAnswer | None = None
         """The last answer. The scheduler clears it before each round."""
@@ -66,7 +67,11 @@ class Poll(Job):
         except Exception:
             self._watches.polled(self.asked_at, {}, ())
             raise
-        busy_jobs, ready, covered, sinks, seconds, destinations, *open_xids = row
+        busy_jobs, ready, covered, sinks, seconds, destinations, last_id, *open_xids = row
+        if last_id < self._last_id:
+            # The sequence was set back. A claim must see that before new ids pass the watermarks again.
+            self._watches.wake_all()
+        self._last_id = last_id
         self._open_claims.saw(*open_xids)
         self._watches.polled(self.asked_at, {sink: sink in ready for sink in waits}, covered)
         known = {name: KnownSink(*rest) for name, *rest in json.loads(sinks or "[]")}

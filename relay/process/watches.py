@@ -76,8 +76,14 @@ class Watches:
         return watches
 
     def waits(self) -> dict[str, float]:
-        """Return, by sink, the seconds that a message must have waited before a poll reports it."""
-        return {sink: STAND_BY_S if self._watches.get(sink) == Watch.STANDS_BY else 0.0 for sink in self._workers()}
+        """Return, by sink, the seconds that a message must have waited before a poll reports it.
+
+        Busy sinks are left out. Their workers poll, and skip the many dead rows that the scheduler would have to read.
+        """
+        watches = {sink: self._watches.get(sink) for sink in self._workers()}
+        return {
+            sink: STAND_BY_S if one == Watch.STANDS_BY else 0.0 for sink, one in watches.items() if one != Watch.BUSY
+        }
 
     def polled(self, asked_at: float, has_ready: Mapping[str, bool], covered: Collection[str]) -> None:
         """Wake the workers of the sinks that have ready messages, and let the others sleep on."""

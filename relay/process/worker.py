@@ -46,6 +46,11 @@ from sinks.base import ClaimRevoked, Defer, Outcome, Retry, Sink, SinkUnavailabl
 
 log = structlog.get_logger("relay")
 
+SLOW_CLAIM_SHARE = 0.1
+"""The fraction of the lease from which a claim is too slow to share a call with a settle. Its time-out would undo the
+settle, and no heartbeat renews the lease meanwhile.
+"""
+
 
 def new_queue(database: Database, sink: SinkSettings, worker: str, shared: SharedState | None = None) -> Queue:
     """Return a `ShardQueue` for an ordered sink, and a `RowQueue` otherwise. The arguments are those of `Queue`."""
@@ -147,6 +152,7 @@ class Engine:
         """The sink's own counters after the last round. `Metrics` has a counter under each of these names."""
         self._claimed_at = 0.0
         """`time.monotonic()` when the last claim was received."""
+        self._was_claim_slow = False
         self.claimed = 0
         """The number of non-empty claims so far."""
         self.waited_s = 0.0
@@ -209,6 +215,7 @@ class Engine:
             return None
         self.claimed += 1
         self._claimed_at = time.monotonic()
+        self._was_claim_slow = self._claimed_at - asked_at > SLOW_CLAIM_SHARE * self._settings.lease
         self.waited_s = (claim.claimed_us - us_since_1970(claim.rows[0].created_at)) / 1e6 if claim.rows else 0.0
         if self.queue.has_backlog:
             self.on_backlog()
@@ -235,9 +242,7 @@ class Engine:
     def _claim(self, limit: int, token: UUID | None) -> Claim | None:
         """Make a claim or, with `token`, take the one that the last settle made."""
         if token is None:
-            if self._unconfirmed is not None:
-                # The claim may exist although its response was lost. None of its messages was sent.
-                self.queue.abandon(self._unconfirmed)
+            self._abandon_unconfirmed()
             token = self._sender.sink.new_token()
         self._unconfirmed = token  # If a step fails, the next round gives the claim back.
         claim = self.queue.claim(limit, token) if self._search is None else self._find(self._search, limit, token)
@@ -246,11 +251,18 @@ class Engine:
         self._unconfirmed = None
         return claim
 
+    def _abandon_unconfirmed(self) -> None:
+        """End a claim that may exist although its response was lost. None of its messages was sent."""
+        if self._unconfirmed is not None:
+            self.queue.abandon(self._unconfirmed)
+            self._unconfirmed = None
+
     def _next_claim(self) -> NextClaim | None:
         """Return the claim that the coming settle may make in the same call; None unless it would be a usual one."""
         is_troubled = self._shared.unavailable or self._searches.is_planned or self._unconfirmed is not None
         if (
             is_troubled
+            or self._was_claim_slow
             or self._limiter
             or self._shutdown.is_set()
             or not (self._claims_ahead and self.queue.can_claim_ahead)
@@ -378,6 +390,9 @@ class Engine:
             self._lost(claim, "it was gone at the settle")
             return False
         self._metrics.took("settle", self.name, answered_at)
+        if then is not None and not self.queue.is_ahead:
+            with suppress(RelayError):  # The next claim tries again, but a shutdown or an open circuit makes none.
+                self._abandon_unconfirmed()
         self._metrics.settled(self.name, settlement, claim.claimed_us + round((answered_at - self._claimed_at) * 1e6))
         log_settlement(self.name, settlement, self._shared.destinations)
         if settlement.on_hold and self._limiter is not None:

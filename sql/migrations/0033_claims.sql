@@ -1,5 +1,6 @@
 -- Claim and settle as functions, so that one call settles a batch and claims the next: one round trip, and one flush of the WAL.
 -- Each statement in them takes a new snapshot. They run as the caller, and bring the planner settings that a pooler would drop.
+-- Their JSON has times as floats, which need all their digits.
 
 create type relay.claimed_message as (
   place tid, id bigint, kind text, key text, payload json, body bytea, headers jsonb, message_id uuid, attempt integer,
@@ -67,7 +68,7 @@ create function relay.settle_delivered(token uuid, places tid[], lowest bigint, 
                                        destinations text, positions text) returns json
 language plpgsql strict
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off set jit = off
-set plan_cache_mode = force_generic_plan
+set extra_float_digits = 1 set plan_cache_mode = force_generic_plan
 as $$
 #variable_conflict use_variable
 declare
@@ -157,7 +158,7 @@ create function relay.claim_rows(token uuid, sink text, worker text, lease float
                                  after bigint, with_returned boolean, chosen tid[]) returns setof relay.claimed_message
 language plpgsql
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off set jit = off
-set plan_cache_mode = force_generic_plan set work_mem = '64MB'
+set extra_float_digits = 1 set plan_cache_mode = force_generic_plan set work_mem = '64MB'
 as $$
 #variable_conflict use_variable
 declare
@@ -170,6 +171,8 @@ declare
   v_taken bigint[];
   v_last relay.claimed_message;
 begin
+  -- Whoever pauses the sink sees by this lock that a claim is under way, and waits for it.
+  lock table relay.claims in row exclusive mode;
   if with_returned then
     after := least(after, (select o.id - 1 from relay.outbox o
                             where o.sink = sink and o.shard = 0 and o.run_at is null and o.due_at is not null
@@ -245,7 +248,7 @@ create function relay.claim_shards(token uuid, sink text, worker text, lease flo
                                    shards smallint[], uptos bigint[], key_uptos jsonb) returns setof relay.claimed_message
 language plpgsql
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set enable_bitmapscan = off set enable_sort = off set jit = off
-set plan_cache_mode = force_generic_plan set work_mem = '64MB'
+set extra_float_digits = 1 set plan_cache_mode = force_generic_plan set work_mem = '64MB'
 as $$
 #variable_conflict use_variable
 declare

@@ -21,6 +21,7 @@ class cursor:
     def __enter__(self): return self
     def __exit__(self, *error): pass
     def execute(self, sql, params): print(sql.partition("(kind")[0].splitlines()[-1], params["kind"], params["payload"])
+    def fetchall(self): return [("00000000-0000-4000-8000-000000000000",)]
 class connection:
     autocommit = False
     def cursor(self, cursor_factory): return cursor_factory()
@@ -79,7 +80,7 @@ def test_without_extras_it_brings_no_other_package_and_can_write(installation: I
     # The application's own `sinks` is none of the write side's business.
     (tmp_path / "sinks.py").write_text("raise SystemExit('imported')")
     said = installation.python(str(tmp_path / "app.py"), cwd=tmp_path).stdout
-    assert said == "insert into relay.outbox  ['order.created'] ['{\"id\":42}']\n36\n"
+    assert said == 'insert into relay.outbox  order.created {"id":42}\n36\n'
 
 
 def test_without_extras_an_application_can_import_its_handlers(installation: Installation) -> None:

@@ -139,9 +139,17 @@ def run_nats_cluster(version: str = DEFAULT_VERSION) -> Iterator[dict[str, Nats]
             f"n{port}": stack.enter_context(run_nats(version, cluster.format(port, LOCALHOST, routes) + USERS))
             for port in ports
         }
-        create = json.dumps({"name": "first", "num_replicas": 3}).encode()
-        creates = lambda client: client.request("$JS.API.STREAM.CREATE.first", create, timeout=2)  # noqa: E731
-        wait_until(lambda: b'"error"' not in nodes[f"n{ports[0]}"].run(creates).data, timeout=60, interval=0.3)
+
+        def can_replicate() -> bool:
+            # Each try has a name of its own, because a stream that was begun too early may stay half made.
+            name = f"first{uuid4().hex}"
+            create = json.dumps({"name": name, "num_replicas": 3}).encode()
+            first = nodes[f"n{ports[0]}"]
+            answer = first.run(lambda client: client.request(f"$JS.API.STREAM.CREATE.{name}", create, timeout=2)).data
+            assert b'"error"' not in answer, answer
+            return True
+
+        wait_until(can_replicate, timeout=60, interval=0.3)
         yield nodes
 
 

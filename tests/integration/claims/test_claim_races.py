@@ -18,6 +18,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from relay.admin import reshard
 from relay.admin.apply import apply
 from relay.claims.claim import Claim
 from relay.claims.row_queue import RowQueue
@@ -122,6 +123,17 @@ def test_what_was_claimed_since_the_statement_began_is_left_out(race: Race) -> N
             assert quick.claim(3)
         assert ids_of(slow.result()) == [4, 5]
     assert race.claimed() == [1, 2, 3, 4, 5]
+
+
+def test_who_waits_for_the_claims_of_a_paused_sink_sees_one_that_is_under_way(race: Race) -> None:
+    def stop_waiting(notice: str) -> None:
+        raise InterruptedError(notice)
+
+    race.insert(5)
+    with closing(Database(race.url)) as database, race.held_up():
+        race.sql("update relay.sinks set paused_at = now(), paused_reason = 'a test'")
+        with pytest.raises(InterruptedError, match="waiting for transactions"):
+            reshard.wait(database, "main", on_notice=stop_waiting, writers=False)
 
 
 def test_without_the_second_look_both_claim_it(race: Race) -> None:

@@ -125,14 +125,15 @@ def test_a_busy_sink_finds_a_late_commit_and_a_message_that_came_back(relay_data
 @pytest.mark.one_case
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(("order", "claims"), [("none", 2400), ("none", 100_000), ("key", 100_000)])
-def test_buffers_a_delivery_stay_flat(relay_database_url, conn, database, tmp_path, order, claims):
+def test_buffers_a_delivery_stay_flat(relay_database_url, database, tmp_path, order, claims):
     queue, reaper = queue_of(relay_database_url, database, tmp_path, order), Reaper(database, Metrics())
     step = 100
     window = max(3, claims // step // 20)
     buffers = [0]
     with held_snapshot(relay_database_url):
         for _ in range(claims // step):
-            conn.execute(WRITE, [step])
+            # Another session would report its buffers only once a second, and so in some steps but not in others.
+            database.connection().execute(WRITE, [step])
             for number in range(step):
                 claim = queue.claim(1)
                 if number == 0:

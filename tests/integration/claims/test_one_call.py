@@ -84,3 +84,14 @@ def test_a_call_whose_response_was_lost_counts_as_settled(worker, monkeypatch):
     assert claim.is_inferred
     assert worker.rows() == [(3,)]
     assert worker.sink.sql("select ids from relay.claims") == [([3],)], "the worker abandons it by its token"
+
+
+def test_times_keep_their_digits_whatever_the_session_prints(worker):
+    worker.database.connection().execute("set extra_float_digits = -15")
+    worker.insert(1, 2, 3)
+    claim = settle(worker, worker.claim(2))
+    ((server, claimed_at),) = worker.sink.sql(
+        "select date_part('epoch', pg_postmaster_start_time()), date_part('epoch', claimed_at) from relay.claims"
+    )
+    assert claim.claimed_us == pytest.approx(claimed_at * 1e6, abs=1)
+    assert list(worker.queue.shared.last_settles) == [server]

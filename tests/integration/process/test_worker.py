@@ -7,6 +7,7 @@ in a round (`tests/faults`).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from uuid import UUID
 
@@ -15,6 +16,7 @@ from structlog.testing import capture_logs
 
 from relay.claims import large_messages
 from relay.claims.claim import Claim
+from relay.claims.delivered import settle_params
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
@@ -36,6 +38,7 @@ from sinks.base import (
     SinkUnavailable,
 )
 from tests.facts import Facts
+from tests.harness.functions import rewrite
 from tests.harness.served import Served
 from tests.servers.base import wait_until
 
@@ -590,6 +593,35 @@ def test_its_end_closes_the_sink_and_the_connection(worker: Make) -> None:
         assert other.query(count, {"name": "outbox-relay worker"})[0][0] == 0
 
 
+@ORDERS
+def test_a_claim_that_came_with_a_lost_response_is_given_back_at_once(worker: Make, order: str, monkeypatch) -> None:
+    """A relay that stops now makes no further claim, so the messages would wait for the end of the lease."""
+
+    def unanswered(*args):
+        monkeypatch.undo()
+        one.claims.database.query(*args)
+        raise DatabaseUnavailable("the connection was lost")
+
+    def deliver(batch: Batch) -> Sequence[Outcome]:
+        one.insert()
+        monkeypatch.setattr(one.claims, "_keep_up", lambda _: None)
+        monkeypatch.setattr(one.claims.database, "query", unanswered)
+        return [DELIVERED]
+
+    one = worker(deliver, order=order, lease="1h")
+    one.insert()
+    assert one.engine.run_once(claims_ahead=True) == 0.0
+    assert (one.state(), one.claimed()) == ([(0, 0, 0)], 0)
+
+
+def test_after_a_slow_claim_the_settle_commits_before_the_next_claim(worker: Make) -> None:
+    one = worker(lease="2s", send_timeout="1s", batch_messages=1)
+    rewrite(one.here.url, "claim_rows", ("  return next v_last;", "  perform pg_sleep(0.25); return next v_last;"))
+    one.insert(2)
+    assert one.engine.run_once(claims_ahead=True) == 0.0
+    assert (one.state(), one.claimed()) == ([(0, 0, 0)], 0)
+
+
 def during_a_cutover(one: Worker) -> list[int]:
     """One adopted job."""
     one.sql("insert into relay.cutovers (adoption, share, ledger) values ('jobs', 100, gen_random_uuid())")
@@ -602,6 +634,20 @@ def test_a_delivered_job_of_a_cutover_enters_the_ledger(worker: Make) -> None:
     (job,) = during_a_cutover(one)
     one.engine.run_once()
     assert one.sql("select id from relay.ledger") == [(job,)]
+
+
+def test_a_settle_that_is_retried_while_its_first_try_commits_adds_nothing_to_the_ledger(worker: Make) -> None:
+    one = worker()
+    during_a_cutover(one)
+    claim = one.claims.claim(1)
+    one.claims.ask_for_receipts(claim)
+    settlement = one.claims.decide(claim, [DELIVERED])
+    with ThreadPoolExecutor(1) as pool, closing(Database(one.here.url)) as other, other.transaction() as first_try:
+        one.claims._end(first_try, claim, settle_params(claim, claim.rows, has_history=False))
+        retry = pool.submit(one.claims.settle, claim, settlement)
+        wait_until(lambda: one.sql("select 1 from pg_locks where not granted and locktype = 'transactionid'"))
+    retry.result()
+    assert one.sql("select id from relay.ledger") == []
 
 
 def test_a_job_of_a_cutover_that_may_have_arrived_keeps_a_token_without_a_fence(worker: Make) -> None:
