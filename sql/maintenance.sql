@@ -151,11 +151,15 @@ select (select count(*) from moves) + (select count(*) from copies)
 -- Create and drop partitions of the history. Returns true if more is left to do.
 select relay.keep_history()
 
--- name: wrong_identities
--- The tables that need replica identity full and lack it. With `back`, also those that have it without need.
-select from relay.identities i where i.needs_full <> i.is_full and (i.needs_full or %(back)s)
+-- name: missing_identities
+-- The tables that need replica identity full and lack it. The view relay.identities shows that too, but reads all of pg_class.
+select from relay.publications() p
+ where (select c.relreplident not in ('f', 'i') from pg_class c where c.oid = p.published)
+   and (p.is_filtered or (select true from pg_index i where i.indrelid = p.published and i.indisprimary) is null)
 
 -- name: set_identities
 -- Set one wrong replica identity. Returns true, or false if the table is locked, or null if another session is at it. No row if
--- all are right.
-select relay.set_identities(back => %(back)s) where exists ({maintenance/wrong_identities})
+-- all are right. With `back`, an identity is also wrong if it is full without need.
+select relay.set_identities(back => %(back)s)
+ where exists ({maintenance/missing_identities})
+    or %(back)s and exists (select from relay.identities i where i.is_full and not i.needs_full)

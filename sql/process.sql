@@ -35,14 +35,27 @@ select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8,
    and r.seen_at > clock_timestamp() - interval '30 seconds'
    and s.said ->> 'destination' is not null
 
+-- name: is_live
+-- Whether the row `r` of relay.relays is in the view relay.live_relays. Frequent statements use this condition, because the view
+-- describes every session of the server. Replacing the view would make an upgrade deadlock with the polls of running relays.
+(r.seen_at > clock_timestamp() - interval '30 seconds'
+ and (r.backend_pid is null or exists (select pg_stat_get_activity(r.backend_pid))))
+
 -- name: covered_sinks
--- The sinks that a younger relay can deliver, and for which it listens or is busy.
+-- The sinks that a younger relay can deliver, and for which it listens or is busy. The youngest relay usually covers all sinks, and
+-- then no other row is unpacked: `younger` is evaluated only as far as it is read.
+with younger as materialized (
+  select array(select s.name from jsonb_each(r.sinks) as s (name, said)
+                where s.said ->> 'watch' in ('listens', 'busy') and s.said ->> 'waits' is null and not r.circuits ? s.name) as sinks
+    from (select * from relay.relays
+           where (started_at, worker) > (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s)
+           order by started_at desc
+          offset 0) r
+   where {process/is_live}
+)
 select s.name
   from unnest(%(sinks)s::text[]) as s (name)
- where exists (select from relay.live_relays r
-                where r.sinks -> s.name ->> 'watch' in ('listens', 'busy') and r.sinks -> s.name ->> 'waits' is null
-                  and not r.circuits ? s.name
-                  and (r.started_at, r.worker) > (select me.started_at, me.worker from relay.relays me where me.worker = %(worker)s))
+ where (select true from younger where s.name = any(younger.sinks) limit 1)
 
 -- name: ready_sinks
 -- The sinks that have a ready message which is older than their number of seconds in `waits`.
@@ -57,7 +70,7 @@ select s.name
 
 -- name: poll
 -- All that an idle relay has to know each second: see relay/process/poll.py.
-select array_remove(array[case when exists ({maintenance/wrong_identities}) then 'replica_identity' end,
+select array_remove(array[case when exists ({maintenance/missing_identities}) then 'replica_identity' end,
                           case when exists ({sink_switches/list}) then 'handovers' end,
                           case when exists ({maintenance/ended_holds}) then 'holds' end,
                           case when ({maintenance/any_expired}) then 'expiry' end,

@@ -295,7 +295,7 @@ CREATE TABLE relay.outbox (
     priority text,
     fair_group integer
 )
-WITH (fillfactor='45', autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='2000', autovacuum_vacuum_insert_scale_factor='0.1', autovacuum_analyze_scale_factor='0.1', autovacuum_vacuum_cost_delay='0', vacuum_truncate=off);
+WITH (autovacuum_vacuum_scale_factor='0.02', autovacuum_vacuum_threshold='2000', autovacuum_vacuum_insert_scale_factor='0.1', autovacuum_analyze_scale_factor='0.1', autovacuum_vacuum_cost_delay='0', vacuum_truncate=off);
 ALTER TABLE ONLY relay.outbox ALTER COLUMN key SET STATISTICS 0;
 ALTER TABLE ONLY relay.outbox ALTER COLUMN body SET STATISTICS 0;
 ALTER TABLE ONLY relay.outbox ALTER COLUMN headers SET STATISTICS 0;
@@ -1498,12 +1498,21 @@ CREATE FUNCTION relay.publications() RETURNS TABLE(publication text, published o
     LANGUAGE plpgsql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
+declare
+  v_tables oid[];
 begin
+  if not exists (select from pg_publication p where p.pubupdate or p.pubdelete) then
+    return;
+  end if;
+  v_tables := array(select d.objid from pg_depend d
+                     where d.refclassid = 'pg_namespace'::regclass and d.refobjid = 'relay'::regnamespace
+                       and case when d.classid = 'pg_class'::regclass
+                                then (select c.relkind = 'r' from pg_class c where c.oid = d.objid) end);
   if current_setting('server_version_num')::integer < 150000 then
     return query
       select p.pubname::text, c.oid, false, null::smallint[]
         from pg_publication p
-        join pg_class c on c.relnamespace = 'relay'::regnamespace and c.relkind = 'r'
+       cross join unnest(v_tables) as c (oid)
        where (p.pubupdate or p.pubdelete)
          and (p.puballtables
               or exists (select from pg_publication_rel t where t.prpubid = p.oid and t.prrelid = c.oid));
@@ -1511,12 +1520,12 @@ begin
     return query
       select p.pubname::text, c.oid, t.prqual is not null, t.prattrs::smallint[]
         from pg_publication p
-        join pg_class c on c.relnamespace = 'relay'::regnamespace and c.relkind = 'r'
+       cross join unnest(v_tables) as c (oid)
         left join pg_publication_rel t on t.prpubid = p.oid and t.prrelid = c.oid
        where (p.pubupdate or p.pubdelete)
          and (p.puballtables or t.oid is not null
               or exists (select from pg_publication_namespace n
-                          where n.pnpubid = p.oid and n.pnnspid = c.relnamespace));
+                          where n.pnpubid = p.oid and n.pnnspid = 'relay'::regnamespace));
   end if;
 end
 $$;
@@ -2056,7 +2065,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 35$$;
+    AS $$select 36$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 

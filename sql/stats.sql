@@ -15,7 +15,7 @@ select %(worker)s, t.*
 select coalesce((select f.worker = %(worker)s
                         or f.read_at not between clock_timestamp() - make_interval(secs => %(stale)s) and clock_timestamp()
                         or %(exported)s and not f.exported
-                        or not exists (select from relay.live_relays r where r.worker = f.worker)
+                        or not exists (select from relay.relays r where r.worker = f.worker and {process/is_live})
                            and %(worker)s = (select r.worker from relay.live_relays r order by r.started_at, r.worker limit 1)
                    from relay.figures f
                   order by f.read_at desc
@@ -23,11 +23,16 @@ select coalesce((select f.worker = %(worker)s
 
 -- name: sinks
 -- Each sink's pause and open circuit, and its numbers of relays, claimed messages and unavailable destinations.
+with live as materialized (
+  select r.circuits, array(select s.name from jsonb_each(r.sinks) as s (name, said) where s.said ->> 'waits' is null) as served
+    from relay.relays r
+   where {process/is_live}
+)
 select s.name,
        case when s.resharding then 'its messages are being moved: relay reshard' else s.paused_reason end,
        extract(epoch from clock_timestamp() - s.paused_at)::float8,
-       (select min(r.circuits ->> s.name) from relay.live_relays r),
-       (select count(*) from relay.serving v where v.sink = s.name and v.waits is null),
+       (select min(live.circuits ->> s.name) from live),
+       (select count(*) from live where s.name = any(live.served)),
        (select coalesce(sum(cardinality(c.ids)), 0)::bigint from relay.claims c where c.sink = s.name),
        (select count(*) from relay.destinations d where d.sink = s.name and d.failures > 0),
        extract(epoch from clock_timestamp())::float8
@@ -198,14 +203,17 @@ select sink, delivered, failed, latencies
 
 -- name: tables
 -- Size and vacuum of our tables, from the server's statistics. The days of a history or of the ledger count towards their parent.
-select coalesce(parent.relname, c.relname)::text,
+-- The tables come from pg_depend, because pg_class has no index by schema.
+select coalesce((select (select parent.relname from pg_class parent where parent.oid = i.inhparent)
+                   from pg_inherits i where i.inhrelid = c.oid and i.inhseqno = 1), c.relname)::text,
        sum(pg_stat_get_live_tuples(c.oid))::bigint, sum(pg_stat_get_dead_tuples(c.oid))::bigint,
        coalesce(sum(pg_total_relation_size(c.oid)), 0)::bigint,
        extract(epoch from max(pg_stat_get_last_autovacuum_time(c.oid)))::float8
-  from pg_class c
-  left join pg_inherits i on i.inhrelid = c.oid
-  left join pg_class parent on parent.oid = i.inhparent
- where c.relnamespace = 'relay'::regnamespace and c.relkind = 'r'
+  from (select classid, objid from pg_depend
+         where refclassid = 'pg_namespace'::regclass and refobjid = 'relay'::regnamespace
+        offset 0) d
+ cross join lateral (select oid, relname from pg_class where oid = d.objid and relkind = 'r' offset 0) c
+ where d.classid = 'pg_class'::regclass
  group by 1
  order by 1
 

@@ -61,7 +61,7 @@ class Poll(Job):
             self._is_first = False
             return Result(next_run_s=0)
         self.asked_at, waits = time.monotonic(), self._watches.waits()
-        params = {"worker": self._relay, "sinks": list(waits), "waits": list(waits.values()), "back": False}
+        params = {"worker": self._relay, "sinks": list(waits), "waits": list(waits.values())}
         try:
             (row,) = self.database.query(statement("process/poll"), params | self._open_claims.params())
         except Exception:

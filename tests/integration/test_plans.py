@@ -112,6 +112,7 @@ HOT = {
 COUNTS_ALL = {"sinks"}
 """Statements that count everything; they may do so by an index only."""
 MOST_ROWS = 20 * BATCH
+PROMOTED = 10 * BATCH
 PAGES = 300
 PAGES_A_ROW = 30
 """A row that leaves the ready index and comes back to it has an entry in each index."""
@@ -191,13 +192,18 @@ def check_amounts(plans: list[Plan]) -> None:
     assert {plan.name for plan in plans} >= HOT
     bounded = [plan for plan in plans if plan.name not in COUNTS_ALL]
     assert {(plan.name, plan.most_rows) for plan in bounded if plan.most_rows > MOST_ROWS} == set()
-    costly = [plan for plan in bounded if plan.most_pages > PAGES + PAGES_A_ROW * rows_of(plan)]
+    costly = [plan for plan in bounded if plan.most_pages > PAGES + PAGES_A_ROW * rows_of(plan) + dead_rows_of(plan)]
     assert {(plan.name, plan.most_pages, plan.most_rows) for plan in costly} == set()
 
 
 def rows_of(plan: Plan) -> float:
     """A settle returns one row, but copies a batch to the history and deletes it."""
     return max(plan.most_rows, 2 * BATCH if plan.name == "settle_delivered" else 0)
+
+
+def dead_rows_of(plan: Plan) -> int:
+    """The first search after a promotion visits the old version of each row. The poll repeats it, and must not."""
+    return PROMOTED if plan.name == "next_due" else 0
 
 
 def walk(database: Database, settings: Settings) -> None:
@@ -228,9 +234,9 @@ def walk(database: Database, settings: Settings) -> None:
     note_stuck(database, shards)
     note_waiting(database, settings, rows, shards)
     note_turns(database, settings)
-    assert promote(database, 10 * BATCH) == 10 * BATCH
+    assert promote(database, PROMOTED) == PROMOTED
     database.query(statement("maintenance/next_due"))
-    asked = {"worker": "a worker", "sinks": ["rows", "keys"], "waits": [0.0, 0.05], "back": False}
+    asked = {"worker": "a worker", "sinks": ["rows", "keys"], "waits": [0.0, 0.05]}
     database.query(statement("process/poll"), asked | OpenClaims(database).params())
     is_drained(database, ["rows", "keys"])
     known_sinks(database)
