@@ -11,6 +11,7 @@ from tests.servers.redis import DEFAULT_VERSION, run_redis
 
 IN_DOUBT = ("stream", "ordered", "jobs", "once", "fifo")
 """Sinks whose broker has taken messages from a relay that was killed before its settle."""
+JID = "abcdef00000040008000abcd"
 
 
 @dataclass
@@ -74,6 +75,9 @@ def fill(release, postgres, kafka, elasticmq, folder):
             if release.schema >= 25:
                 filled.write("paused.made", "urgent", priority="'urgent'")
                 filled.write("paused.made", "low", priority="'low'", headers="""'{"tenant": "other"}'""")
+            if release.schema >= 35:
+                job = {"message_id": f"'{JID}00000000'", "headers": """'{"sidekiq": {}}'"""}
+                filled.write("jobs.made", "with a jid", run_at="now() + interval '1 day'", **job)
             with deployment.refusing_settles():
                 _in_doubt(filled, kafka, elasticmq)
                 relay.kill()

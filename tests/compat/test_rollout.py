@@ -78,8 +78,12 @@ def writing(deployment, sinks):
             assert writer.process.returncode == 0, writer.tail()
 
 
-def wait_for_deliveries(relay, sinks, more=30):
+def wait_for_deliveries(deployment, relay, sinks, more=30):
     """Until this relay has delivered so many more messages to each sink."""
+    if deployment.release.schema >= 35:
+        # All but the youngest relay stand by. So each gets that role in turn, and the versions hand it to each other.
+        youngest = "update relay.relays set started_at = clock_timestamp() where worker like %s returning worker"
+        wait_until(lambda: deployment.sql(youngest, f"%:{relay.pid}:%"))
 
     def delivered():
         return [relay.metric("relay_messages_total", sink=sink, outcome="delivered") for sink in sinks]
@@ -98,23 +102,25 @@ def test_a_rollout_under_load(release, database_url, tmp_path, sinks, redis_clie
     with ExitStack() as relays:
         with writing(deployment, sinks):
             first, second = (relays.enter_context(deployment.relay(release)) for _ in range(2))
-            wait_for_deliveries(first, sinks)
+            wait_until(second.ready)
+            wait_for_deliveries(deployment, first, sinks)
             deployment.must(TREE, "migrate")
-            wait_for_deliveries(first, sinks)
+            wait_for_deliveries(deployment, first, sinks)
             new = relays.enter_context(deployment.relay(TREE))
-            wait_for_deliveries(new, sinks)
+            wait_for_deliveries(deployment, new, sinks)
+            wait_for_deliveries(deployment, second, sinks)
             second.kill()
             for relay in (first, new):
-                wait_for_deliveries(relay, sinks)
+                wait_for_deliveries(deployment, relay, sinks)
                 assert relay.ready()
             if release.schema >= 20:
-                wait_for_deliveries(relays.enter_context(deployment.relay(release)), sinks)
+                wait_for_deliveries(deployment, relays.enter_context(deployment.relay(release)), sinks)
                 deployment.must(release, "migrate")
             else:
                 first.server.stop()
                 deployment.sql("delete from relay.relays where version is null")  # As a minute later.
                 wait_until(lambda: "migrate again" not in deployment.must(TREE, "migrate").stderr, interval=1)
-                wait_for_deliveries(new, sinks)
+                wait_for_deliveries(deployment, new, sinks)
         wait_until(lambda: deployment.sql("select count(*) from pending") == [(0,)], timeout=90, interval=0.1)
     assert deployment.count("dead") == 0
 

@@ -146,7 +146,18 @@ def test_a_role_that_claims_with_grants_of_its_own_keeps_claiming(release, relea
     if release.schema < 25:
         pytest.skip("its claims call no function that it could be granted")
     role = f"own_{released.url.rpartition('_')[2]}"
-    released.sql(f"create role {role}; grant execute on function relay.claimed_since to {role}")
+    functions = "relay.claimed_since, relay.claim_rows" if release.schema >= 35 else "relay.claimed_since"
+    released.sql(f"create role {role}; grant execute on function {functions} to {role}")
     released.must(TREE, "migrate")
     may_call = f"select has_function_privilege('{role}', 'relay.claim_rows'::regproc, 'execute')"
     assert released.sql(may_call) == [(True,)]
+
+
+@pytest.mark.parametrize("chosen", [[], ["fillfactor=70"]], ids=["ours", "theirs"])
+def test_an_upgrade_fills_the_outboxs_pages_unless_an_operator_chose_otherwise(released, chosen):
+    for option in chosen:
+        released.sql(f"alter table relay.outbox set ({option})")
+    released.must(TREE, "migrate")
+    options = lines(released.url, "select unnest(reloptions) from pg_class where oid = 'relay.outbox'::regclass")
+    assert [option for option in options if option.startswith("fillfactor")] == chosen
+    assert "vacuum_truncate=off" in options

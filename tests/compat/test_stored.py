@@ -8,7 +8,7 @@ import pytest
 import requests
 
 from tests.compat.deployment import Deployment, copies, in_stream
-from tests.compat.filled import IN_DOUBT
+from tests.compat.filled import IN_DOUBT, JID
 from tests.compat.releases import TREE
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import new_database
@@ -70,6 +70,7 @@ COMMANDS = {
         "dead show 999999 --json",
         "erase --key d --yes --json",
     ],
+    35: [f"messages show {JID} --json", "apply --drain --json"],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
@@ -140,6 +141,8 @@ def test_a_relay_keeps_its_routes_and_metrics(release, before_and_after):
         deployment.sql("delete from relay.relays; delete from relay.claims")
         if release.schema >= 20:
             deployment.sql("delete from relay.figures")
+            # A due probe deletes a destination whose only message is unparked, and might come for one version only.
+            deployment.sql("update relay.destinations set retry_at = now() + interval '1 hour'")
         with deployment.relay(version, *NEEDS_NO_BROKER) as relay:
             wait_until(lambda: relay.ready() and relay.metric("relay_messages_total", outcome="delivered"))
             if version.schema != 2:
