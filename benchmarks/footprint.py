@@ -24,7 +24,8 @@ from tests.servers.packages import run_quietly
 RATE = 10
 """Messages a second, each in a transaction of its own."""
 SETTLE_S = 12
-"""The seconds before each measurement. A session reports its transactions up to ten seconds late."""
+"""The quiet seconds before the totals are read. A session reports its transactions up to ten seconds late."""
+WARM_UP_S = 5
 
 
 class Installation(Contestant):
@@ -55,16 +56,21 @@ class Installation(Contestant):
         wait_until(lambda: self.conn.execute(served).fetchone() == (self.relays * self.sinks,), timeout=180, interval=1)
 
 
+class WideInstallation(Installation):
+    name, title = "wide", "2 relays, 20 sinks, one with traffic"
+    relays, sinks, sinks_with_traffic = 2, 20, 1
+
+
 class LargeInstallation(Installation):
     name, title = "large", "16 relays, 20 sinks, one with traffic"
     relays, sinks, sinks_with_traffic = 16, 20, 1
 
 
-CONTESTANTS = {one.name: one for one in (Installation, LargeInstallation, GraphileWorker, PgBoss)}
+CONTESTANTS = {one.name: one for one in (Installation, WideInstallation, LargeInstallation, GraphileWorker, PgBoss)}
 
 
 class Cost(NamedTuple):
-    """What the database did in a second, besides the writer's inserts."""
+    """What the database did, besides the writer's inserts."""
 
     transactions: float
     cpu_ms: float
@@ -73,7 +79,7 @@ class Cost(NamedTuple):
 def main() -> None:
     parser = arguments("footprint")
     parser.add_argument("--only", nargs="+", choices=CONTESTANTS, default=CONTESTANTS, metavar="NAME")
-    parser.add_argument("--seconds", type=int, default=30, help="length of each measurement (default: 30)")
+    parser.add_argument("--seconds", type=int, default=60, help="length of each measurement (default: 60)")
     options = parser.parse_args()
     report = Report("footprint", check=options.check)
     os.environ["JOURNAL_INTERVAL_MS"] = "1"
@@ -81,15 +87,16 @@ def main() -> None:
         with tempfile.TemporaryDirectory(prefix="relay-footprint-") as folder, ExitStack() as stack:
             contestant = CONTESTANTS[name](Servers(stack, Path(folder), 15))
             report.versions |= contestant.versions
-            time.sleep(SETTLE_S)
-            before = used(contestant, 0)
-            time.sleep(options.seconds)
-            idle = cost(before, used(contestant, 0), options.seconds)
-            loaded, latency_s = under_load(contestant, options.seconds)
+            idle, loaded, latency_s = measure(contestant, options.seconds)
         title, is_ours = contestant.title, name == Installation.name
         report.add(f"{title}, idle", idle.transactions, "transactions/s", at_most=10 if is_ours else None)
         report.add(f"{title}, idle: PostgreSQL's CPU", idle.cpu_ms, "ms/s")
-        report.add(f"{title}, {RATE} a second", loaded.transactions / RATE, "transactions/message")
+        report.add(
+            f"{title}, {RATE} a second",
+            loaded.transactions / RATE,
+            "transactions/message",
+            at_most=3 if is_ours else None,
+        )
         added = (loaded.transactions - idle.transactions) / RATE
         report.add(f"{title}, {RATE} a second, above idle", added, "transactions/message")
         report.add(f"{title}, {RATE} a second: PostgreSQL's CPU", loaded.cpu_ms, "ms/s")
@@ -97,9 +104,23 @@ def main() -> None:
     report.finish()
 
 
-def under_load(contestant: Contestant, seconds: int) -> tuple[Cost, float]:
-    """Write `RATE` messages a second. Return their cost, and the median seconds from a commit to an arrival."""
-    skipped, messages = RATE * SETTLE_S, RATE * (SETTLE_S + seconds)
+def measure(contestant: Contestant, seconds: int) -> tuple[Cost, Cost, float]:
+    """Return the cost of an idle second, that of a second with traffic, and the median latency in seconds."""
+    write(contestant, WARM_UP_S)
+    time.sleep(SETTLE_S)
+    first = used(contestant, 0)
+    time.sleep(seconds)
+    second = used(contestant, 0)
+    latency_s = write(contestant, seconds)
+    time.sleep(SETTLE_S)
+    idle, with_pause = cost(first, second, seconds), cost(second, used(contestant, RATE * seconds), seconds)
+    loaded = Cost(*(total - quiet * SETTLE_S / seconds for total, quiet in zip(with_pause, idle, strict=True)))
+    return idle, loaded, latency_s
+
+
+def write(contestant: Contestant, seconds: int) -> float:
+    """Write `RATE` messages a second. Return the median seconds from a commit to an arrival."""
+    messages = RATE * seconds
     committed: list[float] = []
     arrived: list[float] = []
     started = time.monotonic()
@@ -113,16 +134,12 @@ def under_load(contestant: Contestant, seconds: int) -> tuple[Cost, float]:
     with ThreadPoolExecutor(1) as pool:
         watcher = pool.submit(watch)
         for number in range(1, messages + 1):
-            if number == skipped + 1:
-                before = used(contestant, skipped)
             time.sleep(max(0.0, started + number / RATE - time.monotonic()))
             contestant.conn.execute(contestant.insert, [number, number], prepare=False)
             committed.append(time.monotonic())
-        after = used(contestant, messages)
         watcher.result()
     check(contestant.name, contestant.destination.take(), messages, ordered=False)
-    latencies = [end - start for start, end in zip(committed, arrived, strict=True)]
-    return cost(before, after, seconds), statistics.median(latencies[skipped:])
+    return statistics.median(end - start for start, end in zip(committed, arrived, strict=True))
 
 
 def used(contestant: Contestant, written: int) -> Cost:

@@ -39,6 +39,13 @@ select %(sink)s, %(shard)s, 'SendReceipt', n::text, json_build_array(n, repeat('
   from generate_series(1, %(rows)s) n
 """
 PLAIN_TABLE = "create table plain (id uuid primary key default gen_random_uuid(), kind text, key text, payload json)"
+# The least that a routed insert can cost with the indexes that released relays need.
+BARE_OUTBOX = """
+create table bare_outbox (like relay.outbox including all);
+create function route_all() returns trigger language plpgsql
+  as $$ begin new.sink := 'orders'; new.shard := 0::smallint; return new; end $$;
+create trigger route_all before insert on bare_outbox for each row execute function route_all()
+"""
 ONE_ROW = "insert into {table} (kind, key, payload) values ('order.made', %s, %s::json)"
 
 
@@ -64,9 +71,10 @@ def main() -> None:
 def single_rows(report: Report, here: Stage, postgres: int) -> None:
     """PostgreSQL prepares a table's defaults, trigger conditions and index conditions again for each statement."""
     here.conn.execute(PLAIN_TABLE)
+    here.conn.execute(BARE_OUTBOX)
     here.conn.execute("set synchronous_commit = off")
     backend, payload = here.conn.info.backend_pid, '"' + "x" * (PAYLOAD_BYTES - 2) + '"'
-    cpu_s: dict[str, list[float]] = {"relay.outbox": [], "plain": []}
+    cpu_s: dict[str, list[float]] = {"relay.outbox": [], "bare_outbox": [], "plain": []}
     for table in [*cpu_s] * ROUNDS:
         before = cpu_of(backend)
         for number in range(STATEMENTS):
@@ -76,6 +84,8 @@ def single_rows(report: Report, here: Stage, postgres: int) -> None:
         report.add(f"server CPU, one row into {table}, PostgreSQL {postgres}", min(times) / STATEMENTS * 1e6, "µs")
     ratio = min(cpu_s["relay.outbox"]) / min(cpu_s["plain"])
     report.add(f"one row against a plain table, PostgreSQL {postgres}", ratio, "times", at_most=1.6)
+    floor = min(cpu_s["bare_outbox"]) / min(cpu_s["plain"])
+    report.add(f"the same with a trigger that only sets two constants, PostgreSQL {postgres}", floor, "times")
 
 
 def seconds(here: Stage, sink: str | None, shard: int | None) -> float:

@@ -23,6 +23,8 @@ from benchmarks.report import RESULTS, Report, arguments
 WITH_LATENCY = ("relay-kafka", "debezium")
 WAKE_UP_MESSAGES = 1000
 """The size of an untimed round after each suspension, in which a contestant can renew what has timed out."""
+WARM_UP_ROUNDS = 8
+"""The length of the warm-up at the steady rate, in rounds. The broker's JVM compiles for about half a minute."""
 STARTED = time.monotonic()
 
 Result = TypeVar("Result", Backlog, Steady)
@@ -47,7 +49,7 @@ def main() -> None:
         for contestant in contestants:
             with turn(contestant):
                 contestant.tune_for_latency()
-                say(contestant.name, "warm-up", steady_round(contestant, options.seconds))
+                say(contestant.name, "warm-up", steady_round(contestant, WARM_UP_ROUNDS * options.seconds))
         steady = medians(contestants, options.rounds, lambda one: steady_round(one, options.seconds))
     results = Results(messages, backlog, steady)
     results.add_to(report)

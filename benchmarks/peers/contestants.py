@@ -29,6 +29,11 @@ HERE = Path(__file__).parent
 PROCESSES = 2
 """Processes of the bare loop and of each job queue."""
 NODE = "24.16.0"
+JVM = (
+    "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
+    "-XX:+ExplicitGCInvokesConcurrent", "-XX:MaxInlineLevel=15",
+)  # fmt: skip
+"""The defaults of `kafka-run-class.sh`. The heap sizes of the broker and of Connect are those of their own scripts."""
 NUMBERS = "generate_series(%s::int, %s::int) n"
 """The end of each `insert`. Its parameters are the numbers of the first and the last message."""
 
@@ -44,7 +49,7 @@ class Servers:
 
     @cached_property
     def kafka(self) -> kafka.KafkaCluster:
-        return self.stack.enter_context(kafka.new_cluster())
+        return self.stack.enter_context(kafka.new_cluster(jvm=("-Xms1G", "-Xmx1G", *JVM)))
 
     @cached_property
     def redis(self) -> RedisServer:
@@ -104,6 +109,11 @@ class Contestant:
         """Return the processes of its server that read WAL for it."""
         return [psutil.Process(pid) for (pid,) in self.conn.execute("select pid from pg_stat_replication")]
 
+    def sessions(self) -> list[psutil.Process]:
+        """Return the processes of its server that serve its connections. The benchmark's own have no name."""
+        named = "select pid from pg_stat_activity where application_name <> ''"
+        return [psutil.Process(pid) for (pid,) in self.conn.execute(named)]
+
     def log(self) -> str:
         return "\n".join(program.tail(20) for program in self._programs)
 
@@ -127,16 +137,16 @@ class Relay(Contestant):
 
     def tune_for_latency(self) -> None:
         self._programs.pop().stop()
-        self._start("--processes", "1")
+        self._start("--processes", "1", KAFKA_COMPRESSION="none")
 
-    def _start(self, *options: str) -> None:
+    def _start(self, *options: str, **env: str) -> None:
         port = free_port()
 
         def ready() -> bool:
             return requests.get(f"http://{LOCALHOST}:{port}/readyz", timeout=5).ok
 
         argv = [*self._run, *options, "--http", f"{LOCALHOST}:{port}"]
-        self.run(*argv, ready=ready, RELAY_DATABASE_URL=self.url, **self._brokers)
+        self.run(*argv, ready=ready, RELAY_DATABASE_URL=self.url, **self._brokers | env)
 
 
 class RelayToKafka(Relay):
@@ -145,7 +155,7 @@ class RelayToKafka(Relay):
     def start(self) -> None:
         self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.versions["kafka"] = kafka.VERSION
-        self.serve(KAFKA_SERVERS=self.servers.kafka.bootstrap)
+        self.serve(KAFKA_SERVERS=self.servers.kafka.bootstrap, KAFKA_COMPRESSION="lz4")
 
 
 class RelayToStream(Relay):
@@ -193,11 +203,6 @@ class Debezium(Contestant):
     warm_up = 1.0  # The JVM compiles for a long time.
     # Its WAL sender must not time out while it is suspended.
     postgres_settings: Mapping[str, str] = {"wal_level": "logical", "wal_sender_timeout": "0"}
-    JVM = (
-        "-Xms256M", "-Xmx2G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20", "-XX:InitiatingHeapOccupancyPercent=35",
-        "-XX:+ExplicitGCInvokesConcurrent", "-XX:MaxInlineLevel=15",
-    )  # fmt: skip
-    """The defaults of Kafka's `connect-standalone.sh` and `kafka-run-class.sh`."""
     THROUGHPUT: Mapping[str, str] = {
         "producer.override.batch.size": "1000000",
         "producer.override.compression.type": "lz4",
@@ -233,7 +238,7 @@ class Debezium(Contestant):
         file.write_text("".join(f"{key}={value}\n" for key, value in worker.items()))
         (logger,) = maven_jars(*kafka.JARS).glob("slf4j-simple-*.jar")
         self.run(
-            "java", *self.JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+            "java", "-Xms256M", "-Xmx2G", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
             "-cp", f"{maven_jars(*debezium.JARS)}/*:{logger}", "org.apache.kafka.connect.cli.ConnectStandalone", file,
             ready=lambda: requests.get(f"{self._rest}/connectors", timeout=5).ok,
         )  # fmt: skip

@@ -26,6 +26,7 @@ FIELDS = {
     "sender_us": ("sender CPU", "µs/message"),
     "postgres_us": ("PostgreSQL CPU", "µs/message"),
     "broker_us": ("broker CPU", "µs/message"),
+    "sessions_us": ("PostgreSQL CPU in the sender's sessions", "µs/message"),
     "memory_mib": ("peak memory", "MiB"),
 }
 """The name and the unit of each field of `Backlog` and `Steady`."""
@@ -93,13 +94,19 @@ class Results:
             for name, one in self.backlog.items()
         ]
         steady = [
-            (CONTESTANTS[name].title, f"{one.p50_ms:.1f} ms", f"{one.p99_ms:.1f} ms", _cpu(one))
+            (
+                CONTESTANTS[name].title,
+                f"{one.p50_ms:.1f} ms",
+                f"{one.p99_ms:.1f} ms",
+                _cpu(one),
+                f"{one.sessions_us:,.0f} µs",
+            )
             for name, one in self.steady.items()
         ]
         ratios = [(target.title, f"{ratio:.2f}") for target, ratio in self.ratios()]
         tables = (
             (("backlog", "messages", "messages a second", cpu, "peak memory"), backlog),
-            ((f"{RATE:,} messages a second", "latency, p50", "latency, p99", cpu), steady),
+            ((f"{RATE:,} messages a second", "latency, p50", "latency, p99", cpu, FIELDS["sessions_us"][0]), steady),
             (("ratio", "result"), ratios),
         )
         return "\n".join(_table(head, rows) for head, rows in tables if rows)

@@ -46,6 +46,8 @@ class Steady(NamedTuple):
     sender_us: float
     postgres_us: float
     broker_us: float
+    sessions_us: float
+    """The part of `postgres_us` that the contestant's own sessions take."""
 
 
 def backlog_round(contestant: Contestant, messages: int, suspension_s: float = SUSPENSION_S) -> Backlog:
@@ -99,17 +101,20 @@ def steady_round(contestant: Contestant, seconds: int) -> Steady:
                 committed[number] = time.monotonic()
 
     with topic.consumer() as consumer, ThreadPoolExecutor(WRITERS) as pool:
+        sessions = contestant.sessions()
+        sessions_s = cpu_seconds(sessions)
         cpu, started = _cpu_seconds(contestant), time.monotonic() + 0.1
         writers = pool.map(write, range(1, WRITERS + 1))
         while len(arrivals) < messages and (record := consumer.poll(STALL_S)) is not None:
             arrivals.append((number_of(record), time.monotonic()))
         list(writers)  # Raises their errors.
         costs = _costs_us(contestant, cpu, messages)
+        sessions_us = (cpu_seconds(sessions) - sessions_s) / messages * 1e6
     check(contestant.name, [number for number, _ in arrivals], messages, ordered=contestant.ordered)
     _clean(contestant)
     latencies_ms = [max(0.0, at - committed[number]) * 1000 for number, at in arrivals if number > skipped]
     percentiles = statistics.quantiles(latencies_ms, n=100)
-    return Steady(percentiles[49], percentiles[98], *costs)
+    return Steady(percentiles[49], percentiles[98], *costs, sessions_us)
 
 
 def _has_unfinished(contestant: Contestant) -> bool:

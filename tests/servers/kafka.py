@@ -6,7 +6,7 @@ import re
 import shutil
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -43,6 +43,7 @@ cd /opt/kafka/bin
 exec ./kafka-server-start.sh /tmp/server.properties
 """
 """The image's own start would make a configuration from variables, and refuse SASL without a file of users."""
+QUICK_JVM = ("-Xmx512m", *CHEAP_JAVA)
 USERS = {"relay": "relay-secret", "stranger": "stranger-secret"}
 """Who may log in at the SASL listener. They may do what a test's ACLs allow; on the plain one all is allowed."""
 
@@ -72,6 +73,7 @@ class Broker:
     controller_port: int = field(default_factory=free_port)
     plugins: Path | None = None
     """A folder of compiled classes to add to the class path."""
+    jvm: Sequence[str] = QUICK_JVM
     server: Server | None = None
     _running: ExitStack = field(default_factory=ExitStack)
 
@@ -82,7 +84,7 @@ class Broker:
     def start(self, *, wait: bool = True) -> None:
         """Run it; it answers when this returns, unless told not to wait."""
         ready = self.answers if wait else lambda: True
-        argv = [*java("-Xmx512m", *CHEAP_JAVA, plugins=self.plugins), "kafka.Kafka", str(self.properties)]
+        argv = [*java(*self.jvm, plugins=self.plugins), "kafka.Kafka", str(self.properties)]
         self.server = self._running.enter_context(run_server(argv, ready=ready, name=f"kafka-{self.node}", timeout=120))
 
     def stop(self) -> None:
@@ -315,10 +317,13 @@ def java_source(source: Path, *arguments: str) -> list[str]:
 
 
 @contextmanager
-def new_cluster(brokers: int = 1, *, plugins: Path | None = None, **settings: str | int) -> Iterator[KafkaCluster]:
+def new_cluster(
+    brokers: int = 1, *, plugins: Path | None = None, jvm: Sequence[str] = QUICK_JVM, **settings: str | int
+) -> Iterator[KafkaCluster]:
     """A running cluster of one's own.
 
     Args:
+        jvm: the brokers' Java options.
         settings: broker settings over the tests' own; underscores stand for dots, unless the name has dots.
 
     Raises:
@@ -329,7 +334,11 @@ def new_cluster(brokers: int = 1, *, plugins: Path | None = None, **settings: st
         folder = stack.enter_context(scratch)
         nodes = [
             Broker(
-                node, Path(folder) / str(node), stack.enter_context(FaultProxy(LOCALHOST, free_port())), plugins=plugins
+                node,
+                Path(folder) / str(node),
+                stack.enter_context(FaultProxy(LOCALHOST, free_port())),
+                plugins=plugins,
+                jvm=jvm,
             )
             for node in range(1, brokers + 1)
         ]
