@@ -10,6 +10,7 @@ import math
 import random
 import threading
 import time
+from collections.abc import Callable
 from enum import StrEnum
 
 from relay.liveness import expect_progress_within
@@ -23,7 +24,7 @@ BUSY_POLL_S = 0.05
 STAND_BY_S = 0.05
 """The seconds for which a relay that stands by leaves a message to the relay that listens."""
 LONGEST_SILENCE_S = 45.0
-"""The seconds after which a worker claims in any case, so that no proxy closes its connection as idle."""
+"""The seconds after which a sleeping worker uses its connection, so that no proxy closes that as idle."""
 
 
 class Watch(StrEnum):
@@ -79,8 +80,12 @@ class Sleep:
         expect_progress_within(seconds)
         return self._wake.wait(seconds)
 
-    def until_work(self, at_most_s: float | None) -> None:
-        """Sleep until `wake` is called, a poll is due, or `at_most_s` seconds have passed."""
+    def until_work(self, at_most_s: float | None, ping: Callable[[], bool]) -> None:
+        """Sleep until `wake` is called, a poll is due, or `at_most_s` seconds have passed.
+
+        Args:
+            ping: uses the worker's connection. If it returns False, the sleep ends too.
+        """
         if at_most_s is None:  # Otherwise the worker has yet to find what it was told of.
             self._slept_at = self._begun_at
         now = time.monotonic()
@@ -92,5 +97,7 @@ class Sleep:
         silent_until = now + LONGEST_SILENCE_S * random.uniform(0.75, 1.0)
         self.is_asleep = True
         while seconds > 0 and not self.wait(seconds) and may_skip:
+            if time.monotonic() >= silent_until and ping():
+                silent_until = time.monotonic() + LONGEST_SILENCE_S
             seconds = min(self.quiet_until, silent_until) - time.monotonic()
         self.is_asleep = False

@@ -40,6 +40,7 @@ from relay.process.sender import Sender, SendResult
 from relay.process.shutdown import Shutdown
 from relay.process.sleep import LONGEST_S, Sleep
 from relay.rate_limits.limiter import Limiter
+from relay.statements import statement
 from relay.telemetry.logs import log_settlement
 from relay.telemetry.metrics import Metrics
 from sinks.base import ClaimRevoked, Defer, Outcome, Retry, Sink, SinkUnavailable
@@ -97,7 +98,7 @@ class Worker:
         if self._shutdown.is_set():
             return
         if wait is None:
-            self.sleep.until_work(self.engine.until_recheck(woken_at))
+            self.sleep.until_work(self.engine.until_recheck(woken_at), self.engine.ping)
         elif woken_at < started:
             self.sleep.wait(wait)
 
@@ -178,6 +179,14 @@ class Engine:
         """
         seconds = self.queue.until_recheck(since)
         return seconds if self._shared.circuit.reason is None else min(LONGEST_S, seconds or LONGEST_S)
+
+    def ping(self) -> bool:
+        """Return whether the database answers. An empty claim would cost more: each vacuum makes it plan again."""
+        try:
+            self.queue.database.query(statement("database/backend_pid"))
+        except RelayError:
+            return False  # The next claim connects again, or reports the error.
+        return True
 
     def run_once(self, *, claims_ahead: bool = False) -> float | None:
         """Claim, send and settle one batch. Return 0 after a batch, and None if nothing was due. If the circuit, a

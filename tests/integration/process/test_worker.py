@@ -622,6 +622,15 @@ def test_after_a_slow_claim_the_settle_commits_before_the_next_claim(worker: Mak
     assert (one.state(), one.claimed()) == ([(0, 0, 0)], 0)
 
 
+def test_a_ping_claims_nothing_and_notices_a_lost_connection(worker: Make) -> None:
+    one = worker()
+    one.insert()
+    assert (one.engine.ping(), one.claimed()) == (True, 0)
+    one.sql(f"select pg_terminate_backend({one.claims.database.connection().info.backend_pid}, 60000)")
+    assert not one.engine.ping()
+    assert (one.engine.run_once(), one.state()) == (0.0, [])
+
+
 def during_a_cutover(one: Worker) -> list[int]:
     """One adopted job."""
     one.sql("insert into relay.cutovers (adoption, share, ledger) values ('jobs', 100, gen_random_uuid())")

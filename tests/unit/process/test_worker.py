@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import threading
 import time
-from itertools import count
+from itertools import count, pairwise
 from unittest.mock import Mock
 
 import pytest
 
+from relay.errors import DatabaseUnavailable
+from relay.process import sleep
 from relay.process.shutdown import Shutdown
 from relay.process.sleep import BUSY_POLL_S, LONGEST_S, SHORTEST_S, STAND_BY_S, Watch
 from relay.process.worker import Engine, Worker
@@ -134,6 +136,25 @@ def test_the_schedulers_poll_stands_in_for_its_own() -> None:
     worker.round()
     assert waits.wait.call_count == 3
     assert worker.engine.rounds == 1
+
+
+def test_a_long_sleep_pings_the_database_and_ends_when_that_fails(monkeypatch) -> None:
+    clock = Mock(monotonic=lambda: sum(waits.seconds) + started)
+    worker, waits = polling(None, idle_for=100)
+    started, pings = time.monotonic(), []
+
+    def query(_):
+        pings.append(sum(waits.seconds))
+        if len(pings) == 3:
+            raise DatabaseUnavailable("the connection was lost")
+
+    monkeypatch.setattr(sleep, "time", clock)
+    # A real wait always overruns a little.
+    waits.wait = lambda seconds: waits.seconds.append(seconds + 0.001)
+    worker.engine.queue.database.query, worker.sleep.quiet_until = query, started + 1000
+    worker.round()
+    assert [30 < later - earlier < 46 for earlier, later in pairwise([0, *pings])] == [True] * 3
+    assert (sum(waits.seconds), worker.engine.rounds) == (pings[-1], 1)
 
 
 def test_what_the_engine_says_counts() -> None:
