@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import statistics
 import tempfile
 import time
+from operator import truediv
 from pathlib import Path
 
 from benchmarks.report import Report
@@ -12,6 +14,7 @@ from benchmarks.stage import PAYLOAD_BYTES, Stage, cpu_of, stage
 ROWS = 20_000
 ROUNDS = 15
 STATEMENTS = 500
+SINGLE_ROW_ROUNDS = 60
 
 CONFIGURATION = """
 [sinks.emails]
@@ -75,16 +78,22 @@ def single_rows(report: Report, here: Stage, postgres: int) -> None:
     here.conn.execute("set synchronous_commit = off")
     backend, payload = here.conn.info.backend_pid, '"' + "x" * (PAYLOAD_BYTES - 2) + '"'
     cpu_s: dict[str, list[float]] = {"relay.outbox": [], "bare_outbox": [], "plain": []}
-    for table in [*cpu_s] * ROUNDS:
+    for table in [*cpu_s] * SINGLE_ROW_ROUNDS:
         before = cpu_of(backend)
         for number in range(STATEMENTS):
             here.conn.execute(ONE_ROW.format(table=table), [str(number), payload], prepare=True)
         cpu_s[table].append(cpu_of(backend) - before)
     for table, times in cpu_s.items():
-        report.add(f"server CPU, one row into {table}, PostgreSQL {postgres}", min(times) / STATEMENTS * 1e6, "µs")
-    ratio = min(cpu_s["relay.outbox"]) / min(cpu_s["plain"])
+        report.add(
+            f"server CPU, one row into {table}, PostgreSQL {postgres}",
+            statistics.median(times) / STATEMENTS * 1e6,
+            "µs",
+        )
+    # Round by round, because the machine's speed changes within seconds.
+    ratio, floor = (
+        statistics.median(map(truediv, cpu_s[table], cpu_s["plain"])) for table in ("relay.outbox", "bare_outbox")
+    )
     report.add(f"one row against a plain table, PostgreSQL {postgres}", ratio, "times", at_most=1.6)
-    floor = min(cpu_s["bare_outbox"]) / min(cpu_s["plain"])
     report.add(f"the same with a trigger that only sets two constants, PostgreSQL {postgres}", floor, "times")
 
 

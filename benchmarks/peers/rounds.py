@@ -101,15 +101,14 @@ def steady_round(contestant: Contestant, seconds: int) -> Steady:
                 committed[number] = time.monotonic()
 
     with topic.consumer() as consumer, ThreadPoolExecutor(WRITERS) as pool:
-        sessions = contestant.sessions()
-        sessions_s = cpu_seconds(sessions)
+        sessions_s = {one: cpu_seconds([one]) for one in contestant.sessions()}
         cpu, started = _cpu_seconds(contestant), time.monotonic() + 0.1
         writers = pool.map(write, range(1, WRITERS + 1))
         while len(arrivals) < messages and (record := consumer.poll(STALL_S)) is not None:
             arrivals.append((number_of(record), time.monotonic()))
         list(writers)  # Raises their errors.
         costs = _costs_us(contestant, cpu, messages)
-        sessions_us = (cpu_seconds(sessions) - sessions_s) / messages * 1e6
+        sessions_us = sum(cpu_seconds([one]) - sessions_s.get(one, 0) for one in contestant.sessions()) / messages * 1e6
     check(contestant.name, [number for number, _ in arrivals], messages, ordered=contestant.ordered)
     _clean(contestant)
     latencies_ms = [max(0.0, at - committed[number]) * 1000 for number, at in arrivals if number > skipped]
