@@ -169,14 +169,14 @@ def test_sinks_of_others_that_have_no_checks_fail_or_hang(system: System, monkey
 def test_a_large_backlog_is_estimated_and_no_statement_reads_all_of_it(system: System) -> None:
     system.sql(
         "set session_replication_role = replica;"
-        " insert into relay.outbox (sink, shard, kind, payload) select 'main', 0, 'made', '[1234]'"
+        " insert into relay.outbox (sink, shard, kind, payload) select 'main', 0, 'made', to_json(repeat('x', 118))"
         " from generate_series(1, 160000)"
     )
     with closing(ExplainedDatabase(system.url)) as database:
         assert examine_database(database).has_schema
         backlog = read_backlog(database, MemorySink(SinkConfig("main", MemoryOptions())))
     assert 140_000 < backlog.messages < 180_000
-    assert backlog.size == 6 * backlog.messages
+    assert backlog.size == 120 * backlog.messages
     rows = {plan.name: plan.most_rows for plan in database.plans}
     assert {"unrouted_messages", "unknown_sink", "first_in_line", "stranded_messages"} <= rows.keys()
     assert rows.pop("estimate_due") < 120_000

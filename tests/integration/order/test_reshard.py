@@ -327,7 +327,7 @@ def test_a_table_that_is_rewritten_half_way_is_gone_through_again(
     ordered: MakeSink, rewrite: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same goes for whatever moves rows: pg_repack, pg_squeeze, a restore of a part, a hand-made update."""
-    monkeypatch.setattr(reshard, "PAGES", 30)
+    monkeypatch.setattr(reshard, "PAGES", 14)
     sink = ordered(shards=8)
     filler = sink.insert(*["filler"] * 1500)
     sink.insert(*[f"key-{number % 50}" for number in range(1500)])
