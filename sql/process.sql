@@ -82,6 +82,10 @@ select array_remove(array[case when exists ({maintenance/missing_identities}) th
   from ({maintenance/next_due}) next_due (seconds, destinations)
  cross join ({claims/open_xids}) open_xids (server, claims, running, next_xid)
 
+-- name: ping
+-- No row on a read-only server. After a switch-over, the former primary may keep running.
+select true where not current_setting('transaction_read_only')::boolean
+
 -- name: listen
 listen relay;
 listen "$probe"

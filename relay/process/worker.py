@@ -181,12 +181,15 @@ class Engine:
         return seconds if self._shared.circuit.reason is None else min(LONGEST_S, seconds or LONGEST_S)
 
     def ping(self) -> bool:
-        """Return whether the database answers. An empty claim would cost more: each vacuum makes it plan again."""
-        try:
-            self.queue.database.query(statement("database/backend_pid"))
-        except RelayError:
-            return False  # The next claim connects again, or reports the error.
-        return True
+        """Return whether the connection still leads to a writable server. If not, the next claim connects again.
+
+        An empty claim would cost more than this, because each vacuum makes PostgreSQL plan it again.
+        """
+        with suppress(RelayError):
+            if self.queue.database.query(statement("process/ping")):
+                return True
+        self.queue.database.close()
+        return False
 
     def run_once(self, *, claims_ahead: bool = False) -> float | None:
         """Claim, send and settle one batch. Return 0 after a batch, and None if nothing was due. If the circuit, a

@@ -631,6 +631,13 @@ def test_a_ping_claims_nothing_and_notices_a_lost_connection(worker: Make) -> No
     assert (one.engine.run_once(), one.state()) == (0.0, [])
 
 
+def test_a_ping_leaves_a_read_only_server(worker: Make) -> None:
+    one = worker()
+    conn = one.claims.database.connection()
+    conn.execute("set default_transaction_read_only = on")
+    assert (one.engine.ping(), conn.closed) == (False, True)
+
+
 def during_a_cutover(one: Worker) -> list[int]:
     """One adopted job."""
     one.sql("insert into relay.cutovers (adoption, share, ledger) values ('jobs', 100, gen_random_uuid())")

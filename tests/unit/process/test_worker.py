@@ -147,6 +147,7 @@ def test_a_long_sleep_pings_the_database_and_ends_when_that_fails(monkeypatch) -
         pings.append(sum(waits.seconds))
         if len(pings) == 3:
             raise DatabaseUnavailable("the connection was lost")
+        return [(True,)]
 
     monkeypatch.setattr(sleep, "time", clock)
     # A real wait always overruns a little.
