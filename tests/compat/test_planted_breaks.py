@@ -38,7 +38,7 @@ BREAKS = {
     ),
     "a dropped column": (
         "test_schema.py::test_every_object_stays_and_the_schema_equals_a_new_one[schema20-command]",
-        (NEWEST, END_OF_NEWEST, f"{END_OF_NEWEST}alter table relay.cutover_log drop column person;\n"),
+        (NEWEST, END_OF_NEWEST, f"{END_OF_NEWEST}alter table relay.cutover_log drop column at;\n"),
     ),
     "a grant in a second transaction": (
         "test_schema.py::test_a_migration_and_its_grants_are_one_transaction[schema20]",

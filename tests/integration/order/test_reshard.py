@@ -316,7 +316,7 @@ REWRITES = {
     # They go to the first pages that have room: behind the walk through the table.
     "by hand": [
         "vacuum relay.outbox",
-        "with gone as (delete from relay.outbox where ctid >= '(60,0)' returning *)"
+        "with gone as (delete from relay.outbox where ctid >= '(28,0)' returning *)"
         " insert into relay.outbox overriding system value select * from gone",
     ],
 }
