@@ -12,6 +12,8 @@ select pg_catalog.pg_backend_pid()
 -- that a crash forgets would leave no token to ask the broker about. Only a warning tells that a commit's wait for a standby was
 -- cancelled. String literals are standard. JIT is off: compiling the status statement takes seconds.
 --
+-- The planner's settings are those of relay/database/session.py, which a pooler does not pass on.
+--
 -- A statement that the client has given up must not go on waiting for locks, and a transaction must not keep its locks after the
 -- client has vanished. So both have a time-out, unless the role has a shorter one.
 select pg_catalog.pg_backend_pid(),
@@ -23,6 +25,9 @@ select pg_catalog.pg_backend_pid(),
        pg_catalog.set_config('standard_conforming_strings', 'on', %(local)s),
        pg_catalog.set_config('array_nulls', 'on', %(local)s),
        pg_catalog.set_config('jit', 'off', %(local)s),
+       pg_catalog.set_config('enable_seqscan', 'off', %(local)s),
+       pg_catalog.set_config('enable_bitmapscan', 'off', %(local)s),
+       pg_catalog.set_config('enable_sort', 'off', %(local)s),
        (select pg_catalog.count(pg_catalog.set_config(name, %(timeout)s::pg_catalog.text, %(local)s))
           from (values ('statement_timeout'), ('idle_in_transaction_session_timeout')) timeouts (name)
          where pg_catalog.current_setting(name) operator(pg_catalog.=) '0'

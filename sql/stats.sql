@@ -39,10 +39,6 @@ select s.name,
   from relay.sinks s
  order by s.name
 
--- name: by_index
--- A count stops at its bound only if it reads an index in order. Through a pooler the session does not have these settings.
-select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), set_config('enable_sort', 'off', true)
-
 -- name: counts
 -- The number of messages or keys in each of `states`, for each sink, up to that state's entry in `most`. Every count has an index
 -- range and a limit of its own. Writers may name any number of other sinks: those are counted as the ranges between the known

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import reduce
-from typing import Any, Final, LiteralString, TypeVar
+from typing import Any, Final, TypeVar
 
 import psycopg
 import structlog
@@ -238,14 +238,7 @@ class SnapshotBuilder:
             return None
 
     def _rows(self, name: str, **params: Any) -> list[tuple[Any, ...]] | None:
-        return self._part(name, lambda: self._query(statement(f"stats/{name}"), params or None))
-
-    def _query(self, sql: LiteralString, params: dict[str, Any] | None) -> list[tuple[Any, ...]]:
-        if not self._database.pooled:
-            return self._database.query(sql, params)
-        with self._database.transaction() as conn:
-            conn.execute(statement("stats/by_index"))
-            return conn.execute(sql, params, binary=True).fetchall()
+        return self._part(name, lambda: self._database.query(statement(f"stats/{name}"), params or None))
 
     def _list_sinks(self) -> None:
         since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
@@ -362,7 +355,7 @@ class SnapshotBuilder:
         return [one._replace(name=one.name[:MAX_TEXT_LENGTH], reason=one.reason[:MAX_TEXT_LENGTH]) for one in found]
 
     def _ramps(self) -> list[tuple[str, str, str]]:
-        found = self._query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
+        found = self._database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
         return [(name, state, checks) for name, _, state, _, checks in found]
 
     def _server(self) -> ServerStats:

@@ -162,12 +162,13 @@ def test_no_statement_reads_more_than_it_needs(
 
 @every_postgres
 @pytest.mark.parametrize("statistics", STATISTICS)
-def test_nor_through_a_pooler_where_nothing_can_be_set(
+def test_nor_through_a_pooler_which_keeps_no_settings(
     relay_database_url: str, settings: Settings, statistics: str
 ) -> None:
     fill(relay_database_url, statistics)
     with closing(ExplainedDatabase(relay_database_url, pooled=True)) as database:
         walk(database, settings)
+    check_ways(database.plans)
     check_amounts(database.plans)
 
 
