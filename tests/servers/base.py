@@ -163,7 +163,9 @@ def wait_until(
         except Exception as error:  # noqa: BLE001 - every client library has its own way to say "not yet"
             last = error
         if time.monotonic() >= deadline:
-            raise TimeoutError(f"{what} did not come true within {timeout:g} s") from last
+            # The cause is in the text too, because pytest's summary shows nothing else.
+            cause = f": {last!r}" if last else ""
+            raise TimeoutError(f"{what} did not come true within {timeout:g} s{cause}") from last
         # An expensive look, such as a command, must leave time to the process that is waited for.
         time.sleep(max(interval, min(time.monotonic() - began, 0.5)))
 

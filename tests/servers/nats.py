@@ -15,6 +15,7 @@ from uuid import uuid4
 import pytest
 from nats.aio.client import Client
 from nats.aio.msg import Msg
+from tenacity import retry, retry_if_exception_type, stop_after_attempt
 
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
 from tests.servers.debian import debian_root, loaded
@@ -130,7 +131,16 @@ def run_nats(version: str = DEFAULT_VERSION, settings: str = USERS, domain: str 
 
 @contextmanager
 def run_nats_cluster(version: str = DEFAULT_VERSION) -> Iterator[dict[str, Nats]]:
-    """Run three servers until their cluster can create replicated streams. Yields them by name."""
+    """Run three servers whose cluster can create replicated streams. Yields them by name."""
+    stack, nodes = _start_cluster(version)
+    with stack:
+        yield nodes
+
+
+# NATS 2.10 has a race at its start: the sender of Raft messages (server/sendq.go) can read the system account before it
+# is stored. About one server in a hundred then drops all its Raft messages until it ends, so waiting does not help.
+@retry(retry=retry_if_exception_type(TimeoutError), stop=stop_after_attempt(4), reraise=True)
+def _start_cluster(version: str) -> tuple[ExitStack, dict[str, Nats]]:
     ports = [free_port() for _ in range(3)]
     routes = json.dumps([f"nats://{LOCALHOST}:{port}" for port in ports])
     cluster = 'server_name: "n{0}"\ncluster {{ name: c, listen: "{1}:{0}", routes: {2} }}\n'
@@ -141,16 +151,15 @@ def run_nats_cluster(version: str = DEFAULT_VERSION) -> Iterator[dict[str, Nats]
         }
 
         def can_replicate() -> bool:
-            # Each try has a name of its own, because a stream that was begun too early may stay half made.
-            name = f"first{uuid4().hex}"
-            create = json.dumps({"name": name, "num_replicas": 3}).encode()
+            # A cluster without a leader does not answer, hence the short timeout.
+            create = json.dumps({"name": "first", "num_replicas": 3}).encode()
             first = nodes[f"n{ports[0]}"]
-            answer = first.run(lambda client: client.request(f"$JS.API.STREAM.CREATE.{name}", create, timeout=2)).data
+            answer = first.run(lambda client: client.request("$JS.API.STREAM.CREATE.first", create, timeout=2)).data
             assert b'"error"' not in answer, answer
             return True
 
-        wait_until(can_replicate, timeout=60, interval=0.3)
-        yield nodes
+        wait_until(can_replicate, timeout=25, interval=0.3, what="NATS forming a cluster")
+        return stack.pop_all(), nodes
 
 
 @pytest.fixture(scope="session")
