@@ -65,7 +65,7 @@ class SendTimer:
     """Keeps the sends of one worker short.
 
     A sink that works on one message after another checks `Batch.stopping`, which turns true after `SEND_S`. Any other
-    sink gets smaller batches, as long as that makes its sends shorter.
+    sink gets smaller batches of a backlog, as long as the time of its sends follows their size.
 
     Args:
         messages: the most messages in a claim.
@@ -80,6 +80,8 @@ class SendTimer:
         """`SEND_S`, or more if the broker takes that long for any batch."""
         self._shrunk_at_s: float | None = None
         """The seconds of the last send, if that lowered the limit."""
+        self._message_s: float | None = None
+        """The seconds for each message of the send that lowered the limit; None if no slow send has lowered it."""
         self._started = 0.0
         self._cut_at: float | None = None
         """The time from which `must_stop` is true. It counts from the sink's first check, so one message can start."""
@@ -99,8 +101,12 @@ class SendTimer:
         self._is_cut = time.monotonic() > self._cut_at
         return self._is_cut
 
-    def end(self, outcomes: Sequence[Outcome]) -> Sequence[Outcome]:
-        """Adapt `limit` to the send that has ended. Return its outcomes, with `UNSENT` for the messages cut off."""
+    def end(self, outcomes: Sequence[Outcome], *, has_backlog: bool = True) -> Sequence[Outcome]:
+        """Adapt `limit` to the send that has ended. Return its outcomes, with `UNSENT` for the messages cut off.
+
+        Args:
+            has_backlog: False if the batch had all waiting messages. Smaller batches would then only make some wait.
+        """
         if self._is_cut:
             marked = [UNSENT if isinstance(one, Defer) and one.destination is None else one for one in outcomes]
             if 0 < (started := len(marked) - marked.count(UNSENT)) < len(marked):
@@ -108,10 +114,14 @@ class SendTimer:
                 return marked
         seconds = time.monotonic() - self._started
         shrunk_at_s, self._shrunk_at_s = self._shrunk_at_s, None
-        if self._cut_at is None and seconds > self._target_s:
+        message_s = seconds / max(1, len(outcomes))
+        if self._message_s is not None and not self._message_s / 2 < message_s < 2 * self._message_s:
+            # The size was not the cause. One slow destination, for example, delays every batch that it is in.
+            self.limit, self._message_s, self._target_s = self._messages, None, 2 * seconds
+        elif has_backlog and self._cut_at is None and seconds > self._target_s:
             if shrunk_at_s is None or seconds < 0.75 * shrunk_at_s:
-                self.limit = max(1, int(len(outcomes) * self._target_s / seconds / 2))
-                self._shrunk_at_s = seconds
+                self.limit = max(1, int(self._target_s / message_s / 2))
+                self._shrunk_at_s, self._message_s = seconds, message_s
                 return outcomes
             self._target_s = 2 * seconds
         self._target_s = max(SEND_S, min(self._target_s, 2 * seconds))
@@ -124,4 +134,4 @@ class SendTimer:
 
     def start_over(self) -> None:
         """Lower `limit` to 1, from where it doubles again, because one message may have failed a whole batch."""
-        self.limit = 1
+        self.limit, self._message_s = 1, None

@@ -327,7 +327,7 @@ class Engine:
             self._settle(claim, self.queue.decide(claim, merge_outcomes(claim, (), decided)))
             return
         self._settled.clear()
-        outcomes = self._timer.end(answer.outcomes)
+        outcomes = self._timer.end(answer.outcomes, has_backlog=self.queue.has_backlog)
         settlement = self._decide(claim, merge_outcomes(claim, outcomes, decided))
         if settlement.unavailable is not None:
             self._broken(claim, settlement.unavailable, len(settlement.delivered))

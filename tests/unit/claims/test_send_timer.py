@@ -56,3 +56,17 @@ def test_a_cut_send_in_which_nothing_started_is_an_outage_and_long_jobs_shrink_n
         clock.now += 60
         assert timer.must_stop()
         assert (timer.end(outcomes), timer.limit) == (outcomes, 500)
+
+
+@pytest.mark.parametrize("waiting", [1, 2, 15, 5000])
+@pytest.mark.parametrize("queues", [2, 3, 20])
+@pytest.mark.parametrize("slow_s", [2.1, 3.0, 8.0])
+def test_a_sink_with_one_slow_destination_keeps_up(clock, waiting, queues, slow_s):
+    timer, sent, rate = SendTimer(500, lambda: False), 0, 15
+    while clock.now < 600:
+        size = min(timer.limit, max(1, waiting + int(rate * (clock.now - 1)) - sent))
+        timer.start()
+        clock.now += slow_s if any(number % queues == 0 for number in range(sent, sent + size)) else 1 / rate
+        timer.end([DELIVERED] * size, has_backlog=2 * size > timer.limit)
+        sent += size
+    assert waiting + rate * (clock.now - 1) - sent <= 2 * rate * slow_s
