@@ -16,10 +16,19 @@ from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import run_quietly
 
 ROOT = Path(__file__).parents[2]
-COMMITS = {2: "9da3aac", 20: "d8a45fc", 21: "e994d62", 22: "623ac5a", 25: "f312453", 31: "2e935e8", 35: "9517e5b"}
+COMMITS = {
+    2: "9da3aac",
+    20: "d8a45fc",
+    21: "e994d62",
+    22: "623ac5a",
+    25: "f312453",
+    31: "2e935e8",
+    35: "9517e5b",
+    36: "6fdfab5",
+}
 """The commit of each release, by its schema version. `make test` checks the latest, `make test-long` all."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
-EXTRAS[35] = EXTRAS[31] = EXTRAS[25] = f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq"
+EXTRAS[36] = EXTRAS[35] = EXTRAS[31] = EXTRAS[25] = f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq"
 SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one < max(COMMITS))) for one in COMMITS]
 
 
