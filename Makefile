@@ -45,7 +45,7 @@ help:
 	@echo 'make docs              the searchable manual, in build/site'
 	@echo 'make recording         record the demo again, as docs/pictures/demo.gif; needs vhs and gifsicle'
 	@echo 'make format            put files into the form that check wants'
-	@echo 'make schema            write sql/schema.sql from the migrations'
+	@echo 'make schema            copy the edits of sql/functions/ into the next migration, and write sql/schema.sql'
 	@echo 'make release           the next patch version; VERSION=1.2.0 names another'
 	@echo 'make dist              wheel, sdist, gem, chart, SQL and their checksums, in dist/'
 	@echo 'make constraints       pin the dependencies of pyproject.toml; UPGRADE=1 takes the newest versions'
@@ -136,6 +136,7 @@ format: venv
 	$(BIN)/ruff check --fix .
 
 schema: venv
+	$(BIN)/python -m tests.function_files
 	$(BIN)/python -m tests.schema_file
 
 # Only the command line names the version: many shells have a variable VERSION of their own.

@@ -1,6 +1,6 @@
 -- Claims: how a worker takes messages. Run by relay/claims/. The other half is settle.sql.
 --
--- The functions relay.claim_rows and relay.claim_shards do the work; sql/schema.sql has their text. Each call first settles the
+-- The functions relay.claim_rows and relay.claim_shards do the work; functions/claim.sql explains them. Each call first settles the
 -- claim with the token `ended`, unless that is null.
 
 -- name: claim_rows

@@ -1,0 +1,56 @@
+-- The ledger and the shadow copies of a cut-over.
+
+-- Partitions are made three days ahead, and attached: that stops no writer. Dropping one does, so it waits for no lock long.
+create or replace function relay.keep_ledger() returns void
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' set timezone = 'UTC' set datestyle = 'ISO'
+as $$
+declare
+  v_first date;
+  v_day date;
+  v_name text;
+begin
+  -- A cut-over that is just being started holds this lock, so the next statement sees it.
+  lock table only relay.ledger in share update exclusive mode;
+  select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
+  for v_day in select current_date + n from generate_series(0, 3) n where v_first is not null loop
+    v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
+    if to_regclass('relay.' || v_name) is null then
+      execute format('create table relay.%I (like relay.ledger)', v_name);
+      execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
+                     v_name, v_day, v_day + 1);
+    end if;
+  end loop;
+  for v_name in
+    select c.relname from pg_inherits i join pg_class c on c.oid = i.inhrelid
+     where i.inhparent = 'relay.ledger'::regclass and c.relnamespace = 'relay'::regnamespace
+       and (v_first is null or c.relname < 'ledger_' || to_char(v_first, 'YYYYMMDD'))
+  loop
+    begin
+      execute format('drop table relay.%I', v_name);
+    exception
+      when lock_not_available or dependent_objects_still_exist then
+        return;
+    end;
+  end loop;
+end
+$$;
+comment on function relay.keep_ledger is 'Make the partitions of relay.ledger that running cut-overs need, and drop the others.';
+
+-- It runs as the producer, and calls no cast: the owner of any column's type can define one. A producer that may not write
+-- messages loses the copy, and not its transaction.
+create or replace function relay.shadow_job() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp set datestyle = 'ISO' set intervalstyle = 'postgres'
+as $$
+declare
+  v_source constant oid := coalesce(pg_partition_root(tg_relid)::oid, tg_relid);
+begin
+  if has_schema_privilege('relay', 'usage') and has_any_column_privilege(v_source, 'insert') then
+    if has_column_privilege('relay.shadow_jobs', 'job', 'insert') then
+      insert into relay.shadow_jobs (adoption, source, job) values (tg_argv[0], v_source, concat(new));
+    end if;
+  end if;
+  return null;
+end
+$$;
+comment on function relay.shadow_job is 'Trigger of "relay cutover shadow"; its argument is the adoption.';

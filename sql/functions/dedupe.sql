@@ -1,0 +1,152 @@
+-- Messages with a dedupe_key: duplicates, and `on_duplicate`.
+
+create or replace function relay.is_too_late(run_at timestamptz, expires_at timestamptz) returns boolean
+language sql
+return coalesce(expires_at <= greatest(clock_timestamp(), nullif(run_at, 'infinity')), false);
+comment on function relay.is_too_late is 'True if a message has expired, or will expire before it is due.';
+
+-- At SERIALIZABLE a select locks a page of the index, and writers of different keys would conflict. An insert locks nothing.
+create or replace function relay.is_key_taken(sink text, dedupe_key text) returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  insert into relay.outbox (sink, dedupe_key, kind, body, run_at, copies) values ($1, $2, 'relay.probe', '', '9999-01-01', 0)
+  on conflict do nothing;
+  if found then
+    raise no_data_found;
+  end if;
+  return true;
+exception
+  when no_data_found then
+    return false;
+end
+$$;
+comment on function relay.is_key_taken is 'True if the unique index has this dedupe_key. Tested by an insert that is rolled back.';
+
+create or replace function relay.free_key(sink text, dedupe_key text) returns boolean
+language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+declare
+  v_expired record;
+begin
+  select o.ctid as place, o.id, o.shard, o.run_at into v_expired
+    from relay.outbox o
+   where o.sink = $1 and o.dedupe_key = $2 and o.on_duplicate is null and relay.is_too_late(o.run_at, o.expires_at)
+     for update;
+  if not found then
+    return true;
+  end if;
+  -- The steps of relay.unclaimed, which refuses to run above READ COMMITTED. There a claim that is younger than the snapshot
+  -- is missed. Its settle then waits for this transaction, and nothing is lost.
+  if v_expired.run_at is null and (select s.shards > 0 from relay.sinks s where s.name = $1) then
+    perform pg_advisory_xact_lock_shared(hashtext('relay shard of ' || $1), v_expired.shard);
+  end if;
+  if relay.is_claimed($1, v_expired.id) then
+    raise no_data_found;
+  end if;
+  -- The index outbox_dedupe allows any number of rows that have on_duplicate.
+  update relay.outbox set on_duplicate = 'keep' where ctid = v_expired.place;
+  return true;
+exception
+  -- Leaving the block by an error releases its locks: a settle must not wait for this transaction.
+  when no_data_found then
+    return false;
+end
+$$;
+comment on function relay.free_key is 'Make room in the unique index if an expired message has this dedupe_key. False: it is claimed.';
+
+-- Not check constraints: every insert would pay for those.
+create or replace function relay.check_on_duplicate(written relay.outbox) returns void
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_wrong constant text := case
+    when written.on_duplicate not in ('keep', 'replace', 'debounce')
+    then format('on_duplicate: expected keep, replace or debounce, got %L', left(written.on_duplicate, 100))
+    when written.on_duplicate is distinct from 'debounce' and written.max_wait is not null
+    then 'max_wait: expected it with on_duplicate = debounce only, got it without'
+    when written.dedupe_key is null then 'on_duplicate: expected a dedupe_key with it, got none'
+    when written.on_duplicate = 'debounce' and (written.run_at is null or written.max_wait is null)
+    then 'on_duplicate = debounce: expected run_at (the end of the quiet time) and max_wait with it, but one is null'
+    when written.max_wait not between '0' and '36525 days'
+    then format('max_wait: expected 0 to 36525 days, got %s', written.max_wait)
+  end;
+begin
+  if v_wrong is not null then
+    raise exception using errcode = 'check_violation', message = v_wrong;
+  end if;
+end
+$$;
+
+-- Ids alone do not tell which write is older, because a replacement can have the id of the message that it replaced. "keep" does
+-- not keep a message that will expire before it is due.
+create or replace function relay.may_merge(live relay.outbox, written relay.outbox) returns boolean
+language sql stable
+return live.prior_tokens is null and live.created_at <= written.created_at
+   and case written.on_duplicate
+         when 'keep' then live.expires_at is null
+                          or coalesce(live.expires_at >= written.expires_at, false)
+                             and coalesce(nullif(live.run_at, 'infinity') < live.expires_at, true)
+         -- A message that is due has waited long enough.
+         when 'debounce' then coalesce(live.run_at < 'infinity', false)
+         else true
+       end
+   and (live.run_at is not null or not relay.is_claimed(live.sink, live.id));
+comment on function relay.may_merge is 'Whether on_duplicate of a new message applies to a live one with its dedupe_key.';
+
+-- Duplicates are merged when the writer commits: its locks last a moment, and whatever survives is claimed after
+-- that commit. A message that is claimed, locked or perhaps at the broker stays, and the new one is delivered too.
+create or replace function relay.coalesce_duplicates() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+declare
+  v_new tid;
+  v_old tid[];
+  v_first tid;
+begin
+  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+    return null;
+  end if;
+  select o.ctid into v_new from relay.outbox o where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id = new.id;
+  if not found then
+    return null;
+  end if;
+  v_old := array(
+    select o.ctid from relay.outbox o
+     where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new)
+       for update skip locked);
+  if v_old = '{}' then
+    return null;
+  end if;
+  if cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
+    raise no_data_found;
+  end if;
+  if new.on_duplicate = 'keep' then
+    v_old := array[v_new];
+  else
+    -- Without order the new message takes the place of the old: else, under a backlog, a busy key would never reach the front.
+    select o.ctid into v_first from relay.outbox o, relay.outbox n, relay.sinks s
+     where o.ctid = any(v_old) and n.ctid = v_new and s.name = new.sink
+       and coalesce(o.run_at, n.run_at) is null and s.shards = 0
+     order by o.id limit 1;
+    if found then
+      update relay.outbox o
+         set (kind, key, payload, body, headers, message_id, max_attempts, expires_at, on_duplicate, max_wait, copies,
+              created_at) = (n.kind, n.key, n.payload, n.body, n.headers, n.message_id, n.max_attempts, n.expires_at,
+                             n.on_duplicate, n.max_wait, n.copies, n.created_at),
+             due_at = coalesce(o.due_at, o.created_at), attempts = 0, deaths = null, last_error = null, past_errors = null,
+             destination = null, native = null, priority = n.priority, fair_group = n.fair_group
+        from relay.outbox n
+       where o.ctid = v_first and n.ctid = v_new;
+      v_old := array_replace(v_old, v_first, v_new);
+    end if;
+  end if;
+  perform relay.withdraw(v_old);
+  delete from relay.outbox where ctid = any(v_old);
+  return null;
+exception
+  -- As in relay.lock_all. After "set constraints immediate" the commit can be far away.
+  when no_data_found then
+    return null;
+end
+$$;

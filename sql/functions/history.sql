@@ -1,0 +1,105 @@
+-- The history of delivered messages, which has a table for each sink and day.
+
+-- The days are children by inheritance. A declarative partition can be detached concurrently only by its owner and outside
+-- of a function, and relays own nothing. A child is made and dropped without any lock that a settle would wait for.
+create or replace function relay.history_table(sink text, day date) returns text
+language sql stable set search_path = pg_catalog, pg_temp
+return concat_ws('_', 'history', to_char(day, 'YYYYMMDD'), left(sink, 36), left(md5(sink), 8));
+comment on function relay.history_table is 'Name of the table with one day of a sink''s history.';
+
+create or replace function relay.make_history_table(sink text, day date) returns text
+language plpgsql set search_path = pg_catalog, pg_temp set timezone = 'UTC' set datestyle = 'ISO'
+as $$
+declare
+  v_name constant text := relay.history_table(sink, day);
+  v_column name;
+begin
+  -- A name has four digits of the year, and no era.
+  if day not between '0001-01-01' and '9999-12-31' then
+    raise exception using errcode = 'check_violation',
+      message = format('delivered_at: expected a day of the years 1 to 9999, got %s', day);
+  end if;
+  if to_regclass(format('relay.%I', v_name)) is null then
+    lock table only relay.history_batches in share update exclusive mode;
+    execute format('create table if not exists relay.%I (primary key (batch),'
+                   ' check (sink = %L and delivered_at >= %L and delivered_at < %L)) inherits (relay.history_batches)',
+                   v_name, sink, day, day + 1);
+    -- A child does not inherit which columns have no statistics.
+    for v_column in
+      select a.attname from pg_attribute a
+       where a.attrelid = 'relay.history_batches'::regclass and a.attnum > 0 and not a.attisdropped and a.attstattarget = 0
+    loop
+      execute format('alter table relay.%I alter %I set statistics 0', v_name, v_column);
+    end loop;
+  end if;
+  return v_name;
+end
+$$;
+comment on function relay.make_history_table is 'Make that table if it is missing; answers its name.';
+
+-- A settle must not fail because no relay ran to make today's table.
+create or replace function relay.store_batch() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+  -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
+  begin
+    perform set_config('default_toast_compression', 'lz4', true);
+  exception
+    when invalid_parameter_value then
+      null;  -- pglz is slower.
+  end;
+  -- Column by column: with "($1).*" the whole row is copied once for each of them.
+  execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
+                 relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
+    using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
+          new.keys, new.payloads, new.bodies, new.headers, new.max_attempts, new.created_ats, new.transactions,
+          new.destinations, new.positions, new.failures;
+  return null;
+end
+$$;
+
+create or replace function relay.keep_history() returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
+as $$
+declare
+  v_old record;
+begin
+  if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
+    return false;
+  end if;
+  perform relay.make_history_table(s.name, current_date + n)
+     from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
+  for v_old in
+    select c.relname, d.day
+      from pg_inherits i
+      join pg_class c on c.oid = i.inhrelid
+     cross join to_date(substring(c.relname from '^history_([0-9]{8})_'), 'YYYYMMDD') d (day)
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace
+       and d.day is not null
+       and not exists (select from relay.sinks s
+                        where relay.history_table(s.name, d.day) = c.relname and d.day + 1 + s.history > now())
+     order by d.day
+  loop
+    begin
+      -- The lock comes first: a replay that has read from this table is visible to the next statement.
+      execute format('lock table relay.%I in access exclusive mode nowait', v_old.relname);
+      if exists (select from relay.replays r
+                  where r.finished_at is null and relay.history_table(r.source, v_old.day) = v_old.relname) then
+        raise object_in_use;
+      end if;
+      execute format('drop table relay.%I', v_old.relname);
+      return true;
+    exception
+      when lock_not_available or object_in_use or dependent_objects_still_exist then
+        null;
+    end;
+  end loop;
+  return false;
+exception
+  when lock_not_available then
+    return false;
+end
+$$;
+comment on function relay.keep_history is
+  'Make the tables of today and the next two days, and drop one that is too old and not in use. True: one was dropped.';

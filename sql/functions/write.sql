@@ -1,0 +1,222 @@
+-- The functions with which applications write messages, and the trigger for Debezium's outbox tables.
+
+-- A role may have the privilege to insert only some columns. So this function and relay.enqueue name a column that their first
+-- release lacked only when the caller gives it a value.
+create or replace function relay.publish(kind text, payload json, key text default null, headers jsonb default null,
+                                         message_id uuid default null, sink text default null,
+                                         expires_at timestamptz default null)
+returns uuid
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+#variable_conflict use_column
+declare
+  v_message_id constant uuid := coalesce($5, gen_random_uuid());
+begin
+  if $7 is null then
+    insert into relay.outbox (kind, payload, key, headers, message_id, sink) values ($1, $2, $3, $4, v_message_id, $6);
+  else
+    insert into relay.outbox (kind, payload, key, headers, message_id, sink, expires_at)
+    values ($1, $2, $3, $4, v_message_id, $6, $7);
+  end if;
+  return v_message_id;
+end
+$$;
+comment on function relay.publish is 'Write an event in the caller''s transaction; answers its message_id.';
+
+-- Only a message with a dedupe_key pays for ON CONFLICT.
+create or replace function relay.enqueue(kind text, args json, run_at timestamptz default null, max_attempts integer default null,
+                                         dedupe_key text default null, headers jsonb default null, key text default null,
+                                         sink text default null, expires_at timestamptz default null,
+                                         on_duplicate text default null, max_wait interval default null) returns uuid
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+#variable_conflict use_column
+declare
+  v_message_id constant uuid := gen_random_uuid();
+begin
+  if num_nonnulls($5, $9, $10, $11) = 0 then
+    insert into relay.outbox (kind, payload, run_at, max_attempts, headers, key, sink, message_id)
+    values ($1, $2, $3, $4, $6, $7, $8, v_message_id);
+  elsif num_nonnulls($9, $10, $11) = 0 then
+    insert into relay.outbox (kind, payload, run_at, max_attempts, dedupe_key, headers, key, sink, message_id)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, v_message_id)
+    on conflict do nothing;
+  else
+    insert into relay.outbox (kind, payload, run_at, max_attempts, dedupe_key, headers, key, sink, expires_at, on_duplicate,
+                              max_wait, message_id)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, v_message_id)
+    on conflict do nothing;
+  end if;
+  return case when found then v_message_id end;
+end
+$$;
+comment on function relay.enqueue is
+  'Write a job in the caller''s transaction; answers its message_id, or null where a live message has its dedupe_key.';
+
+-- These have new names because a second relay.publish would make "grant execute on function relay.publish" ambiguous.
+create or replace function relay.publish_with_priority(kind text, payload json, priority text, key text default null,
+                                            headers jsonb default null, message_id uuid default null, sink text default null,
+                                            expires_at timestamptz default null)
+returns uuid
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+#variable_conflict use_column
+declare
+  v_message_id constant uuid := coalesce($6, gen_random_uuid());
+begin
+  insert into relay.outbox (kind, payload, priority, key, headers, message_id, sink, expires_at)
+  values ($1, $2, $3, $4, $5, v_message_id, $7, $8);
+  return v_message_id;
+end
+$$;
+comment on function relay.publish_with_priority is 'As relay.publish, with the priority as its third argument.';
+
+create or replace function relay.enqueue_with_priority(kind text, args json, priority text, run_at timestamptz default null,
+                                            max_attempts integer default null, dedupe_key text default null,
+                                            headers jsonb default null, key text default null, sink text default null,
+                                            expires_at timestamptz default null, on_duplicate text default null,
+                                            max_wait interval default null)
+returns uuid
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+#variable_conflict use_column
+declare
+  v_message_id constant uuid := gen_random_uuid();
+begin
+  insert into relay.outbox (kind, payload, priority, run_at, max_attempts, dedupe_key, headers, key, sink, expires_at,
+                            on_duplicate, max_wait, message_id)
+  values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, v_message_id)
+  on conflict do nothing;
+  return case when found then v_message_id end;
+end
+$$;
+comment on function relay.enqueue_with_priority is 'As relay.enqueue, with the priority as its third argument.';
+
+-- Debezium's column tracingspancontext holds java.util.Properties as their store() writes them: a comment, then
+-- name=value by line, with "=", ":", "#" and "!" behind a backslash.
+create or replace function relay.read_properties(properties text) returns jsonb
+language sql immutable parallel safe set search_path = pg_catalog, pg_temp
+return (
+  select coalesce(jsonb_object_agg(p.found[1], regexp_replace(p.found[2], '\\(.)', '\1', 'g')), '{}')
+    from regexp_matches(properties, '^[ \t]*([^\s#!=:\\]+)[ \t]*[=:][ \t]*([^\r\n]*)', 'gn') p (found)
+);
+
+-- Debezium's outbox tables with other column names. Each argument of the trigger is 'NAME=COLUMN', where NAME is the default
+-- name of the column or the connector's option for it. The function runs as the writer, who may have grants of its own: so it
+-- calls no new function. sql/doctor/ reads the arguments by the same rules.
+create or replace function relay.accept_debezium() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_options constant jsonb := '{"table.field.event.id": "id", "table.field.event.key": "aggregateid",
+    "table.field.event.type": "type", "table.field.event.payload": "payload", "route.by.field": "aggregatetype",
+    "tracing.span.context.field": "tracingspancontext"}';
+  v_keyless_tables constant bigint[] := '{}';
+  v_present constant text[] := array(
+    select a.attname::text from pg_attribute a where a.attrelid = tg_relid and a.attnum > 0 and not a.attisdropped);
+  v_names jsonb := '{"id": "id", "aggregateid": "aggregateid", "type": "type", "payload": "payload",
+    "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext"}';
+  v_required text[] := '{id,aggregateid,payload}';
+  v_argument text;
+  v_name text;
+  v_type regtype;
+  v_text text;
+  v_rest record := new;
+  v_columns jsonb;
+  v_headers jsonb;
+  v_payload json;
+  v_body bytea;
+  v_message_id uuid;
+begin
+  if tg_level <> 'ROW' then
+    raise exception using errcode = 'trigger_protocol_violated',
+      message = format('trigger %I on %s: expected "for each row"', tg_name, tg_relid::regclass);
+  end if;
+  foreach v_argument in array coalesce(tg_argv, '{}') loop
+    v_name := regexp_replace(btrim(split_part(v_argument, '=', 1)), '^transforms\.[^.]+\.', '');
+    v_name := coalesce(v_options ->> v_name, v_name);
+    if strpos(v_argument, '=') = 0 or not v_names ? v_name then
+      raise exception using errcode = 'invalid_parameter_value',
+        message = format('trigger %I on %s: expected arguments like ''aggregateid=COLUMN'', got %L',
+                         tg_name, tg_relid::regclass, v_argument),
+        hint = 'The names are id, aggregatetype, aggregateid, type, payload and tracingspancontext.';
+    end if;
+    v_text := btrim(substr(v_argument, strpos(v_argument, '=') + 1));
+    v_names := v_names || jsonb_build_object(v_name, v_text);
+    -- 'NAME=' declares that the table has no such column.
+    v_required := case when v_text = '' and v_name <> 'payload' then array_remove(v_required, v_name) else v_required || v_name end;
+  end loop;
+  if not array[v_names ->> 'type', v_names ->> 'aggregatetype'] && v_present then
+    v_required := v_required || 'type'::text;
+  end if;
+  foreach v_name in array v_required loop
+    continue when v_names ->> v_name = any(v_present);
+    continue when v_name = 'aggregateid' and tg_nargs = 0
+              and hashtextextended(coalesce(pg_partition_root(tg_relid), tg_relid::regclass)::text, 0) = any(v_keyless_tables);
+    raise exception using errcode = 'undefined_column',
+      message = format('trigger %I on %s: expected a column "%s", got %s',
+                       tg_name, tg_relid::regclass, v_names ->> v_name, array_to_string(v_present, ', ')),
+      hint = format('Name the column in the trigger: execute function relay.accept_debezium(''%s=COLUMN'').', v_name);
+  end loop;
+
+  -- The other columns are converted without the payload, which may be large, or a text that jsonb does not take.
+  if v_names ->> 'payload' = 'payload' then
+    v_type := pg_typeof(new.payload);
+    v_text := new.payload::text;
+    v_rest.payload := null;
+  else
+    execute format('select pg_typeof(($1).%1$I), ($1).%1$I::text', v_names ->> 'payload') into v_type, v_text using new;
+    v_rest := jsonb_populate_record(new, jsonb_build_object(v_names ->> 'payload', null));
+  end if;
+  v_columns := to_jsonb(v_rest);
+  if v_text is null then
+    v_body := '';
+  elsif v_type = 'bytea'::regtype then
+    v_body := v_text::bytea;
+  elsif v_type in ('json'::regtype, 'jsonb'::regtype) then
+    v_payload := v_text;
+  else
+    begin
+      v_payload := v_text;
+    exception
+      when invalid_text_representation then
+        v_body := convert_to(v_text, 'UTF8');
+    end;
+  end if;
+
+  v_headers := v_columns - 'id' - array(select n.value from jsonb_each_text(v_names) n)
+               || jsonb_build_object('aggregatetype', v_columns -> (v_names ->> 'aggregatetype'),
+                                     'tracingspancontext', v_columns -> (v_names ->> 'tracingspancontext'));
+  if v_headers ->> 'tracingspancontext' is not null then
+    v_headers := relay.read_properties(v_headers ->> 'tracingspancontext') || v_headers;
+  end if;
+  v_text := v_columns ->> (v_names ->> 'id');
+  if translate(v_text, '-', '') ~* '^([0-9a-f]{32}|\{[0-9a-f]{32}\})$' then
+    v_message_id := translate(v_text, '-', '');
+  elsif v_text is not null then
+    -- No message_id is derived from such an id: a sequence gives its numbers out again after a failover.
+    v_headers := v_headers || jsonb_build_object('id', v_text);
+  end if;
+
+  insert into relay.outbox (kind, key, payload, body, headers, message_id)
+  values (coalesce(nullif(v_columns ->> (v_names ->> 'type'), ''), v_headers ->> 'aggregatetype'),
+          v_columns ->> (v_names ->> 'aggregateid'), v_payload, v_body,
+          (select jsonb_object_agg(h.key, h.value) from jsonb_each(v_headers) h where h.value <> 'null'),
+          coalesce(v_message_id, gen_random_uuid()));
+  if tg_when = 'INSTEAD OF' then
+    return new;
+  end if;
+  return null;
+end
+$$;
+comment on function relay.accept_debezium is
+  'Trigger for a table or view in the layout of Debezium''s outbox event router: makes a message of every new row.';
+
+create or replace function relay.is_unattended() returns boolean
+language sql security definer
+set search_path = pg_catalog, pg_temp set jit = off
+as $$
+  select case when exists (select from relay.live_relays) then false
+              else exists (select from relay.outbox where run_at is null) or exists (select from relay.outbox where run_at <= now()) end
+$$;
+comment on function relay.is_unattended() is 'True if a message is due and no relay runs.';
