@@ -374,3 +374,11 @@ def test_the_defaults_of_version_1_0_render_the_same(everything, tmp_path) -> No
         if kind == "Deployment":
             one["spec"].setdefault("revisionHistoryLimit", 10)  # As the API server does.
     assert objects == everything
+
+
+def test_the_manual_lets_helm_and_flux_wait_for_the_jobs_and_retry_an_install():
+    minutes = yaml.safe_load((CHART / "values.yaml").read_text())["hooks"]["activeDeadlineSeconds"] // 60
+    helm, flux = ((ROOT / "docs" / "operations" / page).read_text() for page in ("kubernetes.md", "gitops.md"))
+    assert {line.rpartition("--timeout ")[2] for line in re.findall(r"\$ helm upgrade.*", helm)} == {f"{minutes}m"}
+    release = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", flux, re.DOTALL)[1])["spec"]
+    assert (release["timeout"], release["install"]["remediation"]["retries"]) == (f"{minutes}m", -1)

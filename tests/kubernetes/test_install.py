@@ -249,3 +249,21 @@ def test_rolling_update_under_load(namespace, redis, docker, relay_image, tmp_pa
         assert len(numbers) == KEYS
         for key, got in numbers.items():
             assert (got if stream == "ordered" else sorted(got)) == list(range(len(ready))), (stream, key)
+
+
+def test_an_upgrade_keeps_the_extra_secrets_that_have_not_changed(namespace, node, redis):
+    values = {**values_for(namespace, redis.url, "shop"), **QUICK}
+
+    def secrets_after(*command, **texts):
+        extra = [
+            {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": {"text": text}}
+            for name, text in texts.items()
+        ]
+        helm_in(namespace)(*command, "--wait=hookOnly", values={**values, "extraObjects": extra} if texts else None)
+        found = namespace.cluster("GET", f"/api/v1/namespaces/{namespace.name}/secrets")["items"]
+        return {one["metadata"]["name"]: (one["metadata"]["uid"], one["data"].get("text")) for one in found}
+
+    first = secrets_after(*UPGRADE, same="AAAA", changed="AAAA")
+    second = secrets_after(*UPGRADE, same="AAAA", changed="BBBB", new="CCCC")
+    assert (second["same"], second["changed"][1], second["new"][1]) == (first["same"], "BBBB", "CCCC")
+    assert secrets_after("rollback", "relay")["changed"][1] == "AAAA"

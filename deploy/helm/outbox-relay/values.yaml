@@ -88,6 +88,7 @@ hooks:
   # Seconds that a rollback, or an upgrade with gitops, waits for the relays to empty a sink that it removes.
   drainSeconds: 30
   backoffLimit: 1
+  # Give Helm a --timeout that is as long: it waits only five minutes by default.
   activeDeadlineSeconds: 900
   resources:
     requests: { cpu: 100m, memory: 128Mi }
