@@ -157,13 +157,13 @@ constraints: | $(BIN)/python
 	echo hatchling | $(PIN) - $(addprefix --extra=,$(IMAGES_EXTRAS)) --output-file constraints/image.txt
 
 crash: venv
-	$(BIN)/python -m tests.crash --kills $(KILLS)
+	$(BIN)/python -m tests.crash --kills $(KILLS) $(if $(CLOUD),--cloud)
 
 drill: venv
 	DRILL_JOBS=$(JOBS) $(BIN)/pytest --verbose --capture=no tests/drill
 
 model: venv
-	$(BIN)/python -m tests.model --seeds $(SEEDS) --seconds $(SECONDS)
+	$(BIN)/python -m tests.model --seeds $(SEEDS) --seconds $(SECONDS) $(if $(CLOUD),--cloud)
 
 soak: venv
 	$(BIN)/python -m tests.soak --hours $(HOURS)

@@ -18,6 +18,7 @@ from tests.servers.given import take_from_environment
 pytest_plugins = [
     "tests.servers.postgres",
     "tests.servers.standby",
+    "tests.servers.profile",
     "tests.servers.redis",
     "tests.servers.elasticmq",
     "tests.servers.sqs_stub",

@@ -24,6 +24,7 @@ from tests.crash.load import Writers
 from tests.crash.relays import LEASE_S, Launch, Relays
 from tests.servers.base import wait_until
 from tests.servers.postgres import migrate, new_cluster, new_database
+from tests.servers.profile import LOCAL, Profile, add_option
 from tests.servers.proxy import FaultProxy
 
 RELAYS = 3
@@ -47,11 +48,18 @@ def main() -> None:
     parser.add_argument("--sinks", default=",".join(ALL), help="comma-separated: " + ", ".join(ALL))
     parser.add_argument("--rate", type=int, default=100, help="messages written a second")
     parser.add_argument("--keep", action="store_true", help="leave benchmarks/results alone")
+    add_option(parser)
     asked = parser.parse_args()
     print(f"crash test: {asked.kills} kills, seed {asked.seed}", flush=True)
     report = Report("crash", module="tests.crash", save=not asked.keep)
-    with brokers(asked.sinks.split(",")) as sinks, database() as url, tempfile.TemporaryDirectory() as folder:
-        relays, written = run(asked.kills, asked.rate, random.Random(asked.seed), sinks, url, Path(folder))
+    with (
+        brokers(asked.sinks.split(","), asked.profile) as sinks,
+        database(asked.profile) as url,
+        tempfile.TemporaryDirectory() as folder,
+    ):
+        relays, written = run(
+            asked.kills, asked.rate, random.Random(asked.seed), sinks, url, Path(folder), asked.profile
+        )
         report.add("kills", asked.kills, "relays", versus=f"seed {asked.seed}")
         # Were it fewer, the test would not show what it is for.
         report.add("killed while holding messages", relays.killed_holding, "relays", at_least=asked.kills / 3)
@@ -63,14 +71,14 @@ def main() -> None:
 
 
 @contextmanager
-def database() -> Iterator[str]:
-    with new_cluster() as cluster, cluster.run(), new_database(cluster.url()) as url:
+def database(profile: Profile = LOCAL) -> Iterator[str]:
+    with new_cluster() as cluster, cluster.run(**profile.postgres), new_database(cluster.url()) as url:
         migrate(url)
         yield url
 
 
 def run(
-    kills: int, rate: int, chance: random.Random, sinks: list[Broker], url: str, folder: Path
+    kills: int, rate: int, chance: random.Random, sinks: list[Broker], url: str, folder: Path, profile: Profile
 ) -> tuple[Relays, set[int]]:
     """Go through it all; the relays, and the numbers of the messages that were committed."""
     routes = "".join(f'[[routes]]\nkind = "crash"\nsink = "{sink.name}"\n' for sink in sinks)
@@ -78,9 +86,9 @@ def run(
     text = HEAD + "".join(sections) + routes
     (folder / "relay.toml").write_text(text, encoding="utf-8")
     with (
-        FaultProxy.before(url) as database,
+        FaultProxy.before(url, profile.database_s) as database,
         Relays(url, launches(folder / "relay.toml", database.url(url)), chance) as relays,
-        Writers(url, rate, chance.random()) as writers,
+        Writers(url, rate, chance.random(), profile) as writers,
     ):
         for number in range(kills):
             disturb(relays, database, sinks, chance)

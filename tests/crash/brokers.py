@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from tests.crash import faults
 from tests.redis_clusters import Cluster, run_cluster
 from tests.servers import elasticmq, kafka
+from tests.servers.profile import LOCAL, Profile
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import RedisServer, run_redis
 
@@ -147,7 +148,8 @@ class KafkaBroker(Broker):
 
     ordered = True
 
-    def __init__(self, name: str, cluster: kafka.KafkaCluster) -> None:
+    def __init__(self, name: str, cluster: kafka.KafkaCluster, *, proxied: bool = False) -> None:
+        self._client = cluster.proxied_client if proxied else cluster.client
         self.name = name
         self.exact = name == "kafka-once"
         # Whoever takes a dead sender's messages over ends its transactions first, one identity after the other.
@@ -158,7 +160,7 @@ class KafkaBroker(Broker):
     def configuration(self) -> str:
         return section(
             self.name, type="kafka", topic=self._topic, order="key", shards=16, exactly_once=self.exact,
-            client=self._cluster.client, workers=2,
+            client=self._client, workers=2,
         )  # fmt: skip
 
     def held(self) -> list[Copy]:
@@ -173,13 +175,14 @@ class SqsBroker(Broker):
     exact = True
     forgets_s = 300
 
-    def __init__(self, server: elasticmq.ElasticMq) -> None:
+    def __init__(self, server: elasticmq.ElasticMq, url: str | None = None) -> None:
+        self._client = server.client | {"endpoint_url": url or server.url}
         self._server = server
         self._queue = server.new_queue(fifo=True)
 
     def configuration(self) -> str:
         return section(
-            "sqs", type="sqs", queue=self._queue, order="key", shards=8, batch_messages=50, client=self._server.client
+            "sqs", type="sqs", queue=self._queue, order="key", shards=8, batch_messages=50, client=self._client
         )
 
     def held(self) -> list[Copy]:
@@ -190,7 +193,7 @@ class SqsBroker(Broker):
 
 
 @contextmanager
-def brokers(names: list[str]) -> Iterator[list[Broker]]:
+def brokers(names: list[str], profile: Profile = LOCAL) -> Iterator[list[Broker]]:
     """Start what these sinks need."""
     with ExitStack() as stack:
         found: list[Broker] = []
@@ -200,15 +203,20 @@ def brokers(names: list[str]) -> Iterator[list[Broker]]:
             if name in ("stream", "jobs", "keys"):
                 if redis is None:
                     server = stack.enter_context(run_redis(REDIS))
-                    redis = server, stack.enter_context(FaultProxy.before(server.url))
+                    redis = server, stack.enter_context(FaultProxy.before(server.url, profile.broker_s))
                 found.append(RedisBroker(name, *redis))
             elif name == "slots":
-                found.append(ClusterBroker(stack.enter_context(run_cluster(REDIS))))
+                slots = stack.enter_context(run_cluster(REDIS))
+                for proxy in slots.proxies:
+                    proxy.round_trip_s = profile.broker_s
+                found.append(ClusterBroker(slots))
             elif name in ("kafka", "kafka-once"):
                 cluster = cluster or stack.enter_context(kafka.new_cluster())
-                found.append(KafkaBroker(name, cluster))
+                cluster.set_round_trip(profile.broker_s)
+                found.append(KafkaBroker(name, cluster, proxied=bool(profile.broker_s)))
             else:
-                found.append(SqsBroker(stack.enter_context(elasticmq.run_elasticmq())))
+                sqs = stack.enter_context(elasticmq.run_elasticmq())
+                found.append(SqsBroker(sqs, stack.enter_context(profile.to_broker(sqs.url))))
         yield found
 
 

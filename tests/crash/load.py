@@ -12,6 +12,8 @@ from typing import Self
 
 import psycopg
 
+from tests.servers.profile import LOCAL, Profile
+
 WRITERS = 3
 KEYS = 30
 ROLLED_BACK = 0.1
@@ -25,7 +27,8 @@ class Writers:
         seed: of their choices.
     """
 
-    def __init__(self, url: str, rate: int, seed: float) -> None:
+    def __init__(self, url: str, rate: int, seed: float, profile: Profile = LOCAL) -> None:
+        self._profile = profile
         self.committed: set[int] = set()
         self._url = url
         self._pause = WRITERS / rate
@@ -66,7 +69,7 @@ class Writers:
             key = f"{writer}-{chance.randrange(KEYS)}"
             conn.execute(
                 "insert into relay.outbox (kind, key, payload) values ('crash', %s, %s)",
-                [key, json.dumps([number, key])],
+                [key, self._profile.padded(json.dumps([number, key]))],
             )
         if chance.random() < ROLLED_BACK:
             conn.rollback()

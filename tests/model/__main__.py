@@ -20,6 +20,7 @@ from tests.model.sinks import FROM_WHEELS, SINKS
 from tests.model.stage import Stage, stage
 from tests.model.steps import STEPS
 from tests.servers.postgres import DEFAULT_VERSION
+from tests.servers.profile import LOCAL, add_option
 from tests.servers.redis import DEFAULT_VERSION as DEFAULT_REDIS
 
 
@@ -40,7 +41,7 @@ def survey(asked: argparse.Namespace, seeds: Iterable[int], report: Report) -> N
     """Let each seed's world live."""
     plans = [decide(seed, asked.seconds, asked.sinks, asked.steps, asked.parts) for seed in seeds]
     results = []
-    with stage({sink for plan in plans for sink in plan.sinks}, asked.postgres, asked.redis) as servers:
+    with stage({sink for plan in plans for sink in plan.sinks}, asked.postgres, asked.redis, asked.profile) as servers:
         for plan in plans:
             print(f"seed {plan.seed}: {', '.join([*plan.sinks, *sorted(plan.parts)])}", flush=True)
             results.append(run(plan, servers))
@@ -96,6 +97,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--postgres", type=int, default=DEFAULT_VERSION, help="version")
     parser.add_argument("--redis", default=DEFAULT_REDIS, help="version")
     parser.add_argument("--keep", action="store_true", help="leave benchmarks/results alone")
+    add_option(parser)
     asked = parser.parse_args()
     if asked.wheels:
         asked.sinks = [name for name in asked.sinks if name in FROM_WHEELS]
@@ -116,7 +118,7 @@ def _names(known: Collection[str]) -> Callable[[str], list[str]]:
 def again(seed: int, asked: argparse.Namespace) -> str:
     """The command that runs this seed's plan once more: what it may choose from is part of it."""
     command = ["python", "-m", "tests.model", "--seeds", 1, "--seed", seed, "--seconds", f"{asked.seconds:g}"]
-    command += ["--postgres", asked.postgres, "--redis", asked.redis]
+    command += ["--postgres", asked.postgres, "--redis", asked.redis, *["--cloud"] * (asked.profile != LOCAL)]
     for option, every in {"sinks": SINKS, "steps": STEPS, "parts": PARTS}.items():
         if getattr(asked, option) != list(every):
             command += [f"--{option}", ",".join(getattr(asked, option))]

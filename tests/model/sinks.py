@@ -148,7 +148,10 @@ class HttpDestination(Destination):
     def __init__(self, name: str, keys: Mapping[str, Any], stage: Stage, wires: Wires) -> None:
         self._folder = wires.folder
         self._receiver = wires.stack.enter_context(run_receiver())
-        super().__init__(name, {"type": "http", "url": self._receiver.url, **keys})
+        super().__init__(
+            name,
+            {"type": "http", "url": wires.stack.enter_context(stage.profile.to_broker(self._receiver.url)), **keys},
+        )
         self._receiver.answer = self._answer
 
     def _answer(self, request: Request) -> int:
@@ -207,7 +210,8 @@ class KafkaDestination(Destination):
         self._cluster = stage.kafka
         self._topic = self._cluster.new_topic(partitions=6, replicas=min(3, len(self._cluster.brokers)))
         self.exact = "exactly_once" in keys
-        super().__init__(name, {"type": "kafka", "topic": self._topic, "client": self._cluster.client, **keys})
+        client = self._cluster.proxied_client if stage.profile.broker_s else self._cluster.client
+        super().__init__(name, {"type": "kafka", "topic": self._topic, "client": client, **keys})
 
     def held(self) -> Iterator[Copy]:
         return (copy_of(record.value or b"") for record in self._cluster.read(self._topic, timeout=60))

@@ -16,6 +16,7 @@ from tests.servers.base import Server, free_port, wait_until
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster
 from tests.servers.postgres import PostgresCluster, new_cluster
+from tests.servers.profile import LOCAL, Profile
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import RedisServer, Sentinel, run_redis, run_redis_sentinel
 
@@ -71,6 +72,7 @@ class Stage:
     sqs: ElasticMq | None = None
     before_sqs: FaultProxy | None = None
     """The way of all relays: a client of AWS finds its server by itself."""
+    profile: Profile = LOCAL
 
     def start(self) -> None:
         """As if no seed had been before: all run, and nothing is in them. (Topics and queues are new for each.)"""
@@ -91,7 +93,7 @@ class Stage:
 
 
 @contextmanager
-def stage(sinks: Collection[str], postgres: int, redis: str) -> Iterator[Stage]:
+def stage(sinks: Collection[str], postgres: int, redis: str, profile: Profile = LOCAL) -> Iterator[Stage]:
     """Start what these sinks need.
 
     Args:
@@ -100,7 +102,9 @@ def stage(sinks: Collection[str], postgres: int, redis: str) -> Iterator[Stage]:
     """
     with ExitStack() as stack:
         cluster = stack.enter_context(new_cluster(postgres))
-        database = Restartable(lambda: cluster.run(max_prepared_transactions=20, track_commit_timestamp="on"))
+        database = Restartable(
+            lambda: cluster.run(max_prepared_transactions=20, track_commit_timestamp="on", **profile.postgres)
+        )
         stack.callback(database.stop)
         database.start()
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="relay-model-redis-")))
@@ -113,7 +117,7 @@ def stage(sinks: Collection[str], postgres: int, redis: str) -> Iterator[Stage]:
         if has_redis:
             server.start()
         sqs = stack.enter_context(elasticmq.run_elasticmq()) if _any(sinks, "sqs") else None
-        yield Stage(
+        made = Stage(
             cluster,
             database,
             server,
@@ -124,8 +128,14 @@ def stage(sinks: Collection[str], postgres: int, redis: str) -> Iterator[Stage]:
             else None,
             kafka=stack.enter_context(kafka.new_cluster(BROKERS)) if _any(sinks, "kafka") else None,
             sqs=sqs,
-            before_sqs=stack.enter_context(FaultProxy.before(sqs.url)) if sqs else None,
+            before_sqs=stack.enter_context(FaultProxy.before(sqs.url, profile.broker_s)) if sqs else None,
+            profile=profile,
         )
+        for proxy in made.slots.proxies if made.slots else ():
+            proxy.round_trip_s = profile.broker_s
+        if made.kafka:
+            made.kafka.set_round_trip(profile.broker_s)
+        yield made
 
 
 def _any(sinks: Collection[str], beginning: str) -> bool:
@@ -141,13 +151,21 @@ class Wires:
         urls: of the servers, by name.
     """
 
-    def __init__(self, stack: ExitStack, folder: Path, ways: Sequence[str], urls: dict[str, str]) -> None:
+    def __init__(
+        self, stack: ExitStack, folder: Path, ways: Sequence[str], urls: dict[str, str], profile: Profile
+    ) -> None:
         self.folder = folder
         self.stack = stack
         """Ends with the seed."""
         self._ways = ways
         self.urls = urls
-        self.proxies = {name: [stack.enter_context(FaultProxy.before(url)) for _ in ways] for name, url in urls.items()}
+        self.proxies = {
+            name: [
+                stack.enter_context(FaultProxy.before(url, profile.broker_s if name == "redis" else profile.database_s))
+                for _ in ways
+            ]
+            for name, url in urls.items()
+        }
 
     def environment(self, relay: int) -> dict[str, str]:
         """What leads this relay to its proxies."""

@@ -205,7 +205,7 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iter
             servers["pooler"], _ = pooler.server
         if stage.has_redis:
             servers["redis"] = stage.redis.server.url
-        wires = Wires(stack, folder, plan.ways, servers)
+        wires = Wires(stack, folder, plan.ways, servers, stage.profile)
         sinks = [SINKS[name](stage, wires) for name in plan.sinks]
         consumers = stack.enter_context(consuming(url, stage, sinks, there="window" in plan.parts))
         for sink in sinks:
@@ -218,7 +218,7 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iter
         ]
         relays = stack.enter_context(Relays(url, launches, random.Random(plan.writers + 1)))
         wait_until(lambda: _relays(url) == len(launches), timeout=STARTED_WITHIN_S, what="all relays having started")
-        writers = stack.enter_context(Writers(url, plan))
+        writers = stack.enter_context(Writers(url, plan, stage.profile))
         yield World(plan, stage, folder, url, wires, pooler, sinks, relays, writers, consumers)
 
 

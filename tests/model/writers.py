@@ -19,6 +19,7 @@ import psycopg
 
 from tests.model import waiting
 from tests.model.plan import Plan
+from tests.servers.profile import Profile
 
 WRITERS = 4
 KEYS = 12
@@ -54,7 +55,8 @@ ANSWERED = (
 class Writers:
     """Threads that write until told to stop; a server that is down only makes them wait."""
 
-    def __init__(self, url: str, plan: Plan) -> None:
+    def __init__(self, url: str, plan: Plan, profile: Profile) -> None:
+        self._profile = profile
         self.written = 0
         """Messages, those that were rolled back too."""
         self.brief = False
@@ -147,7 +149,7 @@ class Writers:
         what = chance.choice(WHATS) if chance.random() < (0.2 if job else 0.05) else []
         if "refusals" in self._plan.parts and chance.random() < REFUSED:
             what = ["refused"]
-        payload = json.dumps([number, key or "", *what])
+        payload = self._profile.padded(json.dumps([number, key or "", *what]))
         delay = chance.uniform(0, 3) if chance.random() < (0.3 if job else 0.05) else None
         if job:
             dedupe_key = f"job-{chance.randrange(DEDUPE_KEYS)}"

@@ -124,6 +124,11 @@ class KafkaCluster:
         """librdkafka options of somebody who may do everything."""
         return {"bootstrap.servers": self.bootstrap}
 
+    def set_round_trip(self, seconds: float) -> None:
+        """Of `proxied_client`."""
+        for broker in self.brokers:
+            broker.proxy.round_trip_s = seconds
+
     @property
     def proxied_client(self) -> dict[str, str]:
         """The same, by way of the brokers' proxies."""

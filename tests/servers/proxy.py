@@ -59,8 +59,11 @@ class FaultProxy:
     returns. Faults of `directions` concern both unless one is named.
     """
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, round_trip_s: float = 0.0) -> None:
         self.upstream = (host, port)
+        self.round_trip_s = round_trip_s
+        """The delay of each answer's first byte. It is no fault, so `resume` keeps it, and it limits no bandwidth."""
+        self._asking: set[Pair] = set()
         self.port = free_port()  # One of the system's choice could be taken while the proxy refuses.
         self.accepted = 0
         """How many connections it has accepted so far."""
@@ -76,12 +79,12 @@ class FaultProxy:
         self._thread = threading.Thread(target=self._loop.run_forever, name="fault-proxy", daemon=True)
 
     @classmethod
-    def before(cls, url: str) -> FaultProxy:
+    def before(cls, url: str, round_trip_s: float = 0.0) -> FaultProxy:
         """A proxy in front of the server of this URL."""
         parts = urlsplit(url)
         if parts.hostname is None or parts.port is None:
             raise ValueError("the URL must name a host and a port")
-        return cls(parts.hostname, parts.port)
+        return cls(parts.hostname, parts.port, round_trip_s)
 
     def url(self, url: str) -> str:
         """The same URL, by way of this proxy."""
@@ -222,6 +225,7 @@ class FaultProxy:
         except asyncio.CancelledError:
             pass  # The proxy stops. Before Python 3.12 asyncio would log the cancellation as an error.
         finally:
+            self._asking.discard(pair)
             self._pairs.discard(pair)
             for writer in pair:
                 writer.close()
@@ -236,6 +240,11 @@ class FaultProxy:
         rules = self._rules[direction]
         try:
             while data := await reader.read(rules.chunk()):
+                if direction is Direction.TO_SERVER:
+                    self._asking.add(pair)
+                elif self.round_trip_s and pair in self._asking:
+                    self._asking.discard(pair)
+                    await asyncio.sleep(self.round_trip_s)
                 await rules.hold_back(len(data))
                 if rules.left is not None and rules.left <= len(data):
                     data, rules.left = data[: rules.left], None
