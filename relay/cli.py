@@ -42,6 +42,8 @@ SECTIONS: Final = {
         "migrate": LazyCommand("migrate:migrate", 'Create or upgrade the schema "relay".'),
         "grants": LazyCommand("grants:grants", "Print the SQL that grants the group roles their privileges."),
         "apply": LazyCommand("apply:apply", "Write the configured sinks and routes into the database."),
+        "replication": LazyCommand("replication:replication", "Prepare for a blue/green upgrade of the database."),
+        "empty": LazyCommand("empty:empty", "Delete all messages from a copy of a database."),
     },
     "Run": {
         "run": LazyCommand("run:run", "Deliver messages until stopped."),

@@ -1,7 +1,7 @@
 -- Sessions, transactions and locks of any part of the relay, and who holds vacuum back. Run by relay/database/.
 
 -- name: backend_pid
--- Detects a pooler in transaction mode: behind one, this pid differs from the one reported at connect.
+-- Detects a pooler or a proxy: behind one, this pid differs from the one reported at connect.
 select pg_catalog.pg_backend_pid()
 
 -- name: begin
@@ -12,10 +12,13 @@ select pg_catalog.pg_backend_pid()
 -- that a crash forgets would leave no token to ask the broker about. Only a warning tells that a commit's wait for a standby was
 -- cancelled. String literals are standard. JIT is off: compiling the status statement takes seconds.
 --
+-- Our own inserts send no notification. If such a commit waited for a standby, it would hold up the writers that notify.
+--
 -- The planner's settings are those of relay/database/session.py, which a pooler does not pass on.
 --
 -- A statement that the client has given up must not go on waiting for locks, and a transaction must not keep its locks after the
--- client has vanished. So both have a time-out, unless the role has a shorter one.
+-- client has vanished. So both have a time-out, unless the role has a shorter one. Neither ends a backend that cannot get rid of
+-- its answer. On TCP, the kernel's time-out does that.
 select pg_catalog.pg_backend_pid(),
        pg_catalog.date_part('epoch', pg_catalog.pg_postmaster_start_time()),
        pg_catalog.date_part('epoch', pg_catalog.now()),
@@ -24,6 +27,8 @@ select pg_catalog.pg_backend_pid(),
        pg_catalog.set_config('client_min_messages', 'notice', %(local)s),
        pg_catalog.set_config('standard_conforming_strings', 'on', %(local)s),
        pg_catalog.set_config('array_nulls', 'on', %(local)s),
+       pg_catalog.set_config('relay.notify', 'off', %(local)s),
+       pg_catalog.set_config('tcp_user_timeout', %(timeout)s::pg_catalog.text, %(local)s),
        pg_catalog.set_config('jit', 'off', %(local)s),
        pg_catalog.set_config('enable_seqscan', 'off', %(local)s),
        pg_catalog.set_config('enable_bitmapscan', 'off', %(local)s),

@@ -163,3 +163,20 @@ select from relay.publications() p
 select relay.set_identities(back => %(back)s)
  where exists ({maintenance/missing_identities})
     or %(back)s and exists (select from relay.identities i where i.is_full and not i.needs_full)
+
+-- name: stalled_sessions
+-- The sessions of relays that hold locks while they wait for their client: the pid, the sink if it is a worker's, and the seconds
+-- since the statement began or ended. A session whose URL has set another application_name is known by its claim.
+select a.pid, substring(a.application_name from '^outbox-relay ([a-z0-9_-]+)/') as sink,
+       date_part('epoch', clock_timestamp() - a.state_change) as seconds, a.usesysid
+  from pg_stat_activity a
+ where case when a.datname = current_database() and a.wait_event in ('ClientWrite', 'ClientRead') and a.xact_start is not null
+                 and (starts_with(a.application_name, 'outbox-relay ') or a.query ~ '^select [*]\s+from relay[.]claim_(rows|shards)[(]')
+            then a.backend_xid is not null or a.pid in (select l.pid from pg_locks l where l.locktype = 'advisory') end
+
+-- name: end_stalled_sessions
+-- Terminate those of this role that have waited for longer than the lease of their sink, or else than `timeout` seconds.
+select s.pid, s.sink, s.seconds
+  from ({maintenance/stalled_sessions}) s
+ where case when s.seconds > coalesce((%(leases)s::jsonb -> s.sink)::float8, %(timeout)s) and pg_has_role(s.usesysid, 'usage')
+            then pg_terminate_backend(s.pid) end

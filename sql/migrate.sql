@@ -114,15 +114,58 @@ select pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migra
 
 -- name: begin_migration
 -- Of two concurrent migrations, one waits for this advisory lock. Waiting for a table lock blocks the application, so
--- lock_timeout is short. The settings end with the transaction. Names say pg_catalog because the caller's search_path may hold
+-- lock_timeout is short. A client that freezes with the locks loses its session.
+-- The settings end with the transaction. Names say pg_catalog because the caller's search_path may hold
 -- other people's functions.
 select pg_catalog.set_config('lock_timeout', '2s', true),
        pg_catalog.set_config('statement_timeout', '0', true),
-       pg_catalog.set_config('idle_in_transaction_session_timeout', '0', true),
+       pg_catalog.set_config('idle_in_transaction_session_timeout', '15s', true),
        pg_catalog.set_config('standard_conforming_strings', 'on', true),
        pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true),
        pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('relay.migrations', 1)),
        pg_catalog.set_config('lock_timeout', '200ms', true)
+
+-- name: owner
+-- The role that all our objects should belong to. That is the schema's owner, unless it has only let another role create them.
+select case when pg_has_role(c.relowner, n.nspowner, 'member') then n.nspowner else c.relowner end::regrole
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = 'relay' and c.relname = 'outbox'
+
+-- name: repair_owners
+-- Give the owner those of our objects that a superuser or a member of it has made. Their functions gain no privilege by that.
+-- Objects with other names are the user's, and stay as they are.
+do $owners$
+declare
+  v_owner constant regrole := ({migrate/owner});
+  v_object record;
+begin
+  for v_object in
+    select o.what, o.owner::regrole
+      from (select case c.relkind when 'c' then 'type ' else 'table ' end || c.oid::regclass, c.relname, c.relowner
+              from pg_class c where c.relnamespace = 'relay'::regnamespace and c.relkind in ('r', 'p', 'v', 'S', 'c')
+             union all
+            select 'routine ' || p.oid::regprocedure, p.proname, p.proowner
+              from pg_proc p where p.pronamespace = 'relay'::regnamespace) o (what, name, owner)
+     where o.owner <> v_owner and pg_has_role(o.owner, v_owner, 'member')
+       and (o.name = any('{{{names}}}') or o.name ~ '^((history|ledger)_([0-9]{{8}}|default$)|(publish|enqueue)_v1$)')
+  loop
+    if not pg_has_role(v_object.owner, 'usage') then
+      raise exception '% belongs to role %, not to the schema''s owner %. To repair that, run once as % or as a superuser: relay migrate',
+        v_object.what, v_object.owner, v_owner, v_object.owner;
+    end if;
+    execute format('alter %s owner to %s', v_object.what, v_owner);
+  end loop;
+end
+$owners$
+
+-- name: become_owner
+-- An upgrade runs as the owner, whose functions replace other functions meanwhile.
+select set_config('relay.migrating_role', current_setting('role'), true), set_config('role', pg_get_userbyid(o.owner), true)
+  from ({migrate/owner}) o (owner)
+
+-- name: leave_owner
+-- The owner may lack the privilege to create the group roles.
+select set_config('role', current_setting('relay.migrating_role'), true)
 
 -- name: end_autovacuum
 -- Autovacuum may work on a backlog for minutes, and yields only to a session that has waited for deadlock_timeout. That is too

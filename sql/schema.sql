@@ -806,22 +806,25 @@ begin
     new.shard := %s;%s%s
   end if;
 
-  -- A role that may not read the sequence notifies always.
+  -- A role that may not read the sequence assumes that relays listen.
   v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
                       then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
   if v_listeners operator(pg_catalog.>) 0 then
-    -- As a condition, the call needs no executor. NOTIFY takes a lock that all notifying commits share, and a transaction
-    -- that has notified cannot be prepared.
     if (case when (v_listeners operator(pg_catalog.>>) 31)
                    operator(pg_catalog.<) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) then false
             when ((v_listeners operator(pg_catalog.>>) pg_catalog.abs(pg_catalog.hashtext(new.sink) operator(pg_catalog.%%) 31))
                     operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
                  and new.sink operator(pg_catalog.!~~) '%%,%%' then false
             when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
+            -- A transaction pays only once. As a condition, the call needs no executor, and is false.
+            when pg_catalog.current_setting('relay.has_notified', true) operator(pg_catalog.=) 'on'
+            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null
+            -- A transaction that has notified cannot be prepared.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null end)
-    then null;
+            then pg_catalog.has_function_privilege('relay.notify'::pg_catalog.regproc::pg_catalog.oid, 'execute') end)
+    then
+      if relay.notify(new.sink) is null then null; end if;
     end if;
   end if;
   return new;
@@ -1118,6 +1121,13 @@ $_$;
 
 COMMENT ON FUNCTION relay.is_key_taken(sink text, dedupe_key text) IS 'True if the unique index has this dedupe_key. Tested by an insert that is rolled back.';
 
+CREATE FUNCTION relay.is_replicating() RETURNS boolean
+    LANGUAGE sql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    RETURN (EXISTS (SELECT FROM pg_index i WHERE ((i.indexrelid = (to_regclass('relay.outbox_replication'::text))::oid) AND i.indisreplident)));
+
+COMMENT ON FUNCTION relay.is_replicating() IS 'True between "relay replication prepare" and "relay replication finish".';
+
 CREATE FUNCTION relay.is_too_late(run_at timestamp with time zone, expires_at timestamp with time zone) RETURNS boolean
     LANGUAGE sql
     RETURN COALESCE((expires_at <= GREATEST(clock_timestamp(), NULLIF(run_at, 'infinity'::timestamp with time zone))), false);
@@ -1140,12 +1150,33 @@ CREATE FUNCTION relay.keep_history() RETURNS boolean
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET lock_timeout TO '50ms'
     SET "TimeZone" TO 'UTC'
-    AS $$
+    AS $_$
 declare
   v_old record;
+  v_deleted bigint := 0;
+  v_rows bigint;
 begin
   if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
     return false;
+  end if;
+  -- Tables that cannot be dropped lose their old rows instead. The parent has the rows from the time of a replication.
+  for v_old in
+    select 'relay.history_batches'::regclass as name
+     union all
+    select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and relay.is_replicating()
+  loop
+    execute format('delete from only %1$s where batch = any(array('
+                   ' select b.batch from only %1$s b'
+                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
+                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
+                   '  limit $1 for update skip locked))', v_old.name)
+      using 1000 - v_deleted;
+    get diagnostics v_rows = row_count;
+    v_deleted := v_deleted + v_rows;
+  end loop;
+  if v_deleted = 1000 or relay.is_replicating() then
+    return v_deleted = 1000;
   end if;
   perform relay.make_history_table(s.name, current_date + n)
      from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
@@ -1179,9 +1210,9 @@ exception
   when lock_not_available then
     return false;
 end
-$$;
+$_$;
 
-COMMENT ON FUNCTION relay.keep_history() IS 'Make the tables of today and the next two days, and drop one that is too old and not in use. True: one was dropped.';
+COMMENT ON FUNCTION relay.keep_history() IS 'Make the tables of today and the next two days, and drop one that is too old and not in use. True: more may be left to do.';
 
 CREATE FUNCTION relay.keep_ledger() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER
@@ -1197,10 +1228,14 @@ declare
 begin
   -- A cut-over that is just being started holds this lock, so the next statement sees it.
   lock table only relay.ledger in share update exclusive mode;
+  if relay.is_replicating() then
+    return;
+  end if;
   select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
   for v_day in select current_date + n from generate_series(0, 3) n where v_first is not null loop
     v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
-    if to_regclass('relay.' || v_name) is null then
+    -- After a replication, the default partition takes the rows until no cut-over runs.
+    if to_regclass('relay.' || v_name) is null and to_regclass('relay.ledger_default') is null then
       execute format('create table relay.%I (like relay.ledger)', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
                      v_name, v_day, v_day + 1);
@@ -1429,6 +1464,36 @@ $_$;
 
 COMMENT ON FUNCTION relay.newly_claimed(sink text, known uuid[]) IS 'Messages in claims of a sink at this moment, without those of claims that the caller knows.';
 
+CREATE FUNCTION relay.notify(sinks text) RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+declare
+  v_full_at constant bigint := pg_sequence_last_value('relay.notify_budget');
+  v_now constant bigint := 1000 * date_part('epoch', clock_timestamp());
+  v_spent bigint := greatest(v_full_at - v_now, 0);
+  v_cost integer := 20;
+begin
+  if v_spent > 400 then
+    v_spent := 0;  -- The clock was set back.
+  elsif v_spent > 200 then
+    return;
+  end if;
+  while v_cost <= 200 and not pg_try_advisory_xact_lock(hashtext('relay.notify'), v_cost) loop
+    v_cost := 2 * v_cost;
+  end loop;
+  v_spent := v_spent + v_cost;
+  perform setval('relay.notify_budget', v_now + case when v_spent > 200 then 400 else v_spent end);
+  -- A full queue would fail the commit.
+  if pg_notification_queue_usage() < 0.5 then
+    perform pg_notify('relay', left(sinks, 1024) || case when v_spent > 100 then ',*' else '' end),
+            set_config('relay.has_notified', 'on', true);
+  end if;
+end
+$$;
+
+COMMENT ON FUNCTION relay.notify(sinks text) IS 'Wake the relays of these sinks at the commit, if the budget of notifications allows it.';
+
 CREATE FUNCTION relay.on_routes_changed() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -1523,7 +1588,8 @@ begin
        cross join unnest(v_tables) as c (oid)
         left join pg_publication_rel t on t.prpubid = p.oid and t.prrelid = c.oid
        where (p.pubupdate or p.pubdelete)
-         and (p.puballtables or t.oid is not null
+         -- A table that a publication for all tables lists is one of its exceptions, which PostgreSQL 19 allows.
+         and (p.puballtables <> (t.oid is not null)
               or exists (select from pg_publication_namespace n
                           where n.pnpubid = p.oid and n.pnnspid = 'relay'::regnamespace));
   end if;
@@ -1861,29 +1927,32 @@ begin
     new.shard := 0;
   end if;
 
-  -- A role that may not read the sequence notifies always.
+  -- A role that may not read the sequence assumes that relays listen.
   v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
                       then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
   if v_listeners operator(pg_catalog.>) 0 then
-    -- As a condition, the call needs no executor. NOTIFY takes a lock that all notifying commits share, and a transaction
-    -- that has notified cannot be prepared.
     if (case when (v_listeners operator(pg_catalog.>>) 31)
                    operator(pg_catalog.<) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) then false
             when ((v_listeners operator(pg_catalog.>>) pg_catalog.abs(pg_catalog.hashtext(new.sink) operator(pg_catalog.%) 31))
                     operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
                  and new.sink operator(pg_catalog.!~~) '%,%' then false
             when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
+            -- A transaction pays only once. As a condition, the call needs no executor, and is false.
+            when pg_catalog.current_setting('relay.has_notified', true) operator(pg_catalog.=) 'on'
+            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null
+            -- A transaction that has notified cannot be prepared.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null end)
-    then null;
+            then pg_catalog.has_function_privilege('relay.notify'::pg_catalog.regproc::pg_catalog.oid, 'execute') end)
+    then
+      if relay.notify(new.sink) is null then null; end if;
     end if;
   end if;
   return new;
 end
 $$;
 
-COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: 4299d3e66935ba27f01c322e462a84b2';
+COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: fb92dcf5874c43058f66c63fc6d4e696';
 
 CREATE FUNCTION relay.route_special() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -2065,7 +2134,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 36$$;
+    AS $$select 37$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2247,6 +2316,9 @@ begin
     when invalid_parameter_value then
       null;  -- pglz is slower.
   end;
+  if relay.is_replicating() then
+    return new;
+  end if;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
                  relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
@@ -3098,6 +3170,15 @@ COMMENT ON TABLE relay.native_sessions IS 'Sessions that used the native table o
 COMMENT ON COLUMN relay.native_sessions.address IS 'Of the client; empty: the same host, or hidden from the relay''s role.';
 
 COMMENT ON COLUMN relay.native_sessions.writes IS 'Whether it was seen to write there.';
+
+CREATE SEQUENCE relay.notify_budget
+    START WITH 0
+    INCREMENT BY 1
+    MINVALUE 0
+    NO MAXVALUE
+    CACHE 1;
+
+COMMENT ON SEQUENCE relay.notify_budget IS 'The time at which the budget of relay.notify() is full again, in milliseconds since 1970.';
 
 CREATE TABLE relay.own_changes (
     native text NOT NULL,

@@ -57,7 +57,7 @@ select format('sink "%s", days of its history that are overdue and not dropped: 
   from pg_inherits i
   join pg_class c on c.oid = i.inhrelid
   join relay.sinks s on right(c.relname, 8) = left(md5(s.name), 8)
- where i.inhparent = 'relay.history_batches'::regclass
+ where i.inhparent = 'relay.history_batches'::regclass and not ({replication/is_prepared})
    and substring(c.relname from '^history_([0-9]{8})_')
        <= to_char((now() - s.history - interval '25 hours') at time zone 'UTC', 'YYYYMMDD')
  group by s.name
@@ -66,10 +66,12 @@ select format('sink "%s", days of its history that are overdue and not dropped: 
 -- name: publications
 -- Publications that make every row change expensive, and those that no replica identity can satisfy.
 select format('publication %s covers relay.%s, so every delivery writes whole rows to WAL: leave the schema relay'
-              ' out of it, or let it publish inserts only, and migrate', i.published_by, i.name),
+              ' out of it, or let it publish inserts only, and migrate%s', i.published_by, i.name,
+              case when i.name = 'outbox'
+                   then '. A subscriber stops at the first delivery, unless its copy was made after: relay replication prepare' end),
        'relay migrate'
   from relay.identities i
- where i.is_full and i.needs_full and current_setting('wal_level') = 'logical'
+ where i.needs_full and current_setting('wal_level') = 'logical'
  union all
 select format('relay.%s keeps replica identity full, which makes changes expensive and which no publication needs', i.name),
        'relay migrate'
@@ -149,6 +151,15 @@ select format('sink "%s" waits for a hand-over from sink "%s" since %s UTC; buck
  where h.buckets <> '{}' and h.since < now() - interval '1 minute'
  order by h.id
 
+-- name: stalled_sessions
+-- Sessions that no relay has ended, because all run as other roles or are of earlier releases.
+select format('process %s has held locks for %s s while its relay does not answer, so other relays cannot take over',
+              s.pid, round(s.seconds)),
+       format('select pg_terminate_backend(%s);', s.pid)
+  from ({maintenance/stalled_sessions}) s
+ where s.seconds > 30
+ order by s.pid
+
 -- name: stranded_messages
 -- Messages in shards that do not exist, after a manual change or a change of shards by an earlier release.
 select format('sink "%s" has messages in shards that do not exist, which nobody claims', s.name),
@@ -189,8 +200,11 @@ select format('sink "%s": no relay serves it%s', s.name,
 select 'the database is read-only: nothing can be claimed or settled; connect to the primary, or allow writes'
  where current_setting('transaction_read_only')::boolean
 union all
-select format('sink "%s", claims that ran out and are not ended: %s, the first at %s UTC; see the log of a relay, or start one: '
-              'relay run', c.sink, count(*), to_char(min(c.locked_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'))
+select format('sink "%s", claims that ran out and are not ended: %s, the first at %s UTC; %s',
+              c.sink, count(*), to_char(min(c.locked_until) at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
+              case when exists (select from relay.live_relays)
+                   then 'see the log of a relay, and look for a stalled session that locks them: relay doctor'
+                   else 'start a relay: relay run' end)
   from relay.claims c
  where c.locked_until < now() - interval '30 seconds'
  group by c.sink

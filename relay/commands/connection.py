@@ -52,7 +52,9 @@ def open_database(
 
 
 @contextmanager
-def database_of(options: Globals, name: str, timeout: float | None = None) -> Iterator[tuple[Database, BaseSettings]]:
+def database_of(
+    options: Globals, name: str, timeout: float | None = None, *, needs: Role = "relay_worker"
+) -> Iterator[tuple[Database, BaseSettings]]:
     """Open the database for one command and check its schema version. Yields the database and the base settings.
 
     Inside the block, `audit.record` logs changes under the current command, its options and its `--reason`.
@@ -60,6 +62,7 @@ def database_of(options: Globals, name: str, timeout: float | None = None) -> It
     Args:
         name: the application name in `pg_stat_activity`.
         timeout: seconds that one statement may take; default: as configured.
+        needs: as in `open_database`.
 
     Raises:
         SchemaMismatch: the schema is missing, or its version does not suit this release.
@@ -68,7 +71,7 @@ def database_of(options: Globals, name: str, timeout: float | None = None) -> It
     from relay.database.schema import check_version
 
     settings = options.base()
-    with closing(open_database(settings, name=name, timeout=timeout)) as database:
+    with closing(open_database(settings, name=name, timeout=timeout, needs=needs)) as database:
         check_version(database)
         context = click.get_current_context()
         typed = {param.name: param.opts[0].lstrip("-") for param in context.command.params}

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 from relay.database.migrations import ConcurrentStep, Query, unfinished
@@ -29,25 +30,34 @@ def finish(conn: Any, on_notice: Callable[[str], None] = lambda text: None) -> N
     Raises:
         ActionRequired: another session interfered, and a step is still not done.
     """
-
-    def query(sql: str) -> list[tuple[Any, ...]]:
-        with conn.cursor() as cursor:
-            cursor.execute(sql)
-            return [tuple(row) for row in cursor.fetchall()] if cursor.description else []
-
+    query = partial(_query, conn)
     if not unfinished(query):
         return
-    # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
-    is_own_session = query(statement("database/backend_pid"))[0][0] == conn.info.backend_pid
-    with _only_builder(query, on_notice, is_own_session=is_own_session):
+    with _only_builder(conn, on_notice):
         for step in unfinished(query):
-            on_notice(_progress(query, step))
-            if step.action == "create":
-                # An interrupted build leaves an invalid index, which "if not exists" would accept.
-                query(statement("migrate/drop_index").format(index=step.name))
-            query(step.text)
+            _run(query, step, on_notice)
         if left := unfinished(query):
             raise ActionRequired(f"{left[0]} was interrupted by another session; run: relay migrate")
+
+
+def run(conn: Any, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
+    """Run one step that belongs to no migration. The other arguments are those of `finish`."""
+    with _only_builder(conn, on_notice):
+        _run(partial(_query, conn), step, on_notice)
+
+
+def _query(conn: Any, sql: str) -> list[tuple[Any, ...]]:
+    with conn.cursor() as cursor:
+        cursor.execute(sql)
+        return [tuple(row) for row in cursor.fetchall()] if cursor.description else []
+
+
+def _run(query: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
+    on_notice(_progress(query, step))
+    if step.action == "create":
+        # An interrupted build leaves an invalid index, which "if not exists" would accept.
+        query(statement("migrate/drop_index").format(index=step.name))
+    query(step.text)
 
 
 def _progress(query: Query, step: ConcurrentStep) -> str:
@@ -57,11 +67,14 @@ def _progress(query: Query, step: ConcurrentStep) -> str:
 
 
 @contextmanager
-def _only_builder(query: Query, on_notice: Callable[[str], None], *, is_own_session: bool) -> Iterator[None]:
+def _only_builder(conn: Any, on_notice: Callable[[str], None]) -> Iterator[None]:
     """Wait until no other session builds, and lift this session's time limits meanwhile.
 
     It polls, because a session that waits for a lock holds a snapshot, and a build waits for every older snapshot.
     """
+    query = partial(_query, conn)
+    # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
+    is_own_session = query(statement("database/backend_pid"))[0][0] == conn.info.backend_pid
     is_free = statement("migrate/try_lock_builds" if is_own_session else "migrate/nobody_builds")
     if not query(is_free)[0][0]:
         on_notice("waiting for another session, which builds an index")

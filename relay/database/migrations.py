@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, LiteralString
 
@@ -52,6 +53,8 @@ CONCURRENT: Final = re.compile(
     re.MULTILINE | re.VERBOSE,
 )
 """The forms of a concurrent step in a migration file. Each group is an action, and holds an object's name."""
+CREATED: Final = re.compile(r"create (?:or replace )?(?:table|view|sequence|type|function) relay\.(\w+)")
+"""A statement that makes an object with an owner of its own. The group is its name."""
 
 Query = Callable[[LiteralString], list[tuple[Any, ...]]]
 
@@ -205,6 +208,7 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     if is_upgrade:
         locks = ("lock_tables", "lock_sinks") if files[0].version <= LAST_LOCKING else ("lock_outbox",)
         parts = {name: statement(f"migrate/{name}") for name in ("end_autovacuum", *locks)}
+        parts |= {"earlier_owners": repair_owners(), "become_owner": statement("migrate/become_owner")}
     for file in files:
         if is_upgrade and file.version in BEFORE:
             parts[f"before_v{file.version}"] = statement(BEFORE[file.version])
@@ -215,7 +219,17 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
         parts[f"record_v{file.version}"] = record.format(version=file.version, name=file.name)
     if is_upgrade and files[0].version <= FIRST_UNMARKED:
         parts["begin_rollout"] = statement("migrate/begin_rollout")
+    if is_upgrade:
+        parts["leave_owner"] = statement("migrate/leave_owner")
     return parts
+
+
+@cache
+def repair_owners() -> str:
+    """Return the SQL that gives the schema's owner all objects that the migrations have made."""
+    texts = [read_sql(folder() / "migrate.sql"), *(file.text for file in migrations())]
+    names = {name for text in texts for name in CREATED.findall(text)}
+    return statement("migrate/repair_owners").format(names=",".join(sorted(names)))
 
 
 def blocking_steps() -> dict[str, str]:
@@ -230,11 +244,12 @@ def blocks_writers(files: Sequence[Migration]) -> bool:
 
 
 def renewals() -> dict[str, str]:
-    """Return the SQL that ends every migration transaction, by a name for each part. It restores missing rows of
-    `relay.migrations`, removes guards for old relays that are no longer needed, and renews the grants.
+    """Return the SQL that ends every migration transaction, by a name for each part. It repairs owners, restores
+    missing rows of `relay.migrations`, removes guards that no old relay needs any more, and renews the grants.
     """
     names = ",".join(file.name for file in migrations()[:LAST_LISTED])
     return {
+        "repair_owners": repair_owners(),
         "restore": statement("migrate/restore_migrations").format(names=names),
         "end_rollout": statement("migrate/end_rollout").format(lock_tables=statement("migrate/lock_tables")),
         "rights": grants(),

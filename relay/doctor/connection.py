@@ -12,6 +12,7 @@ import psycopg
 from relay.config.masking import mask_url
 from relay.database.connection import Database
 from relay.database.failures import translated
+from relay.database.notifications import keeps_backend
 from relay.doctor.kinds import KINDS
 from relay.errors import RelayError
 from relay.statements import statement
@@ -46,7 +47,7 @@ def clock(database: Database) -> Iterator[Finding]:
 
 def notifications(database: Database, listener: Database, origin: str, timeout: float) -> Iterator[Finding]:
     """Send a NOTIFY on a random channel through `database`, and yield a finding unless `listener` receives it within
-    half of `timeout`. If `listener` is behind a pooler, yield a finding for that instead.
+    half of `timeout`. If `listener` is behind a pooler in transaction mode, yield a finding for that instead.
 
     Args:
         origin: the key or variable that holds the listener's URL.
@@ -57,10 +58,10 @@ def notifications(database: Database, listener: Database, origin: str, timeout: 
     channel = f"relay_probe_{secrets.token_hex(4)}"
     try:
         conn = listener.connection()
-        if listener.pooled:
-            yield KINDS["pooler"].found(f"{origin} leads through a pooler", SHOW_URLS)
+        if listener.pooled and not keeps_backend(listener, database):
+            yield KINDS["pooler"].found(f"{origin} leads through a pooler in transaction mode", SHOW_URLS)
             return
-        conn.execute(statement("process/listen").replace("$probe", channel).encode())
+        conn.execute(statement("process/listen").replace("$probe", channel).encode(), prepare=False)
         database.query(statement("process/notify_probe"), {"channel": channel})
         if list(conn.notifies(timeout=seconds, stop_after=1)):
             return

@@ -5,27 +5,29 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Collection
+from contextlib import closing
 from typing import Any
 
 import psycopg
 import structlog
 
+from relay.database.connection import Database
 from relay.database.failures import translated
+from relay.database.notifications import keeps_backend
 from relay.errors import ActionRequired, RelayError
 from relay.outage_retries import Backoff
 from relay.process.context import Context
 from relay.process.shutdown import Shutdown
 from relay.process.watches import Watches
 from relay.statements import statement
+from relay.timers import Interval, period_s
 
 log = structlog.get_logger("relay")
 
 PROBE_INTERVAL_S = 10.0
 """Seconds between probes, which check that notifications still arrive."""
 ALARMING_USAGE = 0.5
-"""The used fraction of PostgreSQL's notification queue from which a warning is logged. When the queue is full, commits
-that notify fail.
-"""
+"""The used fraction of PostgreSQL's notification queue from which writers stop notifying, and a warning is logged."""
 PROBE_TIMEOUT_S = 5.0
 """Seconds that a probe may take to arrive."""
 SHORTEST_GAP_S, LONGEST_GAP_S = 0.001, 0.05
@@ -34,6 +36,12 @@ CHECK_INTERVAL_S = 0.2
 """Seconds between checks whether the relay stops, or begins or ends to stand by."""
 CLAIM_CHECK_INTERVAL_S = 0.005
 """Seconds between checks whether the last wake-up led to a claim."""
+POLL_REQUEST = ",*"
+"""The end of a payload by which a writer says that the budget of notifications runs out: sql/functions/notify.sql."""
+POLL_FOR_S = 1.0
+"""Seconds for which the listener polls after such a request. Writers under load repeat it five times a second."""
+POLL_INTERVAL_S, POLL_SHARE = 0.005, 0.1
+"""The shortest pause between these polls in seconds, and the largest fraction of the time that they may take."""
 
 
 class WakeUps:
@@ -79,7 +87,7 @@ class Listener:
 
     A firewall, or a pooler in transaction mode, can drop notifications without an error. So the listener regularly
     sends itself a probe, on a channel of its own. While the relay stands by for all its sinks, it keeps its connection
-    but listens to nothing.
+    but listens to nothing. While writers leave notifications out, it polls for all its sinks with one statement.
 
     Args:
         claims: as in `WakeUps`.
@@ -88,6 +96,10 @@ class Listener:
     def __init__(self, context: Context, watches: Watches, claims: Callable[[], int]) -> None:
         self._watches = watches
         self._database = context.database("listener", listen=True)
+        self._prober = context.database("probe", listen=True)
+        """A second connection, which is open only while a proxy or a pooler is tested."""
+        self._poll_until = 0.0
+        self._poll_timer = Interval(POLL_INTERVAL_S)
         self._probe = f"relay_probe_{secrets.token_hex(4)}"
         self._has_probe_arrived = False
         self._wake_ups = WakeUps(watches.wake, claims, context.shutdown)
@@ -111,10 +123,14 @@ class Listener:
     def _listen(self, backoff: Backoff) -> None:
         conn = self._database.connection()
         if self._database.pooled:
-            raise ActionRequired("a pooler does not forward notifications: set listen_url to a direct connection")
+            with closing(self._prober):
+                if not keeps_backend(self._database, self._prober):
+                    raise ActionRequired(
+                        "this pooler does not forward notifications: set listen_url to a direct connection"
+                    )
+                self._subscribe(conn, self._prober)
         while not self._shutdown.is_set():
-            conn.execute(statement("process/listen").replace("$probe", self._probe).encode(), prepare=False)
-            self._send_probe(conn)
+            self._subscribe(conn, self._database)
             if not self.is_listening:
                 log.info("notifications arrive", code="notifications_available")
             self.is_listening = True
@@ -123,15 +139,18 @@ class Listener:
             # What was committed while nobody listened was not heard.
             self._watches.wake_all()
             while self._receive_for(conn, PROBE_INTERVAL_S):
-                self._send_probe(conn)
+                self._send_probe(conn, self._database)
             conn.execute(statement("process/unlisten"))
             while not (self._watches.wants_notifications or self._shutdown.is_set()):
                 self._receive(conn, CHECK_INTERVAL_S)  # It raises if the connection breaks.
 
-    def _send_probe(self, conn: psycopg.Connection[Any]) -> None:
+    def _subscribe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
+        conn.execute(statement("process/listen").replace("$probe", self._probe).encode(), prepare=False)
+        self._send_probe(conn, sender)
+
+    def _send_probe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
         self._has_probe_arrived = False
-        row = conn.execute(statement("process/notify_probe"), {"channel": self._probe}).fetchone()
-        usage, _, is_read_only = row or (0.0, None, False)
+        ((usage, _, is_read_only),) = sender.query(statement("process/notify_probe"), {"channel": self._probe})
         self._check_queue_usage(usage)
         if is_read_only:
             # After a switch-over, the former primary may keep running, and still deliver probes.
@@ -160,7 +179,8 @@ class Listener:
         while self._watches.wants_notifications and not self._shutdown.is_set():
             if time.monotonic() >= deadline:
                 return True
-            if sinks := self._receive(conn, CHECK_INTERVAL_S):
+            wait_s = self._poll() if time.monotonic() < self._poll_until else CHECK_INTERVAL_S
+            if sinks := self._receive(conn, wait_s):
                 if self._wake_ups.wait():
                     # One wake-up is for all that came meanwhile.
                     while (more := self._receive(conn, 0.0)) and time.monotonic() < deadline:
@@ -169,11 +189,28 @@ class Listener:
                 self._wake_ups.now(sinks)
         return False
 
+    def _poll(self) -> float:
+        """Wake the workers of the sinks that have ready messages, if a poll is due. Return the seconds to wait."""
+        if self._poll_timer.is_due():
+            started = time.monotonic()
+            if sinks := self._watches.begin_poll():
+                ready = self._database.query(
+                    statement("process/ready_sinks"), {"sinks": sinks, "waits": [0.0] * len(sinks)}
+                )
+                self._watches.wake([sink for (sink,) in ready])
+            self._poll_timer.restart(
+                period_s(time.monotonic() - started, POLL_SHARE, shortest_s=POLL_INTERVAL_S, longest_s=POLL_FOR_S / 2)
+            )
+        return min(self._poll_timer.remaining, CHECK_INTERVAL_S)
+
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
         """Return the sinks that the notifications so far are for, after waiting up to `seconds` for the first."""
         arrived = list(conn.notifies(timeout=seconds, stop_after=1))
         self._has_probe_arrived |= any(one.channel == self._probe for one in arrived)
-        return self._watches.named_by({one.payload for one in arrived if one.channel != self._probe})
+        payloads = {one.payload for one in arrived if one.channel != self._probe}
+        if any(payload.endswith(POLL_REQUEST) for payload in payloads):
+            self._poll_until = time.monotonic() + POLL_FOR_S
+        return self._watches.named_by({payload.removesuffix(POLL_REQUEST) for payload in payloads})
 
     def _fall_back_to_polling(self, backoff: Backoff, reason: str) -> None:
         if self.is_listening or backoff.failures == 0:

@@ -18,7 +18,9 @@ from relay.process.supervisor import KnownSink
 from relay.process.watches import Watches
 from relay.statements import statement
 
-ASKED_JOBS = frozenset({"replica_identity", "handovers", "holds", "expiry", "withdrawals", "reaper"})
+ASKED_JOBS = frozenset(
+    {"replica_identity", "handovers", "holds", "expiry", "withdrawals", "reaper", "stalled_sessions"}
+)
 """The names of the jobs that the poll asks about."""
 
 
@@ -51,6 +53,8 @@ class Poll(Job):
         self._open_claims = open_claims
         self._is_first = True
         self._last_id = 0
+        self._pending: set[str | int] = set()
+        """The sinks with ready messages and the running transactions, as of the last poll."""
         self.asked_at = 0.0
         self.answer: PollAnswer | None = None
         """The last answer. The scheduler clears it before each round."""
@@ -67,12 +71,16 @@ class Poll(Job):
         except Exception:
             self._watches.polled(self.asked_at, {}, ())
             raise
-        busy_jobs, ready, covered, sinks, seconds, destinations, last_id, *open_xids = row
+        busy_jobs, ready, covered, sinks, seconds, destinations, last_id, server, claims, running, next_xid = row
         if last_id < self._last_id:
             # The sequence was set back. A claim must see that before new ids pass the watermarks again.
             self._watches.wake_all()
         self._last_id = last_id
-        self._open_claims.saw(*open_xids)
+        self._open_claims.saw(server, claims, running, next_xid)
+        # Reading all sessions is expensive. A stalled one leaves a transaction running, or messages waiting.
+        before, self._pending = self._pending, {*ready, *running}
+        if before & self._pending:
+            busy_jobs.append("stalled_sessions")
         self._watches.polled(self.asked_at, {sink: sink in ready for sink in waits}, covered)
         known = {name: KnownSink(*rest) for name, *rest in json.loads(sinks or "[]")}
         self.answer = PollAnswer(ASKED_JOBS.difference(busy_jobs), known, (seconds, destinations))

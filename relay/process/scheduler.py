@@ -26,6 +26,7 @@ from relay.maintenance.replica_identity import ReplicaIdentity
 from relay.maintenance.rerouting import Rerouting
 from relay.maintenance.rewinds import RewindWatch
 from relay.maintenance.sink_switches import SinkSwitches
+from relay.maintenance.stalled_sessions import StalledSessions
 from relay.maintenance.stuck_keys import StuckKeyRetries
 from relay.maintenance.withdrawals import Withdrawals
 from relay.outage_retries import Backoff
@@ -110,6 +111,7 @@ class Scheduler:
             HoldRelease(database),
             Expiry(database, context.metrics, supervisor.is_in_database),
             Withdrawals(database),
+            StalledSessions(database, lambda: {name: one.settings.lease for name, one in list(context.sinks.items())}),
             Reaper(database, context.metrics, open_claims),
             Rerouting(database),
             self._next_due,

@@ -62,6 +62,10 @@ class Sleep:
             self._told_at = self.woken_at
         self._wake.set()
 
+    def watched(self) -> None:
+        """Note that the listener polls for this worker, which then need not begin to poll by itself."""
+        self._told_at = time.monotonic()
+
     def worked(self, waited_s: float) -> None:
         """Note the end of a batch, whose oldest message had waited so many seconds for its claim."""
         self._worked_at = time.monotonic()

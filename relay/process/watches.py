@@ -94,6 +94,14 @@ class Watches:
                     worker.sleep.wake(told=False)
                 worker.sleep.quiet_until = asked_at + QUIET_S
 
+    def begin_poll(self) -> list[str]:
+        """Note a poll of the listener. Return the sinks to ask about: those that it listens for, if a worker sleeps."""
+        ours = {sink: workers for sink, workers in self._workers().items() if self._watches.get(sink) == Watch.LISTENS}
+        for workers in ours.values():
+            for worker in workers:
+                worker.sleep.watched()
+        return [sink for sink, workers in ours.items() if any(worker.sleep.is_asleep for worker in workers)]
+
     def named_by(self, payloads: Iterable[str]) -> set[str]:
         """Return the sinks to wake for notifications with these payloads. One that names no sink is for all."""
         ours = {sink for sink, watch in self._watches.items() if watch != Watch.STANDS_BY}

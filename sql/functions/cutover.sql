@@ -12,10 +12,14 @@ declare
 begin
   -- A cut-over that is just being started holds this lock, so the next statement sees it.
   lock table only relay.ledger in share update exclusive mode;
+  if relay.is_replicating() then
+    return;
+  end if;
   select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
   for v_day in select current_date + n from generate_series(0, 3) n where v_first is not null loop
     v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
-    if to_regclass('relay.' || v_name) is null then
+    -- After a replication, the default partition takes the rows until no cut-over runs.
+    if to_regclass('relay.' || v_name) is null and to_regclass('relay.ledger_default') is null then
       execute format('create table relay.%I (like relay.ledger)', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
                      v_name, v_day, v_day + 1);

@@ -49,6 +49,9 @@ begin
     when invalid_parameter_value then
       null;  -- pglz is slower.
   end;
+  if relay.is_replicating() then
+    return new;
+  end if;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
                  relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
@@ -64,9 +67,30 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp set lock
 as $$
 declare
   v_old record;
+  v_deleted bigint := 0;
+  v_rows bigint;
 begin
   if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
     return false;
+  end if;
+  -- Tables that cannot be dropped lose their old rows instead. The parent has the rows from the time of a replication.
+  for v_old in
+    select 'relay.history_batches'::regclass as name
+     union all
+    select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and relay.is_replicating()
+  loop
+    execute format('delete from only %1$s where batch = any(array('
+                   ' select b.batch from only %1$s b'
+                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
+                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
+                   '  limit $1 for update skip locked))', v_old.name)
+      using 1000 - v_deleted;
+    get diagnostics v_rows = row_count;
+    v_deleted := v_deleted + v_rows;
+  end loop;
+  if v_deleted = 1000 or relay.is_replicating() then
+    return v_deleted = 1000;
   end if;
   perform relay.make_history_table(s.name, current_date + n)
      from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
@@ -102,4 +126,4 @@ exception
 end
 $$;
 comment on function relay.keep_history is
-  'Make the tables of today and the next two days, and drop one that is too old and not in use. True: one was dropped.';
+  'Make the tables of today and the next two days, and drop one that is too old and not in use. True: more may be left to do.';

@@ -141,22 +141,25 @@ begin
     new.shard := %s;%s%s
   end if;
 
-  -- A role that may not read the sequence notifies always.
+  -- A role that may not read the sequence assumes that relays listen.
   v_listeners := case when pg_catalog.has_sequence_privilege('relay.listeners'::pg_catalog.regclass::pg_catalog.oid, 'select')
                       then pg_catalog.pg_sequence_last_value('relay.listeners') else 9223372036854775807 end;
   if v_listeners operator(pg_catalog.>) 0 then
-    -- As a condition, the call needs no executor. NOTIFY takes a lock that all notifying commits share, and a transaction
-    -- that has notified cannot be prepared.
     if (case when (v_listeners operator(pg_catalog.>>) 31)
                    operator(pg_catalog.<) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) then false
             when ((v_listeners operator(pg_catalog.>>) pg_catalog.abs(pg_catalog.hashtext(new.sink) operator(pg_catalog.%%) 31))
                     operator(pg_catalog.&) 1) operator(pg_catalog.=) 0
                  and new.sink operator(pg_catalog.!~~) '%%,%%' then false
             when pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'off' then false
+            -- A transaction pays only once. As a condition, the call needs no executor, and is false.
+            when pg_catalog.current_setting('relay.has_notified', true) operator(pg_catalog.=) 'on'
+            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null
+            -- A transaction that has notified cannot be prepared.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            then pg_catalog.pg_notify('relay', pg_catalog.left(new.sink, 1024)) is null end)
-    then null;
+            then pg_catalog.has_function_privilege('relay.notify'::pg_catalog.regproc::pg_catalog.oid, 'execute') end)
+    then
+      if relay.notify(new.sink) is null then null; end if;
     end if;
   end if;
   return new;

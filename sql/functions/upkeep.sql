@@ -30,7 +30,8 @@ begin
        cross join unnest(v_tables) as c (oid)
         left join pg_publication_rel t on t.prpubid = p.oid and t.prrelid = c.oid
        where (p.pubupdate or p.pubdelete)
-         and (p.puballtables or t.oid is not null
+         -- A table that a publication for all tables lists is one of its exceptions, which PostgreSQL 19 allows.
+         and (p.puballtables <> (t.oid is not null)
               or exists (select from pg_publication_namespace n
                           where n.pnpubid = p.oid and n.pnnspid = 'relay'::regnamespace));
   end if;
@@ -139,3 +140,10 @@ end
 $$;
 comment on function relay.advance_ids() is
   'Let the new ids of all tables follow the used ones; answers the highest id of a message, or null where new ones follow it.';
+
+-- Logical replication copies no DDL, and a subscriber stops at a row for a table that it lacks. So while this is true, no daily
+-- table is made or dropped.
+create or replace function relay.is_replicating() returns boolean
+language sql stable set search_path = pg_catalog, pg_temp
+return exists (select from pg_index i where i.indexrelid = to_regclass('relay.outbox_replication') and i.indisreplident);
+comment on function relay.is_replicating is 'True between "relay replication prepare" and "relay replication finish".';

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from typing import Any
 
 import psycopg
 import pytest
 
+from relay.database.connection import Database
+from relay.database.notifications import keeps_backend
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
@@ -74,3 +77,30 @@ def test_a_locked_table_does_not_fill_the_server_with_statements_that_nobody_wai
             assert max(seen) <= 1, f"statements that were given up: {seen}"
             outbox.insert(100)
             outbox.wait_until_empty(timeout=30)
+
+
+@pytest.mark.parametrize("settings", [{}, LENIENT])
+def test_the_relay_listens_through_a_pooler_in_session_mode(outbox, settings):
+    with run_pgbouncer("1.18", outbox.url, pool_mode="session", pool_size=20, **settings) as (pooled, _):
+        outbox.configure(database={"url": pooled})
+        found = outbox.run_relay("doctor", "--json").stdout
+        assert ("relay_is_owner" in found, '"pooler"' in found, "notifications_lost" in found) == (True, False, False)
+        outbox.stop_polling()
+        with outbox.relay():
+            wait_until(lambda: outbox.count("idle_until > now()", table="relays"))
+            for _ in range(3):
+                outbox.insert()
+                outbox.wait_until_empty()
+
+
+@pytest.mark.parametrize("round_robin", [0, 1])
+def test_the_probe_finds_transaction_mode_without_a_listen(outbox, round_robin):
+    with (
+        run_pgbouncer("1.18", outbox.url, pool_size=3, server_round_robin=round_robin) as (pooled, _),
+        closing(Database(pooled)) as listener,
+        closing(Database(pooled)) as other,
+        closing(Database(pooled)) as third,
+    ):
+        with listener.transaction(), other.transaction(), third.transaction():
+            pass  # The pool has three backends now.
+        assert not keeps_backend(listener, other)

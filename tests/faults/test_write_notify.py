@@ -114,13 +114,7 @@ def test_a_full_queue_of_notifications(small_queue: str) -> None:
             conn.execute(IDLE)
             conn.commit()
             publish(conn, "somebody waits", 1)
-            with pytest.raises(psycopg.errors.ProgramLimitExceeded, match="too many notifications in the NOTIFY queue"):
-                conn.commit()
-            conn.rollback()
-            conn.execute(f"alter database {conn.info.dbname} set relay.notify = 'off'".encode())
             conn.commit()
-            with psycopg.connect(url) as fresh:
-                publish(fresh, "switched off", 1)
             assert conn.execute("select count(*) from relay.outbox").fetchone() == (201,)
 
 
@@ -148,7 +142,7 @@ def test_notifications_end_when_the_registration_of_a_dead_relay_has_run_out(con
     wait_until(is_silent)
 
 
-def test_a_writer_that_may_not_read_the_summary_of_listeners_notifies_always(conn, listener) -> None:
+def test_a_writer_that_may_not_read_the_summary_of_listeners_assumes_that_relays_listen(conn, listener) -> None:
     listener.execute("revoke all on sequence relay.listeners from public")
     conn.execute("set role relay_writer")
     publish(conn, "k", 1)

@@ -40,7 +40,7 @@ from tests.servers.postgres import OLDEST_VERSION, every_postgres
 BATCH = 50
 STATISTICS = [
     "of an empty table",
-    *(pytest.param(one, marks=pytest.mark.long) for one in ("fresh", "none", "of another load")),
+    *(pytest.param(one, marks=pytest.mark.long) for one in ("fresh", "none", "of another load", "in a replication")),
 ]
 CONFIGURATION = f"""
 [sinks.rows]
@@ -137,7 +137,9 @@ def run(url: str, *texts: str) -> None:
 def fill(url: str, statistics: str) -> None:
     """A big queue, and statistics of one kind."""
     run(url, "alter table relay.outbox set (autovacuum_enabled = off)")
-    if statistics == "of an empty table":
+    if statistics == "in a replication":
+        run(url, statement("replication/create_index"))
+    if statistics in ("of an empty table", "in a replication"):
         run(url, "analyze relay.outbox")
     if statistics == "of another load":
         run(url, PENDING_ELSEWHERE, "analyze", "delete from relay.outbox")

@@ -24,6 +24,8 @@ PUBLIC_MAY_CALL = {
     "relay.bucket_of(text,text,uuid)",
     "relay.names_sinks(text)",
     "relay.schema_version()",
+    # Every insert may call it. It notifies, which any role can do, and at worst makes relays poll.
+    "relay.notify(text)",
     # These insert as the caller, who needs the right to.
     "relay.publish(text,json,text,jsonb,uuid,text,timestamp with time zone)",
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"
@@ -39,6 +41,7 @@ WRITERS_MAY_CALL = {
     "relay.find_job(text)",
     "relay.has_scheduled_jobs()",
     "relay.is_unattended()",
+    "relay.notify(text)",
     "relay.reschedule_job(text,timestamp with time zone)",
     "relay.reschedule(text,timestamp with time zone,text)",
 }

@@ -1,4 +1,4 @@
-"""The backup page, followed: from PostgreSQL 15 to 18 by logical replication while relays run, by dump and restore, by
+"""The backup page, followed: from PostgreSQL 16 to 18 by logical replication while relays run, by dump and restore, by
 data alone.
 
 The same goes wrong with every tool that copies rows and not what belongs to them: a fork of a managed database, a
@@ -18,6 +18,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.command import Command
+from tests.harness.cutover import Cutover
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import wait_until
@@ -26,8 +27,12 @@ from tests.servers.postgres import PostgresCluster, find_programs, migrate, new_
 pytestmark = pytest.mark.full
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "backup-restore.md").read_text(encoding="utf-8")
-STATEMENTS = [block.strip() for block in re.findall(r"^ *```sql\n(.*?)```", PAGE, flags=re.DOTALL | re.MULTILINE)]
-BEFORE, AFTER = STATEMENTS
+COUNT_DDL = """
+create sequence public.ddl;
+create function public.count_ddl() returns event_trigger language plpgsql
+as $$ begin perform nextval('public.ddl'); end $$;
+create event trigger count_ddl on ddl_command_start execute function public.count_ddl()
+"""
 
 
 def run(program: str, *args: str | Path, version: int = 18) -> None:
@@ -44,7 +49,7 @@ def execute(url: str, text: str) -> None:
 
 @contextmanager
 def clusters() -> Iterator[tuple[PostgresCluster, PostgresCluster]]:
-    with new_cluster(15) as old, new_cluster(18) as new:
+    with new_cluster(16) as old, new_cluster(18) as new:
         with old.run(wal_level="logical"), new.run():
             yield old, new
 
@@ -78,21 +83,30 @@ def check(outbox: Outbox) -> None:
     assert "ids below" not in found
 
 
-@pytest.mark.long
-def test_logical_replication_from_15_to_18(tmp_path: Path) -> None:
+def test_logical_replication_from_16_to_an_unedited_copy_on_18(tmp_path: Path) -> None:
     broker = ScriptedBroker(tmp_path / "broker")
     broker.folder.mkdir()
     with clusters() as (old, new):
         migrate(old.url())
         before, after = (Outbox(cluster.url(), tmp_path, broker) for cluster in (old, new))
-        before.configure({"main": {"order": "key", "shards": 4}})
-        # The old server's own programs: those of 18.6 copy the internal column option `pg_attver` of 15.20.
+        cutover = Cutover(before, {"order": "key", "shards": 4, "history": "1d"})
+        before.sql("create publication early for all tables")
+        assert "relay replication prepare" in before.run_relay("doctor", "--json").stdout
+        before.sql("drop publication early")
+        # As if days had passed: a table is overdue, and today's are missing.
+        before.sql("select relay.make_history_table('main', current_date - 9)")
+        for (table,) in before.sql(
+            "select inhrelid::regclass from pg_inherits where inhparent = 'relay.ledger'::regclass"
+        ):
+            before.sql(f"drop table {table}")
+        for _ in range(2):
+            assert before.run_relay("replication", "prepare").returncode == 0
         roles = ("--roles-only", "--no-role-passwords")
-        run("pg_dumpall", *roles, "-d", old.url(), "-f", tmp_path / "roles.sql", version=15)
-        run("pg_dump", "--schema-only", "-f", tmp_path / "schema.sql", old.url(), version=15)
+        run("pg_dumpall", *roles, "-d", old.url(), "-f", tmp_path / "roles.sql", version=16)
+        run("pg_dump", "--schema-only", "-f", tmp_path / "schema.sql", old.url(), version=16)
         run("psql", "-q", "-f", tmp_path / "roles.sql", new.url())
         run("psql", "-q", "-v", "ON_ERROR_STOP=1", "-f", tmp_path / "schema.sql", new.url())
-        execute(new.url(), BEFORE)
+        before.sql(COUNT_DDL)
         with before.relay():
             fill(before)
             execute(old.url(), "create publication upgrade for all tables")
@@ -104,6 +118,8 @@ def test_logical_replication_from_15_to_18(tmp_path: Path) -> None:
                 what="the tables being copied",
             )
             before.insert(200, key="k")
+            cutover.add(5)
+            wait_until(lambda: before.count(table="ledger") == 5 and not before.count("sink = 'unrouted'"))
             wait_until(
                 lambda: before.count("run_at is null and sink <> 'unrouted'") == 0, what="the old server's queue"
             )
@@ -114,9 +130,18 @@ def test_logical_replication_from_15_to_18(tmp_path: Path) -> None:
         )
         assert arrived.split(" from ", maxsplit=1)[0] in PAGE
         wait_until(lambda: before.sql(arrived) == [(True,)], timeout=60, what="everything being received")
-        execute(new.url(), AFTER)
+        assert before.sql("select last_value from public.ddl") == [(1,)], "the publication, and nothing of ours"
+        execute(new.url(), "drop subscription upgrade")
         assert rows(after) == rows(before)
+        for table in ("history", "ledger"):
+            assert after.count(table=table) == before.count(table=table) > 0
+        Command(after.url, tmp_path)("replication", "finish")
+        assert after.sql("select to_regclass('relay.outbox_replication'), relay.is_replicating()") == [(None, False)]
         finish(after, before)
+        after.sql("update only relay.history_batches set delivered_at = now() - interval '25 hours'")
+        after.sql("update relay.cutovers set finished_at = now()")
+        after.sql("select relay.keep_history(), relay.keep_ledger()")
+        assert (after.count(table="history"), after.count(table="ledger")) == (27, 0)
         for command in (("pause", "main"), ("hold", "--kind", "none")):
             done = after.run_relay(*command, "--reason", "after")
             assert done.returncode == 0, done.stderr
@@ -158,3 +183,23 @@ def test_data_alone(postgres: str, outbox: Outbox, tmp_path: Path) -> None:
         assert rows(after) == rows(outbox)
         assert after.sql("select is_uncompiled from relay.restored") == [(True,)]
         finish(after, outbox)
+
+
+def test_a_dump_on_staging_is_emptied_after_a_question(postgres, outbox, tmp_path):
+    assert "relay empty" in PAGE
+    outbox.configure(
+        {"main": {"order": "key", "shards": 4, "history": "1d"}}, routes=[{"kind": "*ad*", "sink": "main"}]
+    )
+    with outbox.relay(), new_database(postgres) as url:
+        fill(outbox)
+        assert outbox.run_relay("empty", "--yes").returncode == 1, "a relay runs, so this may be production"
+        run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
+        run("pg_restore", "-d", url, tmp_path / "app.dump")
+        staging, relay = Outbox(url, tmp_path, outbox.broker), Command(url, tmp_path)
+        assert relay.json("empty", "--dry-run").items() >= {"pending": 4, "dead": 2, "history": 50}.items()
+        for answer in ("", "n\n"):
+            assert relay.run("empty", stdin=answer).returncode != 0
+        assert rows(staging) == rows(outbox) != []
+        relay("empty", stdin="y\n")
+        assert (rows(staging), staging.count(table="history"), staging.count(table="routes")) == ([], 0, 1)
+        assert staging.count("command = 'relay empty' and changed = 56", table="audit") == 1

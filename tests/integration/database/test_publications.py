@@ -156,3 +156,21 @@ def test_commands_need_no_relay_for_it(outbox: Outbox) -> None:
     done = outbox.run_relay("apply", "--yes")
     assert done.returncode == 0, done.stderr
     assert "routed 5 messages" in done.stdout
+
+
+def test_an_exception_of_a_publication_for_all_tables_is_not_published(outbox):
+    """PostgreSQL 19 lists the exceptions in pg_publication_rel. This gives an earlier version the same rows."""
+    outbox.sql("create publication p for table relay.outbox")
+    outbox.sql("update pg_publication set puballtables = true")
+    published = {name for (name,) in outbox.sql("select name from relay.identities where published_by is not null")}
+    assert published & {"outbox", "dead"} == {"dead"}
+
+
+def test_preparing_for_replication_never_stops_settles(outbox):
+    outbox.configure()
+    outbox.sql(f"create publication p {PUBLICATIONS['some rows']}")
+    assert outbox.run_relay("replication", "prepare").returncode == 1
+    outbox.sql("drop publication p; create publication p for all tables")
+    for step in ("prepare", "finish"):
+        assert outbox.run_relay("replication", step).returncode == 0
+        assert outbox.insert() == [row[0] for row in outbox.sql("delete from relay.outbox returning id")]

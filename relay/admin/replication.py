@@ -1,0 +1,48 @@
+"""Prepares the schema for the logical replication of the whole database, as in a blue/green upgrade.
+
+A subscriber needs a unique index to find a delivered message, because it cannot compare JSON. Every insert pays for
+that index, so it exists only between `prepare` and `finish`. During that time, relays also run no DDL.
+"""
+
+from __future__ import annotations
+
+from psycopg import Error
+
+from relay.database import concurrent
+from relay.database.connection import Database
+from relay.database.failures import translated
+from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.migrations import ConcurrentStep, repair_owners
+from relay.errors import ActionRequired
+from relay.statements import statement
+
+
+def prepare(database: Database, on_notice: NoticeCallback) -> None:
+    """Build the index while writers go on, and make it the outbox's replica identity. A second call changes nothing."""
+    if database.query(statement("replication/is_prepared"))[0][0]:
+        return
+    if partial := [name for (name,) in database.query(statement("replication/partial_publications"))]:
+        raise ActionRequired(
+            f"publication {', '.join(partial)} has a row filter or a list of columns for relay.outbox, with which "
+            "nothing could be delivered. Nothing was changed: remove that, or let it publish inserts only"
+        )
+    step = ConcurrentStep("create", "outbox_replication", statement("replication/create_index"))
+    try:
+        concurrent.run(database.connection(), step, on_notice)
+    except Error as error:
+        raise translated(error, "owner") from error
+    _alter(database, "replication/prepare", on_notice)
+
+
+def finish(database: Database, on_notice: NoticeCallback) -> None:
+    """Drop the index, and let relays make and drop their daily tables again."""
+    _alter(database, "replication/finish", on_notice)
+
+
+def _alter(database: Database, name: str, on_notice: NoticeCallback) -> None:
+    def work() -> None:
+        with database.transaction() as conn:
+            for text in (*map(statement, ("migrate/begin_migration", "migrate/end_autovacuum", name)), repair_owners()):
+                conn.execute(text.encode(), prepare=False)
+
+    retry_for_locks(work, database, on_notice)

@@ -1,0 +1,39 @@
+"""`relay empty`."""
+
+from __future__ import annotations
+
+import click
+
+from relay.commands import Globals
+from relay.commands.connection import SCAN_TIMEOUT_S, database_of
+from relay.commands.options import reason
+from relay.commands.output import confirm, print_notice, print_result
+
+
+@click.command()
+@reason()
+@click.option("--dry-run", is_flag=True, help="Count the messages and change nothing.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def empty(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
+    """Delete all messages from a copy of a database, such as a dump of production on staging.
+
+    Run it as the schema's owner, before you start a relay there. Sinks, routes, holds and the audit log stay. So do
+    large payloads in S3, which the original needs, and the jobs in the tables of an adopted library.
+    """
+    from relay.admin import empty as work
+
+    with database_of(options, "relay empty", SCAN_TIMEOUT_S, needs="owner") as (database, _):
+        found = work.contents(database)
+        server = database.connection().info
+        what = (
+            f"{found.pending:,} pending, {found.dead:,} dead and {found.history:,} delivered messages "
+            f'from the database "{found.database}" on {server.host}:{server.port}'
+        )
+        if not dry_run:
+            if not yes:
+                confirm(f"Delete {what}? This cannot be undone.")
+            work.empty(database, found, print_notice)
+    said = f"would delete {what}" if dry_run else f"deleted {what}"
+    print_result(said, found._asdict() | {"dry_run": dry_run}, as_json=as_json)

@@ -1,0 +1,45 @@
+"""`relay replication`."""
+
+from __future__ import annotations
+
+import click
+
+from relay.commands import Globals
+from relay.commands.connection import database_of
+from relay.commands.migrate import MIGRATION_TIMEOUT_S
+from relay.commands.output import print_notice, print_result
+
+
+@click.group()
+def replication() -> None:
+    """Prepare for logical replication of the whole database, as in a blue/green upgrade."""
+
+
+@replication.command()
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def prepare(options: Globals, as_json: bool) -> None:
+    """Give the outbox the index that a subscriber needs, and keep relays from changing the schema.
+
+    Run it on the old server, as the schema's owner, before you make the copy. Writers and relays continue.
+    """
+    from relay.admin import replication as work
+
+    with database_of(options, "relay replication", MIGRATION_TIMEOUT_S, needs="owner") as (database, _):
+        work.prepare(database, print_notice)
+    said = (
+        "the database can be copied and replicated; after the switch, run on the new server: relay replication finish"
+    )
+    print_result(said, {"prepared": True}, as_json=as_json)
+
+
+@replication.command()
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def finish(options: Globals, as_json: bool) -> None:
+    """Undo the preparation. Run it as the schema's owner, when the subscription has ended."""
+    from relay.admin import replication as work
+
+    with database_of(options, "relay replication", needs="owner") as (database, _):
+        work.finish(database, print_notice)
+    print_result("the database is no longer prepared for replication", {"prepared": False}, as_json=as_json)

@@ -1,0 +1,18 @@
+-- `relay empty`: removes the messages from a copy of a database.
+
+-- name: contents
+select current_database()::text, (select count(*) from relay.outbox), (select count(*) from relay.dead),
+       (select coalesce(sum(cardinality(ids)), 0) from relay.history_batches)
+
+-- name: running_relays
+-- A fresh copy has the registrations of the original's relays, whose sessions are in another database.
+select r.worker from relay.live_relays r
+ where r.backend_pid is null
+    or exists (select from pg_stat_activity a where a.pid = r.backend_pid and a.datname = current_database())
+ order by 1
+
+-- name: truncate
+-- Messages, and all that refers to them or could write them again.
+truncate relay.outbox, relay.dead, relay.history_batches, relay.claims, relay.arrived, relay.withdrawn, relay.stuck_keys,
+         relay.destinations, relay.handovers, relay.replays, relay.actions, relay.shadow_jobs, relay.moves, relay.ledger,
+         relay.relays, relay.witnesses, relay.rewinds, relay.figures, relay.figures_minutes, relay.figures_tallies

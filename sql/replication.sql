@@ -1,0 +1,25 @@
+-- `relay replication`: the state in which a copy of the database can subscribe to all its tables.
+
+-- name: is_prepared
+-- As relay.is_replicating(), which only the owner may call.
+select exists (select from pg_index i where i.indexrelid = to_regclass('relay.outbox_replication') and i.indisreplident)
+
+-- name: partial_publications
+-- With an index as the identity, a row filter or a list of columns would make PostgreSQL refuse every settle.
+select p.publication from relay.publications() p
+ where p.published = 'relay.outbox'::regclass and (p.is_filtered or p.columns is not null)
+
+-- name: create_index
+-- `created_at` comes first so that no statement of the relay finds the index useful. A message that is routed late has its id in
+-- two sinks for a moment.
+create unique index concurrently outbox_replication on relay.outbox (created_at, id, sink)
+
+-- name: prepare
+alter table relay.outbox replica identity using index outbox_replication;
+create table if not exists relay.ledger_default partition of relay.ledger default
+
+-- name: finish
+-- A publication that is still there needs the full identity from the same moment on.
+alter table relay.outbox replica identity default;
+drop index if exists relay.outbox_replication;
+select relay.set_identities(), relay.keep_ledger()
