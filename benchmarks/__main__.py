@@ -9,6 +9,8 @@ NAMES = (
     "start",
     "drain",
     "insert",
+    "application",
+    "releases",
     "delay",
     "horizon",
     "scan_starts",

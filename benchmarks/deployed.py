@@ -1,0 +1,44 @@
+"""A database and a running relay of any release, for benchmarks that compare releases or use a profile."""
+
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+
+from benchmarks.stage import SERVER
+from tests.compat.releases import TREE
+from tests.crash.brokers import section
+from tests.servers.base import autocommit, run_server
+from tests.servers.packages import run_quietly
+from tests.servers.postgres import new_cluster, new_database
+from tests.servers.profile import LOCAL
+
+ROOT = Path(__file__).parents[1]
+
+
+@contextmanager
+def server(profile=LOCAL):
+    """The URL of a new PostgreSQL."""
+    with new_cluster() as cluster, cluster.run(**SERVER | profile.postgres):
+        yield cluster.url()
+
+
+def sql(url, text):
+    with autocommit(url) as conn:
+        cursor = conn.execute(text.encode())
+        return [] if cursor.description is None else cursor.fetchall()
+
+
+@contextmanager
+def deployed(postgres, sinks, profile=LOCAL, release=TREE):
+    """The URL of a new database, whose relay listens for these sinks. Each gets the messages of its name."""
+    with new_database(postgres) as url, tempfile.TemporaryDirectory() as folder, profile.to_database(url) as far:
+        file = Path(folder) / "relay.toml"
+        routes = "".join(f'[[routes]]\nkind = "{name}"\nsink = "{name}"\n' for name in sinks)
+        file.write_text("".join(section(name, **keys) for name, keys in sinks.items()) + routes)
+        relay = [release.python.with_name("relay"), "--config", file]
+        environment = {"RELAY_DATABASE_URL": far, "PYTHONPATH": str(ROOT / "benchmarks" / "handlers")}
+        for command in ("migrate", "apply"):
+            run_quietly(*relay, command, **environment)
+        listens = "select from relay.relays where idle_until > now()"
+        with run_server([*relay, "run"], ready=lambda: bool(sql(url, listens)), env=environment, cwd=Path(folder)):
+            yield url

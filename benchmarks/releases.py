@@ -1,0 +1,93 @@
+"""The working tree beside the last release: the latency at steady rates, and backlogs. `--cloud` uses that profile."""
+
+import secrets
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import psycopg
+
+from benchmarks.deployed import deployed, server, sql
+from benchmarks.report import Report, arguments
+from tests.compat.releases import COMMITS, TREE, install
+from tests.servers import kafka
+from tests.servers.base import wait_until
+from tests.servers.profile import add_option
+from tests.servers.redis import run_redis
+
+INSERT = "insert into relay.outbox (kind, key, payload) select %s, n::text, %s from generate_series(%s::integer, %s) n"
+BACKLOG_BYTES = 60_000_000
+STEADY_S = 4
+
+
+def main():
+    parser = arguments("releases")
+    add_option(parser)
+    parser.add_argument("--pairs", type=int, default=5)
+    asked = parser.parse_args()
+    profile, report = asked.profile, Report("releases", check=asked.check)
+    payload = f'"{secrets.token_hex(max(300, profile.payload_bytes) // 2)}"'
+    with ExitStack() as stack:
+        postgres, redis, cluster = map(stack.enter_context, (server(profile), run_redis(), kafka.new_cluster()))
+        cluster.set_round_trip(profile.broker_s)
+        client = cluster.proxied_client if profile.broker_s else cluster.client
+        sinks = {
+            "redis": {"type": "redis-stream", "url": stack.enter_context(profile.to_broker(redis.url)), "maxlen": 5000},
+            "kafka": {"type": "kafka", "topic": cluster.new_topic(partitions=6), "order": "key", "client": client},
+        }
+        ours, last = (
+            stack.enter_context(deployed(postgres, sinks, profile, one)) for one in (TREE, install(max(COMMITS)))
+        )
+
+        def compare(name, unit, measure, *args, **bar):
+            pairs = [
+                {url: measure(url, payload, *args) for url in (ours, last)[:: (-1) ** n]} for n in range(asked.pairs)
+            ]
+            ratios = sorted(pair[ours] / pair[last] for pair in pairs)
+            report.add(f"{profile.name}, {name}", statistics.median(pair[ours] for pair in pairs), unit)
+            versus = f"the last release; {ratios[0]:.2f} to {ratios[-1]:.2f}"
+            report.add(f"{profile.name}, {name}, ratio", statistics.median(ratios), "times", versus=versus, **bar)
+
+        compare("p50 at 10 a second", "ms", latency, redis, 10, at_most=1.25)
+        compare("p50 at 200 a second", "ms", latency, redis, 200)
+        for sink in sinks:
+            compare(f"backlog to {sink}", "messages a second", backlog, sink, at_least=0.95)
+    report.finish()
+
+
+def latency(url, payload, redis, rate):
+    """The median milliseconds from the start of the insert to a consumer."""
+    written, arrived, client = [], [], redis.client()
+    client.flushall()
+
+    def read():
+        last = "0"
+        while len(arrived) < rate * STEADY_S:
+            for _, entries in client.xread({"redis": last}, block=1000):
+                last = entries[-1][0]
+                arrived.extend([time.perf_counter()] * len(entries))
+
+    with ThreadPoolExecutor() as pool, psycopg.connect(url, autocommit=True) as conn:
+        reader, start = pool.submit(read), time.perf_counter()
+        for number in range(rate * STEADY_S):
+            time.sleep(max(0.0, start + number / rate - time.perf_counter()))
+            written.append(time.perf_counter())
+            conn.execute(INSERT, ["redis", payload, number, number])
+        reader.result()
+    return 1000 * statistics.median(end - begin for begin, end in zip(written, arrived, strict=True))
+
+
+def backlog(url, payload, sink):
+    messages = BACKLOG_BYTES // len(payload)
+    sql(url, "alter table relay.outbox set (autovacuum_enabled = off); truncate relay.outbox")
+    with psycopg.connect(url, autocommit=True, options="-c enable_seqscan=off -c enable_bitmapscan=off") as conn:
+        conn.execute(INSERT, [sink, payload, 1, messages])
+        started = time.perf_counter()
+        left = "select from relay.outbox where sink = %s and run_at is null order by shard desc, id desc limit 1"
+        wait_until(lambda: not conn.execute(left, [sink]).rowcount, timeout=600, interval=0.02)
+    return messages / (time.perf_counter() - started)
+
+
+if __name__ == "__main__":
+    main()
