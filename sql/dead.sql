@@ -51,6 +51,13 @@ select convert_to(headers::text, getdatabaseencoding()) from relay.dead where id
 -- The payload (JSON as bytes) and the body of a dead message.
 select convert_to(payload::text, getdatabaseencoding()), body from relay.dead where id = %(id)s
 
+-- name: next_message_id
+-- A new message_id for the row of relay.dead. It ends in a hash of the first one, by which relay/admin/stored_payloads.py finds the
+-- objects under the earlier ids. The constant in the middle marks an id that has this hash already.
+(left(gen_random_uuid()::text, 13) || '-4a6a-a1'
+ || case when substr(message_id::text, 14, 8) = '-4a6a-a1' then right(message_id::text, 15)
+         else left(encode(sha256(convert_to(sink, 'UTF8') || uuid_send(message_id)), 'hex'), 14) end)::uuid
+
 -- name: requeue
 -- Move dead messages back under their ids, which keeps their place in the order. The trigger sets the shard, as the number of
 -- shards may have changed. If a live message has the dedupe_key, the insert is skipped and the message stays dead. With `again`,
@@ -62,7 +69,7 @@ with batch as (
   insert into relay.outbox (id, sink, kind, key, payload, body, headers, message_id, due_at, max_attempts, dedupe_key,
                             deaths, prior_tokens, last_error, past_errors, created_at, expires_at, copies, priority)
   overriding system value
-  select id, sink, kind, key, payload, body, headers, case when %(again)s then gen_random_uuid() else message_id end,
+  select id, sink, kind, key, payload, body, headers, case when %(again)s then {dead/next_message_id} else message_id end,
          clock_timestamp(), max_attempts, dedupe_key, deaths, case when not %(again)s then prior_tokens end, error,
          past_errors || format('%%s, after %%s attempts: %%s',
                                to_char(died_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'), attempts, error),

@@ -4,6 +4,9 @@
 -- The bounds that keep out messages which are written from now on.
 select coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0), clock_timestamp()::text
 
+-- name: microseconds
+select (extract(epoch from %(began)s::timestamptz) * 1000000)::bigint
+
 -- name: last_batch
 select coalesce(max(batch), 0) from relay.history_batches where %(sink)s::text is null or sink = %(sink)s
 
@@ -34,6 +37,12 @@ select m.message_id
  where b.batch between %(lowest)s and %(highest)s and (%(jids)s::bytea[] <> '{}' or b.ids && %(ids)s::bigint[])
    and (m.id = any(%(ids)s::bigint[]) or substr(uuid_send(m.message_id), 1, 12) = any(%(jids)s::bytea[]))
 
+-- name: is_selected
+(%(message_ids)s::uuid[] is null or s.message_id = any(%(message_ids)s::uuid[]))
+and (%(sink)s::text is null or s.sink = %(sink)s)
+and relay.matches(s.kind, s.key, s.headers, relay.like_of(%(kind)s), %(key)s, %(header)s, %(header_values)s::text[]::jsonb[])
+and (s.id <= %(last)s or s.created_at < %(began)s::timestamptz)
+
 -- name: find
 -- The matching messages by place and sink: those in the history batches `lowest` to `highest` or, without these bounds, the pending
 -- and dead ones. Each row has their number, and the ids, addresses (a ctid, or a history batch) and message_ids of the first `most`.
@@ -60,12 +69,26 @@ with stored as not materialized (
 select s.place, s.sink, count(*),
        (array_agg(s.id))[:%(most)s], (array_agg(s.address))[:%(most)s], (array_agg(s.message_id))[:%(most)s]
   from stored s
- where (%(message_ids)s::uuid[] is null or s.message_id = any(%(message_ids)s::uuid[]))
-   and (%(sink)s::text is null or s.sink = %(sink)s)
-   and relay.matches(s.kind, s.key, s.headers, relay.like_of(%(kind)s), %(key)s, %(header)s, %(header_values)s::text[]::jsonb[])
-   and (s.id <= %(last)s or s.created_at < %(began)s::timestamptz)
+ where {erase/is_selected}
  group by s.place, s.sink
  order by s.sink, array_position(array['pending', 'dead', 'history'], s.place)
+
+-- name: owners
+-- The messages with the message_ids `shared`, in the same places as `find`: whether each is selected, and the SHA-256 of its content.
+with stored as (
+  select sink, id, message_id, kind, key, headers, created_at, payload::text, body from relay.outbox where %(lowest)s::bigint is null
+  union all
+  select sink, id, message_id, kind, key, headers, created_at, payload::text, body from relay.dead where %(lowest)s::bigint is null
+  union all
+  select b.sink, m.*
+    from relay.history_batches b
+   cross join lateral unnest(b.ids, b.message_ids, b.kinds, b.keys, b.headers, b.created_ats, b.payloads::text[], b.bodies) m
+   where b.batch between %(lowest)s::bigint and %(highest)s::bigint and b.message_ids && %(shared)s::uuid[]
+)
+select s.sink, s.message_id, ({erase/is_selected}) is true,
+       encode(sha256(coalesce(convert_to(s.payload, getdatabaseencoding()), s.body)), 'hex')
+  from stored s
+ where s.message_id = any(%(shared)s::uuid[])
 
 -- name: lock_pending
 -- Lock the messages that are still at their addresses, and return their ctids and ids. The next search finds the others.

@@ -17,19 +17,21 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import asdict, dataclass, field, replace
-from itertools import groupby, islice
-from typing import Any, Final, Literal, NamedTuple
+from itertools import chain, groupby, islice
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
 from uuid import UUID
 
 from psycopg import Connection
 from psycopg.errors import DeadlockDetected
 
 from relay.admin import audit, jids
-from relay.admin.stored_payloads import StoredPayloads
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.errors import RelayError
 from relay.statements import statement
+
+if TYPE_CHECKING:
+    from relay.admin.stored_payloads import StoredPayloads
 
 Place = Literal["pending", "dead", "history"]
 PLACES: Final[tuple[Place, ...]] = ("pending", "dead", "history")
@@ -159,6 +161,10 @@ def erase(
         payloads: the storages in which to delete the messages' objects too.
     """
     result = Erasure(payloads=payloads)
+    if payloads is not None:
+        # First, because after an interruption nothing would lead from the selection to an object without a label.
+        payloads.note(find(database, selection, on_progress))
+        payloads.delete(everywhere=False)
     after = 0
     while True:
         # A selected message in a batch up to this number is pending in the next snapshot, or its batch has committed.
@@ -172,7 +178,7 @@ def erase(
             break
         after = drawn
     if payloads is not None:
-        payloads.finish(named_alone(selection))
+        payloads.delete(everywhere=True)
     for sink, key_hash in stuck_keys(database, selection):
         with database.transaction() as conn:
             audit.record(conn, _clean_keys(conn, sink, [key_hash], [], result))
@@ -182,6 +188,13 @@ def erase(
 def named_alone(selection: Selection) -> list[UUID]:
     """Return the message_ids that are selected even if the database has forgotten them: those without conditions."""
     return list(selection.message_ids or ()) if (selection.key, selection.header, selection.kind) == (None,) * 3 else []
+
+
+def owners(database: Database, selection: Selection, message_ids: list[UUID]) -> Iterator[tuple[Any, ...]]:
+    """Yield each message that has one of these ids: its sink, its message_id, whether it is selected, and the SHA-256
+    of its content."""
+    for step in chain([UNDELIVERED], _history_steps(database, selection, _silent)):
+        yield from _query(database, "owners", **asdict(selection), **step._asdict(), shared=message_ids)
 
 
 def stuck_keys(database: Database, selection: Selection) -> list[tuple[Any, ...]]:
@@ -243,10 +256,9 @@ def _erase_all(
             database.query(statement("erase/await_replays"))
         groups = _find(database, selection, step)
         before = result.erased.total()
+        if result.payloads is not None:
+            result.payloads.note(groups)
         for found in groups:
-            if result.payloads is not None:
-                # First, because after an interruption nothing would lead from the selection to the objects.
-                result.payloads.delete(found.message_ids, pending=found.place == "pending")
             for ids, addresses in _batches(found):
                 erased = _erase_batch(database, found, {"sink": found.sink, "ids": ids, "addresses": addresses}, result)
                 result.erased += Counter({(found.sink, found.place): erased})

@@ -1,88 +1,182 @@
 """The part of `relay erase` that deletes the objects of large payloads.
 
-The database does not record which messages have one, so the storage of every configured sink is asked.
+The database does not record which messages have one, so the storage of every configured sink is asked. An object's
+label usually tells whether it is selected. If not, the messages that have its message_id decide.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
+from relay.admin.erase import Found, Selection, named_alone, owners
 from relay.config.settings import BaseSettings
 from relay.config.validation import build
+from relay.database.connection import Database
 from relay.errors import UsageError
 from relay.installation import install_command
+from relay.statements import statement
 from sinks.base import BadOption, MissingExtra
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.sink import open_storage
 
 if TYPE_CHECKING:
-    from sinks.large_payloads.storage import Storage
+    from sinks.large_payloads.storage import Payload, Storage
 
 TIMEOUT_S: Final = 30.0
+_AGAIN: Final = bytes.fromhex("4a6aa1")
+"""Bytes 6 to 8 of a message_id from `relay dead requeue --again`; see the statement `dead/next_message_id`."""
 
 
 class StoredPayloads:
-    """The objects in these storages, which are given by their sinks' names. A storage that fails stops nothing."""
+    """The selected objects in these storages, which are given by their sinks' names. A storage that fails stops
+    nothing. `selection` is a result of `erase.select`."""
 
-    def __init__(self, storages: Mapping[str, Storage]) -> None:
+    def __init__(self, storages: Mapping[str, Storage], database: Database, selection: Selection) -> None:
         self._storages = storages
-        self.urls = [f"s3://{storage.bucket}/{storage.folder}" for storage in storages.values()]
-        self.found: set[str] = set()
-        """The URLs of the objects that were found."""
-        self.left: set[str] = set()
-        """The URLs of objects that could not be deleted, and of messages' folders that could not be searched."""
-        self.errors: dict[str, str] = {}
-        """The first error of each sink's storage."""
+        self._database = database
+        self._selection = selection
+        ((self._began_us,),) = database.query(statement("erase/microseconds"), {"began": selection.began})
+        self._named = {*named_alone(selection)}
+        self._message_ids = {*self._named}
+        """The message_ids that a selected message is known to have."""
+        self._verdicts: dict[str, bool | None] = {}
+        """By URL, the results of `_ask_database`. They cannot be had again once the messages are erased."""
+        self._left: dict[str, set[str]] = {}
         self._silent: set[str] = set()
         """The sinks whose storage did not answer. Each further call might cost a time-out."""
-        self._pending: set[UUID] = set()
+        self.found: set[str] = set()
+        """The URLs of the selected objects."""
+        self.unlabelled: set[str] = set()
+        """The URLs of the objects that neither their label nor the database can tell about."""
+        self.errors: dict[str, str] = {}
+        """The first error of each sink's storage."""
 
-    def search(self, message_ids: Collection[UUID]) -> None:
-        """Add the objects of these messages to `found`."""
-        for name in self._storages:
-            self._visit(name, message_ids, delete=False)
+    @property
+    def shared(self) -> set[str]:
+        """The URLs of the objects that may belong to a selected message, or to another with the same message_id."""
+        return {url for url, verdict in self._verdicts.items() if verdict is None}
 
-    def delete(self, message_ids: Collection[UUID], *, pending: bool = False) -> None:
-        """Delete the objects of these messages. If they are `pending`, a relay may still store some until `finish`."""
-        if pending:
-            message_ids = {*message_ids} - self._pending
-            self._pending |= message_ids
-        for name in self._storages:
-            self.left.update(self._visit(name, message_ids, delete=True))
+    @property
+    def left(self) -> set[str]:
+        """The URLs of the objects that `delete` has left, and of the folders that it could not search."""
+        return self.shared.union(*self._left.values()) if self._left else set()
 
-    def finish(self, message_ids: Collection[UUID]) -> None:
-        """Delete the objects of these messages, and those that relays have stored since `delete`."""
-        self.delete(self._pending | {*message_ids})
+    def note(self, groups: Iterable[Found]) -> None:
+        """Remember these selected messages."""
+        self._message_ids.update(*(found.message_ids for found in groups))
 
-    def _visit(self, name: str, message_ids: Collection[UUID], *, delete: bool) -> list[str]:
+    def search(self) -> None:
+        """Fill `found`."""
+        for sink in self._storages:
+            self._visit(sink, everywhere=True, delete=False)
+
+    def delete(self, *, everywhere: bool) -> None:
+        """Delete the objects of the noted messages, and with `everywhere` those of forgotten messages too."""
+        for sink in self._storages:
+            self._left[sink] = self._visit(sink, everywhere=everywhere, delete=True)
+
+    def _visit(self, sink: str, *, everywhere: bool, delete: bool) -> set[str]:
         """Return the URLs of the objects that are not deleted, or else of the folders that could not be searched."""
         from sinks.large_payloads.storage import StorageError
 
-        storage = self._storages[name]
-        left = [f"s3://{storage.bucket}/{storage.folder}{message_id}/" for message_id in message_ids]
-        if name in self._silent:
+        storage = self._storages[sink]
+        folder = f"s3://{storage.bucket}/{storage.folder}"
+        left = {f"{folder}{message_id}/" for message_id in self._message_ids} or {folder}
+        if sink in self._silent:
             return left
         try:
-            objects = storage.find(message_ids)
-            self.left.difference_update(left)
-            left = [f"s3://{storage.bucket}/{one.key}" for one in objects]
-            self.found.update(left)
-            while delete and objects:
-                storage.delete(objects.pop())
-                self.left.discard(left.pop())
+            objects = self._selected(sink, everywhere=everywhere)
+            left = {self._url(sink, one) for one in objects}
+            self.found |= left
+            if delete:
+                for one in objects:
+                    try:
+                        storage.delete(one.stored)
+                    except StorageError as error:  # One locked object must not keep the others.
+                        if error.code is None:
+                            raise
+                        self.errors.setdefault(sink, str(error))
+                # A storage may confirm a delete, and keep the object as an old version.
+                left &= {self._url(sink, one) for one in storage.find({one.message_id for one in objects})}
         except StorageError as error:
-            self.errors.setdefault(name, str(error))
+            self.errors.setdefault(sink, str(error))
             if error.code is None:
-                self._silent.add(name)
+                self._silent.add(sink)
         return left
+
+    def _selected(self, sink: str, *, everywhere: bool) -> list[Payload]:
+        wanted = None if self._selection.message_ids is None else {*self._selection.message_ids}
+        origins = {_origin(sink, one) for one in wanted or self._message_ids if one.bytes[6:9] == _AGAIN}
+        selected, doubtful = [], []
+        for one in self._storages[sink].find(None if origins else wanted if everywhere else self._message_ids):
+            verdict = self._ask_label(one)
+            if verdict is False:
+                continue
+            is_wanted = wanted is None or one.message_id in wanted
+            if verdict and is_wanted:
+                selected.append(one)
+            elif one.message_id in self._message_ids or _origin(sink, one.message_id) in origins:
+                doubtful.append(one)
+            elif is_wanted:
+                self.unlabelled.add(self._url(sink, one))
+        if new := [one for one in doubtful if self._url(sink, one) not in self._verdicts]:
+            self._ask_database(sink, new)
+        return selected + [one for one in doubtful if self._verdicts[self._url(sink, one)]]
+
+    def _ask_label(self, one: Payload) -> bool | None:
+        """Return whether an object meets the conditions other than the message_id; None if its name cannot tell."""
+        label, selection = one.label, self._selection
+        if one.message_id in self._named:
+            return True
+        if label is None:
+            return None
+        values = map(json.loads, selection.header_values or ())
+        answers = {
+            selection.key is None or label.has_key(selection.key),
+            selection.header is None or label.has_header(selection.header, values),
+            selection.kind is None or label.has_kind(selection.kind),
+        }
+        if label.created_us >= self._began_us:  # It is new, unless its writer has set created_at.
+            answers.add(None if one.message_id in self._message_ids else False)
+        return False if False in answers else None if None in answers else True
+
+    def _ask_database(self, sink: str, objects: list[Payload]) -> None:
+        """Set the verdicts of these objects. If a message_id is shared, only an object's hash can tell its message, and
+        only if the object has no envelope or encoding."""
+        ours, others = defaultdict[UUID, set[str]](set), defaultdict[UUID, set[str]](set)
+        ids = list({one.message_id for one in objects})
+        for its_sink, message_id, is_selected, digest in owners(self._database, self._selection, ids):
+            if its_sink == sink:
+                (ours if is_selected else others)[message_id].add(digest)
+        recognized = {one.message_id for one in objects if one.sha256 in ours[one.message_id]}
+        for one in objects:
+            is_shared = others[one.message_id] or one.message_id in recognized
+            verdict = None
+            if one.sha256 in others[one.message_id]:
+                verdict = False
+            elif one.sha256 in ours[one.message_id] or not is_shared:
+                verdict = True
+            self._verdicts[self._url(sink, one)] = verdict
+
+    def _url(self, sink: str, one: Payload) -> str:
+        return f"s3://{self._storages[sink].bucket}/{one.stored.key}"
+
+
+def _origin(sink: str, message_id: UUID) -> bytes:
+    """Return the hash that all message_ids of one message have in common, however often it was requeued."""
+    data = message_id.bytes
+    return data[9:] if data[6:9] == _AGAIN else sha256(sink.encode() + data).digest()[:7]
 
 
 @contextmanager
-def stored_payloads(settings: BaseSettings, sink: str | None) -> Iterator[StoredPayloads | None]:
-    """Yield the objects of the sink named `sink`, or with None of all sinks; None if there is no `large_payloads`.
+def open_storages(settings: BaseSettings, sink: str | None) -> Iterator[dict[str, Storage]]:
+    """Yield the storage of the sink named `sink`, or with None of all sinks, as far as they have `large_payloads`.
 
     Raises:
         ConfigError, UsageError: such a table cannot be used.
@@ -90,8 +184,7 @@ def stored_payloads(settings: BaseSettings, sink: str | None) -> Iterator[Stored
     names = [name for name in settings.shards if settings.sources.at("sinks", name, "large_payloads")]
     with ExitStack() as stack:
         chosen = (name for name in names if sink in (None, name))
-        storages = {name: stack.enter_context(closing(_storage(settings, name))) for name in chosen}
-        yield StoredPayloads(storages) if storages else None
+        yield {name: stack.enter_context(closing(_storage(settings, name))) for name in chosen}
 
 
 def _storage(settings: BaseSettings, sink: str) -> Storage:

@@ -10,7 +10,7 @@ from uuid import UUID
 import click
 
 from relay.commands import Globals
-from relay.commands.connection import SCAN_TIMEOUT_S, database_of, warn_if_unknown_sink
+from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, split
 from relay.commands.options import REASON, change_options, content_options, duration
 from relay.commands.output import confirm, print_json, print_notice
@@ -51,7 +51,7 @@ def erase(
     from relay.admin import audit
     from relay.admin import erase as work
     from relay.admin.messages import header_values
-    from relay.admin.stored_payloads import stored_payloads
+    from relay.admin.stored_payloads import StoredPayloads, open_storages
 
     ids, message_ids = split([*named, *more])
     if not (ids or message_ids) and key is None and header is None:
@@ -63,17 +63,20 @@ def erase(
     wanted = work.Selection(message_ids, key, name, values, sink, kind)
     with (
         database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, settings),
-        stored_payloads(settings, sink) as payloads,
+        open_storages(settings, sink) as storages,
     ):
         warn_if_unknown_sink(database, sink)
         selection = work.select(database, wanted, ids, progress)
+        payloads = StoredPayloads(storages, database, selection) if storages else None
+        unknown = [one for one in applied_sinks(database) if one not in settings.shards and sink in (None, one)]
         result = work.Erasure(payloads=payloads)
         if dry_run or not yes:
             groups = work.find(database, selection, progress)
             for found in groups:
                 result.erased[found.sink, found.place] += found.messages
             if payloads is not None:
-                payloads.search({*work.named_alone(selection)}.union(*(found.message_ids for found in groups)))
+                payloads.note(groups)
+                payloads.search()
         if (result.erased or (payloads and (payloads.found or payloads.errors))) and not dry_run:
             for line in _lines(result.erased):
                 print_notice(line)
@@ -94,17 +97,31 @@ def erase(
                 result = work.erase(database, selection, wait=wait, on_progress=progress, payloads=payloads)
         mentions = work.mentions(database, selection)
         statistics = work.old_statistics(database)
+    if unknown:
+        print_notice(f"Warning: these sinks are not configured here, so any payloads in S3 stay: {', '.join(unknown)}")
     if statistics:
         print_notice(
             f"Warning: pg_stats still has content of {', '.join(statistics)} from before an upgrade: "
             "relay docs guides/erase.md#statistics-from-before-an-upgrade"
         )
     _show(result, mentions, dry_run=dry_run, as_json=as_json)
+    _check_complete(result)
+
+
+def _check_complete(result: Erasure) -> None:
+    """Warn of each obstacle, and raise `RelayError` if a message or a stored payload may remain."""
+    payloads = result.payloads
     errors = [f"the storage of sink {name}: {error}" for name, error in payloads.errors.items()] if payloads else []
     for error in errors:
         print_notice(f"Warning: {shown(error)}")
+    if payloads and payloads.shared:
+        print_notice(
+            f"Warning: {counted(len(payloads.shared), 'stored payload')} may belong to another message with the same "
+            "message_id: read them, and delete the right ones yourself"
+        )
     if payloads and payloads.left:
-        raise RelayError(f"stored payloads may remain: {len(payloads.left):,}; run this again with their message_ids")
+        advice = "; run this again, and then with any message_ids above" if payloads.left - payloads.shared else ""
+        raise RelayError(f"stored payloads may remain: {len(payloads.left):,}{advice}")
     if result.remaining:
         raise RelayError(
             f"not erased, because a relay has claimed them or a transaction has locked them: {result.remaining:,}; "
@@ -133,6 +150,7 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
     counts = result.erased
     left = sorted(result.payloads.left) if result.payloads else []
     objects = len(result.payloads.found - {*left}) if result.payloads else 0
+    unlabelled = len(result.payloads.unlabelled - result.payloads.found) if result.payloads else 0
     if as_json:
         sinks = {sink: {place: counts[sink, place] for place in PLACES} for sink, _ in sorted(counts)}
         print_json(
@@ -149,6 +167,7 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
                 "mentions": mentions,
                 "objects": objects,
                 "objects_left": left,
+                "objects_unlabelled": unlabelled,
             }
         )
         return
@@ -160,6 +179,7 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
         click.echo(f"not deleted: {shown(url)}")
     remarks = {
         f"stored payloads that {'would be' if dry_run else 'were'} deleted: {{:,}}": objects,
+        "stored payloads that lack a full label, and are found only by message_id: {:,}": unlabelled,
         "messages that a relay was sending meanwhile, so the broker may have them: {:,}": len(result.claimed),
         "keys that stay blocked, because they have other messages: {:,}: relay keys blocked": len(result.blocked),
         "keys that are no longer blocked, because none of their messages is left: {:,}": len(result.unblocked),
@@ -168,5 +188,3 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
     for text, number in remarks.items():
         if number:
             click.echo(text.format(number))
-    for url in result.payloads.urls if result.payloads else ():
-        click.echo(f"payloads of delivered messages without a history are found only by message_id: {url}")

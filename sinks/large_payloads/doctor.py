@@ -23,7 +23,7 @@ UNAVAILABLE: Final = _kind(
     "storage_unavailable",
     "problem",
     "Large messages wait in the outbox, and so do the later messages of their keys.",
-    "Create the bucket, allow s3:PutObject, or correct large_payloads.client.",
+    "Create the bucket, allow s3:PutObject and the use of its KMS key, or correct large_payloads.client or .upload.",
 )
 NO_EXPIRY: Final = _kind(
     "storage_no_expiry",

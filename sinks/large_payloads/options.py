@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 from pydantic import Field, field_validator
 
 from sinks.base import SinkOptions
 from sinks.quantities import Size
+
+_UPLOAD_ARGUMENTS: Final = (
+    "ServerSideEncryption",
+    "SSEKMSKeyId",
+    "SSEKMSEncryptionContext",
+    "BucketKeyEnabled",
+    "ACL",
+    "ExpectedBucketOwner",
+)
+"""A customer's own key (SSE-C) is not among them, because the consumers' clients could not read the objects."""
 
 
 class LargePayloads(SinkOptions):
@@ -21,6 +31,8 @@ class LargePayloads(SinkOptions):
     """The size of payload, key and headers above which a message is sent by reference. Default: the sink's own."""
     client: dict[str, Any] = Field(default_factory=dict, repr=False)
     """Options of `boto3.client`, and `profile_name`."""
+    upload: dict[str, Any] = Field(default_factory=dict)
+    """Further arguments of boto3's `put_object`."""
 
     @field_validator("bucket")
     @classmethod
@@ -39,6 +51,25 @@ class LargePayloads(SinkOptions):
         if not re.fullmatch(r"[A-Za-z0-9_.=/-]{0,500}", folder) or {".", ".."} & {*names} or "Nats-" in folder:
             raise ValueError('a folder such as "outbox/prod", of letters, digits and "_.=-", without "Nats-"')
         return folder
+
+    @field_validator("upload")
+    @classmethod
+    def _upload_arguments(cls, given: dict[str, Any]) -> dict[str, Any]:
+        # The name of an environment variable does not keep the case.
+        names = {name.lower(): name for name in _UPLOAD_ARGUMENTS}
+        upload = {names.get(name.lower(), name): value for name, value in given.items()}
+        for name, value in upload.items():
+            if name not in _UPLOAD_ARGUMENTS:
+                raise ValueError(f"only {', '.join(_UPLOAD_ARGUMENTS)}, and not {name}")
+            if name == "BucketKeyEnabled":
+                if str(value).lower() not in ("true", "false"):
+                    raise ValueError(f"true or false for {name}")
+                upload[name] = str(value).lower() == "true"
+            elif not (isinstance(value, str) and re.fullmatch(r"[!-~]+", value)):
+                raise ValueError(f"a string without spaces for {name}")
+            elif name.startswith("SSEKMS") and "kms" not in str(upload.get("ServerSideEncryption")):
+                raise ValueError(f'ServerSideEncryption = "aws:kms" beside {name}')
+        return upload
 
     def folder(self, sink: str) -> str:
         """Return the beginning of the keys of a sink's objects."""

@@ -13,6 +13,7 @@ from uuid import UUID
 from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, Reject, Retry, Sink, Unsendable
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import NOT_SENT, BatchOutcomes
+from sinks.large_payloads.labels import label_of
 from sinks.large_payloads.options import LargePayloads
 from sinks.references import REFERENCE_NAMES, Referring
 
@@ -114,7 +115,7 @@ class LargePayloadSink(Sink, Examined):
                 if isinstance(body, Defer):
                     outcomes[position] = body
                 else:
-                    reference = self._storage.put(message.message_id, body)
+                    reference = self._storage.put(message.message_id, body, label_of(message))
                     messages[position] = self._referring.with_reference(message, reference)
             except (Unsendable, UnicodeError):
                 continue  # The sink rejects it, after asking its fence whether an earlier claim delivered it.

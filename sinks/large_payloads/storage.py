@@ -1,16 +1,18 @@
 """One sink's objects in S3-compatible storage. boto3's retries are off: only the relay retries.
 
-An object's key is `PREFIX/SINK/MESSAGE_ID/SHA256`. Writers choose their `message_id`, and may repeat one with another
-payload. With the hash in the key, the second payload cannot replace the first.
+An object's key is `PREFIX/SINK/MESSAGE_ID/LABEL/SHA256`. Writers choose their `message_id`, and may repeat one with
+another payload. With the hash in the key, the second payload cannot replace the first. `labels.py` explains the label,
+which releases up to 1.2 did not write.
 """
 
 from __future__ import annotations
 
+import re
 from base64 import b64encode
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
-from hashlib import sha256
+from hashlib import md5, sha256
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -21,6 +23,8 @@ from botocore.exceptions import ConnectionError as NoConnection
 from botocore.parsers import ResponseParserError
 
 from sinks.base import BadOption
+from sinks.large_payloads.labels import Label
+from sinks.large_payloads.listing import StoredObject, add_hooks, versions
 from sinks.large_payloads.options import LargePayloads
 from sinks.options import check_files
 from sinks.references import Reference
@@ -30,6 +34,8 @@ FRESH_S: Final = 3600.0
 MOST_LISTINGS: Final = 200
 """The most messages whose objects are looked up one by one. For more, the sink's whole folder is listed."""
 
+_NAME: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})/(?:([^/]+)/)?([^/]+)")
+_CHECKSUMS: Final = "request_checksum_calculation"
 _OF_SESSION: Final = ("profile_name", "aws_access_key_id", "aws_secret_access_key", "aws_session_token")
 _OF_CLIENT: Final = ("region_name", "endpoint_url", "use_ssl", "verify", "config")
 
@@ -42,9 +48,13 @@ class StorageError(Exception):
         self.code = code
 
 
-class StoredObject(NamedTuple):
-    key: str
-    version: str | None
+class Payload(NamedTuple):
+    """A stored object with the parts of its name."""
+
+    stored: StoredObject
+    message_id: UUID
+    label: Label | None
+    sha256: str
 
 
 class Storage:
@@ -57,6 +67,7 @@ class Storage:
         self.bucket = options.bucket
         self.folder = options.folder(sink)
         self._given = options.client
+        self._upload = options.upload
         self._client: Any = None
         try:
             if unknown := sorted(self._given.keys() - {*_OF_SESSION, *_OF_CLIENT}):
@@ -65,45 +76,57 @@ class Storage:
             if wrong := sorted(name for name in texts if not isinstance(self._given[name], str)):
                 raise ValueError(f"{wrong[0]} must be a string")
             check_files(self._given, ["verify"])
-            ours = Config(connect_timeout=timeout / 2, read_timeout=timeout)
+            # Since 1.36, boto3 appends a checksum to the body. Some storage refuses that, and some stores it as data.
+            plain = {_CHECKSUMS: "when_required"} if _CHECKSUMS in Config.OPTION_DEFAULTS else {}
+            ours = Config(connect_timeout=timeout / 2, read_timeout=timeout, **plain)
             once = Config(retries={"total_max_attempts": 1, "mode": "standard"})
             self._config = ours.merge(Config(**self._given.get("config", {}))).merge(once)
         except (TypeError, ValueError, BotoCoreError) as error:
             raise BadOption("large_payloads", f"a client table that boto3 takes ({error})") from None
+        self._uses_md5 = getattr(self._config, _CHECKSUMS, None) != "when_supported"
+        """False if the user has asked for boto3's checksum. Some storage refuses a request that has two."""
 
-    def put(self, message_id: UUID, body: bytes) -> Reference:
+    def put(self, message_id: UUID, body: bytes, label: str = "") -> Reference:
         """Store a message's body, unless that was done lately. The object exists when this returns."""
-        key = f"{self.folder}{message_id}/{sha256(body).hexdigest()}"
+        key = f"{self.folder}{message_id}/{label and f'{label}/'}{sha256(body).hexdigest()}"
         try:
             with self._calling() as s3:
                 if not self._is_fresh(s3, key):
-                    s3.put_object(Bucket=self.bucket, Key=key, Body=body)
+                    checksum = {"ContentMD5": _md5(body)} if self._uses_md5 else {}
+                    s3.put_object(Bucket=self.bucket, Key=key, Body=body, **checksum, **self._upload)
         except StorageError as error:
             if not isinstance(error.__cause__, NoConnection | HTTPClientError):
                 self.close()  # The next client loads the credentials again.
             raise
         return Reference(f"s3://{self.bucket}/{key}")
 
-    def find(self, message_ids: Collection[UUID]) -> list[StoredObject]:
-        """Return the objects of these messages, with all their versions."""
-        folders = {f"{self.folder}{message_id}/" for message_id in message_ids}
-        prefixes = sorted(folders) if len(folders) <= MOST_LISTINGS else [self.folder]
+    def find(self, message_ids: Collection[UUID] | None) -> Iterator[Payload]:
+        """Yield the objects of these messages, or with None of all messages, with all their versions."""
+        prefixes = [self.folder]
+        if message_ids is not None and len(message_ids) <= MOST_LISTINGS:
+            prefixes = [f"{self.folder}{message_id}/" for message_id in message_ids]
         with self._calling() as s3:
-            listed = (one for prefix in prefixes for one in self._list(s3, prefix))
-            return [one for one in listed if f"{one.key.rpartition('/')[0]}/" in folders]
+            for one in (one for prefix in prefixes for one in versions(s3, self.bucket, prefix)):
+                name = _NAME.fullmatch(one.key.removeprefix(self.folder))
+                if name and (message_ids is None or UUID(name[1]) in message_ids):
+                    yield Payload(one, UUID(name[1]), Label.parse(name[2] or ""), name[3])
 
     def delete(self, stored: StoredObject) -> None:
-        version = {"VersionId": stored.version} if stored.version else {}
-        with self._calling() as s3:
-            s3.delete_object(Bucket=self.bucket, Key=stored.key, **version)
+        try:
+            with self._calling() as s3:
+                s3.delete_object(Bucket=self.bucket, **stored.arguments())
+        except StorageError as error:
+            if error.code not in ("NoSuchKey", "NoSuchVersion"):  # It has expired since it was listed.
+                raise
 
     def try_put(self) -> None:
         """Raise `StorageError` if `put` would be refused. Nothing stays in the bucket."""
         key = f"{self.folder}doctor"
+        wrong = {"ContentMD5": _md5(b"other")} if self._uses_md5 else {"ChecksumCRC32": "AAAAAQ=="}
         try:
             with self._calling() as s3:
                 # S3 checks the bucket and the permission first, and then refuses the wrong checksum.
-                answer = s3.put_object(Bucket=self.bucket, Key=key, Body=b"", ContentMD5=b64encode(bytes(16)).decode())
+                answer = s3.put_object(Bucket=self.bucket, Key=key, Body=b"", **wrong, **self._upload)
         except StorageError as error:
             if error.code not in ("BadDigest", "InvalidDigest"):
                 raise
@@ -138,16 +161,6 @@ class Storage:
         except (ClientError, KeyError, TypeError, ValueError):  # It is missing, may not be read, or has no dates.
             return False
 
-    def _list(self, s3: Any, prefix: str) -> Iterator[StoredObject]:
-        try:
-            for page in s3.get_paginator("list_object_versions").paginate(Bucket=self.bucket, Prefix=prefix):
-                yield from (StoredObject(one["Key"], one.get("VersionId")) for one in page.get("Versions", ()))
-        except ClientError as error:
-            if error.response.get("Error", {}).get("Code") != "NotImplemented":  # Some storage has no versions.
-                raise
-            for page in s3.get_paginator("list_objects_v2").paginate(Bucket=self.bucket, Prefix=prefix):
-                yield from (StoredObject(one["Key"], None) for one in page.get("Contents", ()))
-
     @contextmanager
     def _calling(self) -> Iterator[Any]:
         """Yield the boto3 client, and convert its errors in the block to `StorageError`."""
@@ -156,9 +169,14 @@ class Storage:
                 session = boto3.session.Session(**{name: self._given.get(name) for name in _OF_SESSION})
                 given = {name: self._given[name] for name in _OF_CLIENT if name in self._given}
                 self._client = session.client("s3", **given | {"config": self._config})
+                add_hooks(self._client)
             yield self._client
         except (BotoCoreError, ClientError, ResponseParserError, ValueError) as error:
             raise _described(error) from error
+
+
+def _md5(body: bytes) -> str:
+    return b64encode(md5(body, usedforsecurity=False).digest()).decode()
 
 
 def _described(error: Exception) -> StorageError:

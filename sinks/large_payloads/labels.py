@@ -1,0 +1,81 @@
+"""The label in an object's name, by which an erasure finds the object after the database has forgotten its message.
+
+A label is `CREATED.KIND.HASHES`: the time of the insert in microseconds, the kind in base32, and a hash of the key and
+of each header. A kind or hashes that do not fit are replaced by `_`. Labels are stored, so this format cannot change.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from base64 import b32decode, b32encode
+from collections.abc import Iterable
+from fnmatch import fnmatchcase
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+from sinks.base import Message
+
+LONGEST: Final = 255
+"""The most characters of a label. Some storage makes a directory of it."""
+_LONGEST_KIND: Final = 96
+_HASH_LENGTH: Final = 10
+_OMITTED: Final = "_"
+_OWN_HEADERS: Final = "relay."
+"""The prefix of the headers that are left out, so that a replay has the label of the original."""
+_FORMAT: Final = re.compile(r"(-?[0-9]+)\.(_|(?:[A-Z2-7]{8})*)\.([A-Z2-7]+_?)")
+
+
+class Label(NamedTuple):
+    """A parsed label. Its methods return None if it cannot tell."""
+
+    created_us: int
+    kind: str | None
+    hashes: list[str]
+
+    @classmethod
+    def parse(cls, text: str) -> Label | None:
+        if not (parts := _FORMAT.fullmatch(text)):
+            return None
+        kind = None if parts[2] == _OMITTED else b32decode(parts[2]).rstrip(b"\0").decode(errors="replace")
+        return cls(int(parts[1]), kind, re.findall(f".{{1,{_HASH_LENGTH}}}", parts[3]))
+
+    def has_key(self, key: str) -> bool:
+        return self.hashes[0] == _hash(self.created_us, None, key)
+
+    def has_header(self, name: str, values: Iterable[Any]) -> bool | None:
+        """Return whether the header has one of these values."""
+        if any(_hash(self.created_us, name, value) in self.hashes for value in values):
+            return True
+        return None if _OMITTED in self.hashes or name.startswith(_OWN_HEADERS) else False
+
+    def has_kind(self, pattern: str) -> bool | None:
+        """Return whether the kind matches a pattern with `*` and `?`."""
+        return None if self.kind is None else fnmatchcase(self.kind, pattern.replace("[", "[[]"))
+
+
+def label_of(message: Message) -> str:
+    """Return the text of a message's label."""
+    data = message.kind.encode(errors="replace")
+    kind = b32encode(data + bytes(-len(data) % 5)).decode()  # Whole groups of five bytes need no "=".
+    start = f"{message.created_us}.{kind if len(kind) <= _LONGEST_KIND else _OMITTED}."
+    names = sorted(name for name in message.headers if not name.startswith(_OWN_HEADERS))
+    pairs = [(None, message.key), *((name, message.headers[name]) for name in names)]
+    most = (LONGEST - len(start) - len(_OMITTED)) // _HASH_LENGTH
+    hashes = "".join([_hash(message.created_us, name, value) for name, value in pairs[:most]])
+    return start + hashes + (_OMITTED if len(pairs) > most else "")
+
+
+def _hash(created_us: int, name: str | None, value: Any) -> str:
+    """Return the hash of a header, or with None of a key. The time keeps equal values from having equal hashes."""
+    try:
+        text = json.dumps([created_us, name, json.loads(json.dumps(value), parse_float=_number)], sort_keys=True)
+    except (RecursionError, ValueError):  # Nested too deeply, or too many digits: no erasure can name it either.
+        text = ""
+    return b32encode(sha256(text.encode()).digest())[:_HASH_LENGTH].decode()
+
+
+def _number(text: str) -> float:
+    """Return 7 for 7.0, which PostgreSQL takes for equal."""
+    number = float(text)
+    return int(number) if number.is_integer() else number

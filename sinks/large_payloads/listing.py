@@ -1,0 +1,93 @@
+"""The versions of the objects under a prefix, in the dialects of S3-compatible storage.
+
+Google's storage answers S3's request with elements of its own, which boto3 drops. Its header for S3's format is said to
+be refused beside an Amazon signature, so the hooks here read those elements and send Google's parameters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final, NamedTuple
+from urllib.parse import unquote, urlencode
+from xml.etree import ElementTree
+
+from botocore.exceptions import ClientError
+
+_QUERY: Final = "GoogleQuery"
+"""Our own argument of a call: further parameters of its URL."""
+
+
+class StoredObject(NamedTuple):
+    """One version of an object."""
+
+    key: str
+    version: str | None
+    generation: str | None = None
+    """Google's number of the version."""
+
+    def arguments(self) -> dict[str, Any]:
+        """Return the arguments of `delete_object` that name this version."""
+        if self.version:
+            return {"Key": self.key, "VersionId": self.version}
+        return {"Key": self.key, _QUERY: self.generation and {"generation": self.generation}}
+
+
+def add_hooks(s3: Any) -> None:
+    """Prepare a boto3 client for `versions` and `StoredObject.arguments`."""
+    s3.meta.events.register("provide-client-params.s3", _take_query)
+    s3.meta.events.register("before-call.s3", _add_query)
+    s3.meta.events.register("after-call.s3.ListObjectVersions", _read_generations)
+
+
+def versions(s3: Any, bucket: str, prefix: str) -> Iterator[StoredObject]:
+    """Yield all versions. Raises boto3's errors, and `ValueError` if the listing cannot be read to its end."""
+    try:
+        for page in _pages(s3.list_object_versions, bucket, prefix):
+            for one in page.get("Versions", ()):
+                yield StoredObject(one["Key"], one.get("VersionId"), one.get("Generation"))
+    except ClientError as error:
+        if error.response.get("Error", {}).get("Code") != "NotImplemented":  # Some storage has no versions.
+            raise
+        for page in _pages(s3.list_objects_v2, bucket, prefix):
+            yield from (StoredObject(one["Key"], None) for one in page.get("Contents", ()))
+
+
+def _pages(call: Any, bucket: str, prefix: str) -> Iterator[Mapping[str, Any]]:
+    """Yield the pages of a listing. boto3's paginator ends silently at a page that does not name the next."""
+    start: dict[str, Any] = {}
+    while True:
+        yield (page := call(Bucket=bucket, Prefix=prefix, **start))
+        if not page.get("IsTruncated"):
+            return
+        names = ("KeyMarker", "VersionIdMarker", "ContinuationToken", _QUERY)
+        before, start = start, {name: page[f"Next{name}"] for name in names if page.get(f"Next{name}")}
+        if start in ({}, before):
+            raise ValueError("the listing is cut short, and names no next page")
+
+
+def _take_query(params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
+    context[_QUERY] = params.pop(_QUERY, None)
+
+
+def _add_query(params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:
+    if query := context.get(_QUERY):
+        params["url"] += ("&" if "?" in params["url"] else "?") + urlencode(query)
+
+
+def _read_generations(http_response: Any, parsed: dict[str, Any], **_: Any) -> None:
+    if "Error" in parsed or b"ListVersionsResult" in http_response.content[:200]:
+        return
+    if b"ListBucketResult" not in http_response.content[:200]:
+        raise ValueError("the response is no listing: check the endpoint and the proxy")
+    root = ElementTree.fromstring(http_response.content)  # noqa: S314 - boto3 has parsed it in the same way
+    # A storage that ignores the request for versions answers with Contents.
+    parsed["Versions"] = [
+        {
+            "Key": unquote(one.findtext("{*}Key", "")),
+            "VersionId": one.findtext("{*}VersionId"),
+            "Generation": one.findtext("{*}Generation"),
+        }
+        for one in (*root.iterfind("{*}Version"), *root.iterfind("{*}Contents"))
+    ]
+    markers = {"marker": root.findtext("{*}NextMarker"), "generation-marker": root.findtext("{*}NextGenerationMarker")}
+    parsed[f"Next{_QUERY}"] = {name: unquote(value) for name, value in markers.items() if value}
