@@ -128,13 +128,20 @@ class AwsClient(ABC):
         that has goes on in its thread until its response or time-out.
         """
         self._closed.set()
-        self._executor.shutdown(wait=False, cancel_futures=True)
+        self._executor.shutdown(wait=False)
         self._sender.close()
         self.boto.close()
 
     def _submit(self, work: Callable[..., T], *arguments: Any) -> Future[T]:
         # With the caller's context, a tracer that instruments botocore finds the span of the batch.
-        return self._executor.submit(copy_context().run, work, *arguments)
+        try:
+            return self._executor.submit(copy_context().run, work, *arguments)
+        except RuntimeError:
+            if not self._closed.is_set():
+                raise
+        refused: Future[T] = Future()
+        refused.set_exception(NotSent("the client was closed meanwhile"))
+        return refused
 
     def _renew(self) -> None:
         with aws_errors():

@@ -74,7 +74,7 @@ class ConcurrencyLimit:
     def __init__(self, maximum: int) -> None:
         self._maximum = maximum
         self._calls = 1.0
-        self._throttled = False
+        self.is_throttled = False
 
     @property
     def calls(self) -> int:
@@ -82,12 +82,12 @@ class ConcurrencyLimit:
 
     def succeeded(self) -> None:
         """Raise the limit after a call whose messages were all accepted."""
-        more = 1 / self._calls if self._throttled else 1.0
+        more = 1 / self._calls if self.is_throttled else 1.0
         self._calls = min(float(self._maximum), self._calls + more)
 
     def throttled(self) -> None:
         """Halve the limit, to no less than 1, and make it grow slowly from now on."""
-        self._throttled = True
+        self.is_throttled = True
         self._calls = max(1.0, self._calls / 2)
 
 

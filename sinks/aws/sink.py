@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+import sys
+import threading
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
 from sinks.aws.attributes import MOST_NAMED
 from sinks.aws.batch_sender import BatchSender
+from sinks.aws.call_planner import MAX_ENTRIES
 from sinks.aws.client import AwsClient
 from sinks.aws.entries import EntryMaker
 from sinks.aws.options import LARGEST, AwsOptions, check_options
 from sinks.base import BadOption, Batch, Message, Outcome, Sink, SinkConfig
+from sinks.concurrency import Capacity, Concurrent
 from sinks.references import REFERENCE, Reference, Referring
 
 AwsOptionsT = TypeVar("AwsOptionsT", bound=AwsOptions)
 ClientT = TypeVar("ClientT", bound=AwsClient)
 
 
-class AwsSink(Sink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
+class AwsSink(Sink[AwsOptionsT], Concurrent, Referring, Generic[AwsOptionsT, ClientT]):
     """A sink that sends up to ten messages in each call, with several calls in flight. boto3's own retries are off:
     only the relay retries.
     """
@@ -38,6 +42,18 @@ class AwsSink(Sink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
         self._maker = maker
         self._connect = connect
         self._client: ClientT | None = None
+        self._lock = threading.Lock()
+
+    def capacity(self, destination: str | None = None) -> Capacity | None:
+        in_flight, sole = self.config.options.in_flight, self.sole_destination
+        reserved = 0 if sole else (in_flight + 2) // 4
+        name = destination or sole or ""
+        if name.endswith(".fifo") and not self.config.ordered:
+            # The relay knows no message groups, so only a whole batch keeps them in order.
+            return None if sole else Capacity(in_flight, 1, sys.maxsize, reserved, keeps_order=True)
+        limit = client.concurrency.get(name) if (client := self._client) else None
+        calls = limit.calls if limit and limit.is_throttled else in_flight
+        return Capacity(in_flight, min(calls, in_flight - reserved), MAX_ENTRIES, reserved)
 
     def destination(self, message: Message) -> str | None:
         return self._maker.destination_of(message)
@@ -59,20 +75,22 @@ class AwsSink(Sink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
     def send(self, batch: Batch) -> Sequence[Outcome]:
         if not batch.messages:
             return []
-        sender = BatchSender(batch, self.config, self._maker, self._open())
+        sender = BatchSender(batch, self.config, self._maker, client := self._open())
         try:
             return sender.run()
         finally:
-            if sender.failures.bad_credentials or sender.abandoned:
+            if (sender.failures.bad_credentials or sender.abandoned) and client is self._client:
                 # A fresh session reads fresh credentials, and has no call in flight whose answer nobody waits for.
                 self.close()
 
     def close(self) -> None:
-        if self._client is not None:
-            self._client.close()
-        self._client = None
+        with self._lock:
+            client, self._client = self._client, None
+        if client is not None:
+            client.close()
 
     def _open(self) -> ClientT:
-        if self._client is None:
-            self._client = self._connect(self.config)
-        return self._client
+        with self._lock:
+            if self._client is None:
+                self._client = self._connect(self.config)
+            return self._client

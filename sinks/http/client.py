@@ -1,4 +1,4 @@
-"""One worker's aiohttp session, and the event loop that runs it during a send.
+"""One worker's aiohttp session, and the event loop that runs it in a thread of its own.
 
 aiohttp and not a blocking client: only cancellation limits a whole request, however slowly a server sends its bytes.
 """
@@ -8,8 +8,10 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
+import threading
 import time
 from collections.abc import Coroutine
+from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, Final
 
@@ -44,17 +46,21 @@ class HttpClient:
             raise SinkUnavailable(str(error), unknown=False) from None
         self._loop = asyncio.new_event_loop()
         self._session = self._loop.run_until_complete(self._new_session(context))
+        self._running: set[Future[None]] = set()
+        self._thread = threading.Thread(target=self._serve, name=f"http {config.name}", daemon=True)
+        self._thread.start()
 
     @property
     def is_outdated(self) -> bool:
         """True if a TLS file has changed since it was loaded."""
         return self._file_times() != self._loaded
 
-    def run(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work` in this thread until it ends."""
-        # The loop stood still since the last send. Let it notice the connections that servers have closed.
-        self._loop.run_until_complete(asyncio.sleep(0))
-        self._loop.run_until_complete(work)
+    def start(self, work: Coroutine[Any, Any, None]) -> Future[None]:
+        """Run `work` on the loop. Any thread may call this, but not after `close`."""
+        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        self._running.add(future)
+        future.add_done_callback(self._running.discard)
+        return future
 
     async def post(self, request: Request, *, path_varies: bool) -> Failure | None:
         """Send a request within `send_timeout`. Return None if the response is 2xx."""
@@ -78,7 +84,17 @@ class HttpClient:
         return failure_of_status(status, after, dead, path_varies=path_varies, disables=disables)
 
     def close(self) -> None:
+        """Close the session as soon as the running work has ended, without waiting for that work."""
+        is_idle = all(future.done() for future in list(self._running))
+        self._loop.call_soon_threadsafe(self._loop.stop)
+        if is_idle:
+            self._thread.join(self._timeout)
+
+    def _serve(self) -> None:
         try:
+            self._loop.run_forever()
+            if running := [asyncio.wrap_future(future, loop=self._loop) for future in list(self._running)]:
+                self._loop.run_until_complete(asyncio.gather(*running, return_exceptions=True))
             self._loop.run_until_complete(self._session.close())
         finally:
             # Unlike `asyncio.run`, this does not wait for a DNS look-up that hangs.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import time
 from collections import deque
 from typing import Final, NamedTuple
@@ -22,7 +21,6 @@ log = Events("sinks.http")
 
 LONGEST_DELAY_S: Final = 300.0
 """The most seconds before the retry of a message whose attempt was not counted, unless `Retry-After` asks for more."""
-TURN_POLL_S: Final = 0.005
 
 
 class Target(NamedTuple):
@@ -45,48 +43,24 @@ class Delivery:
         self._lanes: dict[str | int, deque[tuple[int, Request]]] = {}
         """Requests with their positions in the batch. Those of a lane, which is a key if ordered, go one by one."""
         self._suspects: list[tuple[int, Failure, History]] = []
-        self._accepted = False
         self._cancelled = False
         self._refusal: str | None = None
         """The reason of the last failure that may be the endpoint's."""
         self._unavailable: str | None = None
         """The reason why no further request starts."""
-        self._last_start = math.inf
+        self._started = time.monotonic()
 
     def add(self, position: int, request: Request) -> None:
         key = self._batch.messages[position].key if self._config.ordered else None
         self._lanes.setdefault(position if key is None else key, deque()).append((position, request))
 
     async def run(self, client: HttpClient) -> None:
-        if len(self._config.options.endpoints) < 2:
-            await self._send_all(client)
-        elif await self._take_turn():
-            try:
-                await self._send_all(client)
-            finally:
-                self._target.state.release(is_done=not self._cancelled)
-        self._decide_rest()
-
-    async def _take_turn(self) -> bool:
-        """Wait until no other worker sends to the endpoint. Return False if that takes too long.
-
-        So a slow endpoint occupies one worker, and the others park its messages and serve the other endpoints.
-        """
-        slow_after = self._config.options.slow_after
-        # The outcomes for the other endpoints are not settled until this one is done.
-        self._last_start = time.monotonic() + self._config.send_timeout
-        while (seconds := self._target.state.occupy()) is not None:
-            if seconds > slow_after or time.monotonic() > self._last_start:
-                self._unavailable = f"slow: earlier requests have taken more than {slow_after:g} s"
-                return False
-            await asyncio.sleep(TURN_POLL_S)
-        return True
-
-    async def _send_all(self, client: HttpClient) -> None:
         ready = deque(self._lanes.values())
         async with asyncio.TaskGroup() as senders:
-            for _ in range(min(self._config.options.in_flight, len(ready))):
+            for _ in range(min(self._config.options.in_flight, len(ready)) - 1):
                 senders.create_task(self._send_in_turn(client, ready))
+            await self._send_in_turn(client, ready)
+        self._decide_rest()
 
     async def _send_in_turn(self, client: HttpClient, ready: deque[deque[tuple[int, Request]]]) -> None:
         """Send the next request of one lane after another. A failure that may be the endpoint's ends this sender. So
@@ -114,12 +88,9 @@ class Delivery:
     def _may_start(self) -> bool:
         self._cancelled = self._cancelled or self._batch.lost() or self._batch.stopping()
         self._unavailable = self._unavailable or self._target.state.paused()
-        if not self._unavailable and time.monotonic() > self._last_start:
-            self._unavailable = f"slow: a batch has taken more than {self._config.send_timeout:g} s"
         return not (self._cancelled or self._unavailable)
 
     def _delivered(self, position: int) -> None:
-        self._accepted = True
         self._outcomes[position] = DELIVERED
         if self._batch.receipts is not None:
             message = self._batch.messages[position]
@@ -152,7 +123,7 @@ class Delivery:
         unsent = [position for lane in self._lanes.values() for position, _ in lane]
         # A send that is cut short leaves requests unsent too, but that is not the endpoint's fault.
         reason = self._unavailable or (None if self._cancelled else self._target.state.paused() or self._refusal)
-        is_down = bool(unsent and reason) or not self._accepted
+        is_down = bool(unsent and reason) or self._target.state.accepted_at < self._started
         for position, failure, history in self._suspects:
             if is_down and history != "singled out":
                 self._outcomes[position] = Defer(failure.reason, name)

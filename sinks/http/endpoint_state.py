@@ -26,29 +26,11 @@ class EndpointState:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._failed_at: dict[str, float] = {}
-        self._is_occupied = False
-        self._busy_since: float | None = None
         self._pause = (-math.inf, "")
         self._disabled = (-math.inf, "")
         self._warned_at = -math.inf
         self.accepted_at = -math.inf
         """The start of the latest request that the endpoint accepted."""
-
-    def occupy(self) -> float | None:
-        """Make the caller the one worker that sends to the endpoint, and return None. If there is another, return the
-        seconds for which it has been sending."""
-        with self._lock:
-            self._busy_since = self._busy_since or time.monotonic()
-            if self._is_occupied:
-                return time.monotonic() - self._busy_since
-            self._is_occupied = True
-            return None
-
-    def release(self, *, is_done: bool) -> None:
-        """End the caller's turn. Unless it `is_done` with its requests, the next turn counts as a part of this one."""
-        with self._lock:
-            self._is_occupied = False
-            self._busy_since = None if is_done else self._busy_since
 
     def pause(self, failure: Failure) -> None:
         """Allow no request until the failure's `Retry-After` is over."""

@@ -123,7 +123,7 @@ class HttpOptions(RequestOptions):
     in_flight: Annotated[int, Field(ge=1, le=256)] = 16
     """The most concurrent requests of a worker to one endpoint."""
     slow_after: Annotated[Seconds, Field(gt=0)] = 1.0
-    """Seconds for which one of several endpoints may occupy a worker before its further messages are parked."""
+    """It has no effect, and is accepted for the configurations of earlier releases."""
     dead_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = (413, 414, 431)
     """The status codes that make a message dead at once."""
     gone: Literal["wait", "disable"] = "wait"
@@ -174,9 +174,6 @@ def endpoints_of(config: SinkConfig[HttpOptions]) -> dict[str, Endpoint]:
     chosen = options.endpoint.example(config.name)
     if not ENDPOINT_NAME.fullmatch(chosen) or (options.endpoint.constant and chosen not in options.endpoints):
         raise BadOption("endpoint", "a template that gives the name of one of the endpoints")
-    if config.ordered and len(options.endpoints) > 1:
-        reason = "a claim holds whole shards of keys, so a slow endpoint would delay the others"
-        raise BadOption("order", f'"none" with several endpoints, or a sink for each: {reason}')
     return {
         name: endpoint.model_copy(update={"headers": options.headers | endpoint.headers})
         for name, endpoint in options.endpoints.items()

@@ -6,12 +6,13 @@ those of one endpoint, and `errors.py` classifies the responses.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import threading
+from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
-from typing import Any, Final
+from typing import Any
 
 from sinks.base import Batch, Defer, Message, Outcome, Reject, Sink, SinkConfig, Unsendable
+from sinks.concurrency import Capacity, Concurrent
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.http.client import BODY_WAIT_S, HttpClient
 from sinks.http.delivery import Delivery, Target
@@ -22,10 +23,8 @@ from sinks.http.request import RequestMaker
 from sinks.key_order import BatchOutcomes
 from sinks.options import tls_context
 
-MOST_DEFAULT_WORKERS: Final = 8
 
-
-class HttpSink(Sink[HttpOptions], Examined):
+class HttpSink(Sink[HttpOptions], Concurrent, Examined):
     """The sink of `type = "http"`. It sends one POST for each message, with several in flight."""
 
     Options = HttpOptions
@@ -41,13 +40,17 @@ class HttpSink(Sink[HttpOptions], Examined):
             maker = RequestMaker(config, endpoint)
             self._targets[name] = Target(name, maker, state_of(config.name, name, str(maker.url.origin)))
         self._client: HttpClient | None = None
+        self._lock = threading.RLock()
         if config.options.ca_file or config.options.cert_file:
             tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
 
     @classmethod
     def defaults(cls, options: HttpOptions) -> Mapping[str, Any]:
-        # A slow endpoint occupies one worker. A crash repeats a whole batch.
-        return {"workers": min(len(options.endpoints), MOST_DEFAULT_WORKERS) or 1, "batch_messages": 500}
+        return {"batch_messages": 500}
+
+    def capacity(self, destination: str | None = None) -> Capacity:
+        in_flight = self.config.options.in_flight
+        return Capacity(in_flight * len(self._targets), in_flight)
 
     def fingerprint(self) -> str:
         # Without paths, which may be secrets.
@@ -68,7 +71,8 @@ class HttpSink(Sink[HttpOptions], Examined):
         return name
 
     def open(self) -> None:
-        self._open()
+        with self._lock:
+            self._open()
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         outcomes = BatchOutcomes(batch.messages, ordered=self.config.ordered)
@@ -88,20 +92,22 @@ class HttpSink(Sink[HttpOptions], Examined):
             if name not in deliveries:
                 deliveries[name] = Delivery(target, self.config, batch, outcomes)
             deliveries[name].add(position, request)
-        if deliveries:
+        with self._lock:
             client = self._open()
-            client.run(_run_all(deliveries.values(), client))
+            running = [client.start(delivery.run(client)) for delivery in deliveries.values()]
+        for future in running:
+            future.result()
         return outcomes.complete()
 
     def longest_send(self, batch: Batch) -> float:
-        requests = 2 if len(self._targets) > 1 else max(1, len(batch.messages))
-        return requests * (self.config.send_timeout + BODY_WAIT_S)
+        return max(1, len(batch.messages)) * (self.config.send_timeout + BODY_WAIT_S)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         return examine_endpoints(self.config.options, self._endpoints, backlog, seconds)
 
     def close(self) -> None:
-        client, self._client = self._client, None
+        with self._lock:
+            client, self._client = self._client, None
         if client is not None:
             client.close()
 
@@ -112,9 +118,3 @@ class HttpSink(Sink[HttpOptions], Examined):
             tls = any(target.maker.url.origin.scheme == "https" for target in self._targets.values())
             self._client = HttpClient(self.config, tls=tls)
         return self._client
-
-
-async def _run_all(deliveries: Iterable[Delivery], client: HttpClient) -> None:
-    async with asyncio.TaskGroup() as group:
-        for delivery in deliveries:
-            group.create_task(delivery.run(client))

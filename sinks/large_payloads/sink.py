@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
 from importlib.util import find_spec
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from uuid import UUID
 
 from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, Reject, Retry, Sink, Unsendable
+from sinks.concurrency import Capacity, Concurrent, Uploading
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.labels import label_of
@@ -36,6 +37,13 @@ class _Prepared(NamedTuple):
     """For each message of the original batch: its outcome, or None if the sink gets it."""
 
 
+class _Uploaded(Message):
+    """A large message whose upload has ended."""
+
+    result: Message | Defer
+    """What the sink gets in its place, or else its outcome."""
+
+
 def open_storage(options: LargePayloads, sink: str, timeout: float) -> Storage:
     """Return a sink's storage, without connecting. Raises `BadOption` for invalid options, or without boto3."""
     if find_spec("boto3") is None:
@@ -45,7 +53,7 @@ def open_storage(options: LargePayloads, sink: str, timeout: float) -> Storage:
     return Storage(options, sink, timeout)
 
 
-class LargePayloadSink(Sink, Examined):
+class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
     """Stands in front of `sink`. To the relay, the storage is one more destination of that sink: while it is down, the
     large messages and the later ones of their keys wait, and all others go on.
 
@@ -74,9 +82,10 @@ class LargePayloadSink(Sink, Examined):
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         # A fence answers a repeated token for the messages that it first saw, so those must stay the same.
-        if self._unanswered is None or self._unanswered.batch.token != batch.token:
-            self._unanswered = self._prepare(batch)
         prepared = self._unanswered
+        if prepared is None or prepared.batch.token != batch.token:
+            prepared = self._prepare(batch)
+        self._unanswered = prepared if self.fenced else None
         if batch.lost():
             return [NOT_SENT] * len(batch.messages)
         answers = self._sink.send(prepared.batch)
@@ -89,9 +98,38 @@ class LargePayloadSink(Sink, Examined):
         pairs = zip(batch.messages, prepared.decided, strict=True)
         return [decided or self._second_chance(message, next(rest), above) for message, decided in pairs]
 
-    def _prepare(self, batch: Batch) -> _Prepared:
+    def capacity(self, destination: str | None = None) -> Capacity | None:
+        return self._sink.capacity(destination) if isinstance(self._sink, Concurrent) else None
+
+    def is_large(self, message: Message) -> bool:
+        return _is_above(message, self._above)
+
+    def upload(self, message: Message) -> Callable[[], _Uploaded]:
         from sinks.large_payloads.storage import StorageError
 
+        uploaded = _Uploaded(*message)
+        uploaded.result = message = _without_references(message)
+        try:
+            body = self._referring.body_of(message)  # A sink's encoders belong to the calling thread.
+        except (Unsendable, UnicodeError):
+            return lambda: (
+                uploaded
+            )  # The sink rejects it, after asking its fence whether an earlier claim delivered it.
+
+        def store() -> _Uploaded:
+            try:
+                if isinstance(body, Defer):
+                    uploaded.result = body
+                else:
+                    reference = self._storage.put(message.message_id, body, label_of(message))
+                    uploaded.result = self._referring.with_reference(message, reference)
+            except StorageError as error:
+                uploaded.result = Defer(f"the payload cannot be stored: {error}", self._url)
+            return uploaded
+
+        return store
+
+    def _prepare(self, batch: Batch) -> _Prepared:
         if self._uncollected_bytes > COLLECT_AFTER_BYTES:
             self._uncollected_bytes = 0
             gc.collect()
@@ -100,27 +138,21 @@ class LargePayloadSink(Sink, Examined):
         outage: Defer | None = None
         for position in outcomes.undecided():
             message = messages[position]
-            if not REFERENCE_NAMES.isdisjoint(message.headers):
-                # A writer's own would make consumers read another message's body.
-                headers = {name: value for name, value in message.headers.items() if name not in REFERENCE_NAMES}
-                message = messages[position] = message._replace(headers=headers)
-            if message.id in batch.withdrawn or not _is_above(message, self._above):
+            if message.id in batch.withdrawn or not self.is_large(message):
+                messages[position] = _without_references(message)
                 continue
             self._uncollected_bytes += len(message.data)
-            if outage or batch.lost() or batch.stopping():
-                outcomes[position] = outage or NOT_SENT
-                continue
-            try:
-                body = self._referring.body_of(message)
-                if isinstance(body, Defer):
-                    outcomes[position] = body
-                else:
-                    reference = self._storage.put(message.message_id, body, label_of(message))
-                    messages[position] = self._referring.with_reference(message, reference)
-            except (Unsendable, UnicodeError):
-                continue  # The sink rejects it, after asking its fence whether an earlier claim delivered it.
-            except StorageError as error:
-                outcomes[position] = outage = Defer(f"the payload cannot be stored: {error}", self._url)
+            if isinstance(message, _Uploaded):
+                result = message.result
+            elif outage or batch.lost() or batch.stopping():
+                result = outage or NOT_SENT
+            else:
+                result = self.upload(message)().result
+            if isinstance(result, Defer):
+                outcomes[position] = result
+                outage = result if result.destination == self._url else outage
+            else:
+                messages[position] = result
         sent = [messages[position] for position in outcomes.undecided()]
         withheld = frozenset(one.id for one, outcome in zip(messages, outcomes, strict=True) if outcome)
         changed = replace(
@@ -180,6 +212,13 @@ class LargePayloadSink(Sink, Examined):
     def close(self) -> None:
         self._sink.close()
         self._storage.close()
+
+
+def _without_references(message: Message) -> Message:
+    """Return the message without a writer's own reference, which would make consumers read another message's body."""
+    if REFERENCE_NAMES.isdisjoint(message.headers):
+        return message
+    return message._replace(headers={name: one for name, one in message.headers.items() if name not in REFERENCE_NAMES})
 
 
 def _size(message: Message) -> int:

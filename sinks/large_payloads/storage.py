@@ -165,12 +165,14 @@ class Storage:
     def _calling(self) -> Iterator[Any]:
         """Yield the boto3 client, and convert its errors in the block to `StorageError`."""
         try:
-            if self._client is None:
+            # Uploads run side by side, and a failed one drops the client.
+            if (client := self._client) is None:
                 session = boto3.session.Session(**{name: self._given.get(name) for name in _OF_SESSION})
                 given = {name: self._given[name] for name in _OF_CLIENT if name in self._given}
-                self._client = session.client("s3", **given | {"config": self._config})
-                add_hooks(self._client)
-            yield self._client
+                client = session.client("s3", **given | {"config": self._config})
+                add_hooks(client)
+                self._client = client
+            yield client
         except (BotoCoreError, ClientError, ResponseParserError, ValueError) as error:
             raise _described(error) from error
 

@@ -8,6 +8,7 @@ Nothing is fenced: after a crash a function may be called again for a message th
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -15,6 +16,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sinks import base
+from sinks.concurrency import Capacity, Concurrent
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
 from sinks.local.handlers import Handler, HandlerMap, LocalOptions, NotImportable, describe_error, load, log
@@ -50,7 +52,7 @@ class _Job:
         return time.monotonic() + START_POLL_S if began is None else began + timeout
 
 
-class LocalSink(base.Sink[LocalOptions], Examined):
+class LocalSink(base.Sink[LocalOptions], Concurrent, Examined):
     """A sink that delivers a message by calling the application's handler for its kind."""
 
     Options = LocalOptions
@@ -65,12 +67,17 @@ class LocalSink(base.Sink[LocalOptions], Examined):
         self._kinds = HandlerMap(config.options.handlers)
         self._handlers: Mapping[str, Handler] = {}
         self._idle: list[Worker] = []
+        self._lock = threading.Lock()
         self._missing: set[str] = set()
 
     @classmethod
     def defaults(cls, options: LocalOptions) -> Mapping[str, Any]:
         # A message that is claimed and not running would only wait, while another worker could run it.
         return {"batch_messages": options.concurrency}
+
+    def capacity(self, destination: str | None = None) -> Capacity | None:
+        slots = self._options.concurrency
+        return Capacity(slots, slots) if slots > 1 else None
 
     def fingerprint(self) -> str:
         return "local " + ",".join(f"{kind}={name}" for kind, name in sorted(self._options.handlers.items()))
@@ -123,11 +130,12 @@ class LocalSink(base.Sink[LocalOptions], Examined):
         return len(batch.messages) * (self._options.timeout + INTERRUPT_GRACE_S)
 
     def close(self) -> None:
-        for worker in self._idle:
+        with self._lock:
+            idle = [self._idle.pop() for _ in range(len(self._idle))]
+        for worker in idle:
             worker.close()
-        for worker in self._idle:
+        for worker in idle:
             worker.join()
-        self._idle.clear()
 
     def _next(
         self, waiting: list[int], messages: Sequence[base.Message], outcomes: BatchOutcomes, jobs: Sequence[_Job]
@@ -151,7 +159,8 @@ class LocalSink(base.Sink[LocalOptions], Examined):
             outcomes[position] = base.Defer("no handler for this kind", message.kind)
             return []
         try:
-            worker = self._idle.pop() if self._idle else self._new_worker()
+            with self._lock:
+                worker = self._idle.pop() if self._idle else self._new_worker()
         except RuntimeError as error:  # "can't start new thread"
             outcomes[position] = base.Defer(f"not started: {error}")
             return []
