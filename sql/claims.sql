@@ -90,3 +90,7 @@ with renewed as (
 select c.token, exists (select from renewed r where r.token = c.token)
   from relay.claims c
  where c.token = any(%(tokens)s)
+
+-- name: urgent_ids
+-- Those of these claimed messages that have a priority above the normal one.
+select o.id from relay.outbox o where o.ctid = any(%(ctids)s) and o.priority in ('urgent', 'high')

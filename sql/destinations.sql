@@ -14,9 +14,9 @@ update relay.outbox
 -- name: mark_unavailable
 -- Insert or update an unavailable destination. The backoff grows with each failed probe, not with each parked message, and
 -- starts over if messages were delivered meanwhile. Messages that were held back without a send only make sure that the row
--- exists. If nothing is parked, the sink's circuit does the probing.
-insert into relay.destinations as d (sink, destination, reason, retry_at)
-values (%(sink)s, %(destination)s, %(reason)s,
+-- exists. If nothing is parked, the sink's circuit does the probing. A destination that is only slow has no `failures`.
+insert into relay.destinations as d (sink, destination, reason, failures, retry_at)
+values (%(sink)s, %(destination)s, %(reason)s, %(failures)s,
         case when %(parked)s then clock_timestamp() + make_interval(secs => %(base)s::float8 * (0.5 + random() / 2)) end)
     on conflict (sink, destination) do update
    set reason = case when %(refused)s then excluded.reason else d.reason end,
@@ -25,6 +25,8 @@ values (%(sink)s, %(destination)s, %(reason)s,
                        when %(probe)s then least(d.failures, 2147483646) + 1
                        else d.failures end,
        retry_at = case when d.retry_at is null then excluded.retry_at
+                       when not %(refused)s and d.failures = 0
+                       then least(d.retry_at, clock_timestamp() + make_interval(secs => %(max)s::float8))
                        when not %(refused)s then d.retry_at
                        when d.failures = 0 or %(delivered)s
                        then clock_timestamp() + make_interval(secs => %(base)s::float8 * (0.5 + random() / 2))

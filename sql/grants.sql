@@ -20,7 +20,7 @@ begin
   end loop;
   -- Functions are executable by PUBLIC by default, and a restore can bring that default back.
   revoke execute on all functions in schema relay from public;
-  grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks, relay.notify to public;
+  grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.bucket_of, relay.names_sinks to public;
   -- By name, as not every database has these: see before_0016 and record_version in migrate.sql.
   for v_function in
     select p.oid from pg_catalog.pg_proc p
@@ -43,8 +43,6 @@ begin
        to relay_writer;
     grant execute on function relay.find_job, relay.cancel_job, relay.reschedule_job, relay.has_scheduled_jobs, relay.is_unattended
        to relay_writer;
-    -- `relay migrate` of schema 20 revokes this from PUBLIC.
-    grant execute on function relay.notify to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
@@ -121,6 +119,6 @@ begin
     grant execute on function relay.first_delivery(text, text), relay.first_delivery(text, text, interval) to relay_consumer;
   end if;
   revoke usage on sequence relay.outbox_id_seq from public;
-  grant select on sequence relay.listeners to public;
+  grant select on sequence relay.listeners, relay.notify_budget to public;
 end
 $grants$

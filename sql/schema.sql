@@ -491,6 +491,9 @@ declare
   v_server constant float8 := date_part('epoch', pg_postmaster_start_time());
   v_last_id constant bigint := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
   v_has_turns constant boolean := watch and relay.has_turns(sink);
+  v_own uuid[] := '{}';
+  v_keys jsonb;
+  v_ids bigint[];
   v_by_id constant boolean := uptos is not null and key_uptos is null;
   v_at timestamptz := clock_timestamp();
   v_free smallint[] := shards;
@@ -504,6 +507,11 @@ begin
     raise exception using errcode = 'active_sql_transaction',
       message = 'relay.claim_shards: expected isolation level read committed, got ' || current_setting('transaction_isolation');
   end if;
+  if shards is null and key_uptos is not null then
+    select own.tokens, own.keys, own.ids into v_own, v_keys, v_ids
+      from jsonb_to_record(key_uptos) as own (tokens uuid[], keys jsonb, ids bigint[]);
+    key_uptos := null;
+  end if;
   if watermarks_of <> v_server or v_last_id < any (watermarks) then
     watermarks := '{}';
   end if;
@@ -515,17 +523,19 @@ begin
                    least((select o.id from relay.outbox o
                            where o.sink = sink and o.shard = slice.shard and o.run_at is null
                              and o.id > coalesce(watermarks[slice.shard + 1], 0)
+                             and (v_own = '{}' or not coalesce(v_keys ? o.key, o.id = any(v_ids)))
                            order by o.id
                            limit 1),
                          case when exists (select from relay.outbox o where o.sink = sink and o.run_at is null and o.due_at is not null)
                               then (select o.id from relay.outbox o
                                      where o.sink = sink and o.shard = slice.shard and o.run_at is null and o.due_at is not null
+                                       and (v_own = '{}' or not coalesce(v_keys ? o.key, o.id = any(v_ids)))
                                      order by o.id
                                      limit 1) end) as id
               from generate_series(0, (select s.shards - 1 from relay.sinks s
                                         where s.name = sink and s.paused_at is null and not s.resharding)) as slice (shard)
              where slice.shard <> all (besides || array(select unnest(c.shards) from relay.open_claims(server, since, earlier) c
-                                                         where c.sink = sink collate "C"))
+                                                         where c.sink = sink collate "C" and c.token <> all (v_own)))
             offset 0) ready
      where ready.id is not null;
   end if;
@@ -569,13 +579,14 @@ begin
                                                      where s.name = sink and s.paused_at is null and not s.resharding)
                                  and given.shard <> all (array(
                                        select unnest(c.shards) from relay.open_claims(server, since, earlier) c
-                                        where c.sink = sink collate "C"))
+                                        where c.sink = sink collate "C" and c.token <> all (v_own)))
                               offset 0) slice
                        cross join lateral (
                              (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                 from relay.outbox r
                                where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.due_at is not null
                                  and r.id <= least(slice.watermark, slice.upto) and not v_by_id
+                                 and (v_own = '{}' or not coalesce(v_keys ? r.key, r.id = any(v_ids)))
                                  and (key_uptos is null or r.id <= (key_uptos ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
                                order by r.id
                                limit v_each)
@@ -584,6 +595,7 @@ begin
                                 from relay.outbox r
                                where r.sink = sink and r.shard = slice.shard and r.run_at is null
                                  and r.id > slice.watermark and r.id <= slice.upto
+                                 and (v_own = '{}' or not coalesce(v_keys ? r.key, r.id = any(v_ids)))
                                  and (key_uptos is null or r.id <= (key_uptos ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
                                order by r.id
                                limit v_each)
@@ -822,9 +834,13 @@ begin
             -- A transaction that has notified cannot be prepared.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            then pg_catalog.has_function_privilege('relay.notify'::pg_catalog.regproc::pg_catalog.oid, 'execute') end)
+            -- This saves the call while relay.notify() is silent, which is if 200 to 400 ms of its budget are spent.
+            then (case when pg_catalog.has_sequence_privilege('relay.notify_budget'::pg_catalog.regclass::pg_catalog.oid, 'select')
+                       then pg_catalog.abs(pg_catalog.pg_sequence_last_value('relay.notify_budget') operator(pg_catalog.-) 300
+                              operator(pg_catalog.-) (1000 operator(pg_catalog.*) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())))
+                            operator(pg_catalog.<) 100 end) is not true end)
     then
-      if relay.notify(new.sink) is null then null; end if;
+      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- It asks relay.route_special() to notify.
     end if;
   end if;
   return new;
@@ -1465,7 +1481,7 @@ $_$;
 COMMENT ON FUNCTION relay.newly_claimed(sink text, known uuid[]) IS 'Messages in claims of a sink at this moment, without those of claims that the caller knows.';
 
 CREATE FUNCTION relay.notify(sinks text) RETURNS void
-    LANGUAGE plpgsql SECURITY DEFINER
+    LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $$
 declare
@@ -1943,16 +1959,20 @@ begin
             -- A transaction that has notified cannot be prepared.
             when pg_catalog.current_setting('max_prepared_transactions') operator(pg_catalog.=) '0'
                  or pg_catalog.current_setting('relay.notify', true) operator(pg_catalog.=) 'on'
-            then pg_catalog.has_function_privilege('relay.notify'::pg_catalog.regproc::pg_catalog.oid, 'execute') end)
+            -- This saves the call while relay.notify() is silent, which is if 200 to 400 ms of its budget are spent.
+            then (case when pg_catalog.has_sequence_privilege('relay.notify_budget'::pg_catalog.regclass::pg_catalog.oid, 'select')
+                       then pg_catalog.abs(pg_catalog.pg_sequence_last_value('relay.notify_budget') operator(pg_catalog.-) 300
+                              operator(pg_catalog.-) (1000 operator(pg_catalog.*) pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())))
+                            operator(pg_catalog.<) 100 end) is not true end)
     then
-      if relay.notify(new.sink) is null then null; end if;
+      new.claim_token := '00000000-0000-0000-0000-000000000000';  -- It asks relay.route_special() to notify.
     end if;
   end if;
   return new;
 end
 $$;
 
-COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: fb92dcf5874c43058f66c63fc6d4e696';
+COMMENT ON FUNCTION relay.route() IS 'Compiled from relay.routes and relay.sinks: 1b69ad1e3baa1e3794dc2f5fce51b8b8';
 
 CREATE FUNCTION relay.route_special() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -1971,6 +1991,11 @@ declare
   v_duplicate boolean;
   v_any_expired boolean := false;
 begin
+  -- relay.route() asks through this unused column, so that no writer needs a privilege to change the budget.
+  if new.claim_token = '00000000-0000-0000-0000-000000000000' then
+    new.claim_token := null;
+    perform relay.notify(new.sink);
+  end if;
   if new.copies = 0 then
     return new;  -- The probe of relay.is_key_taken.
   end if;
@@ -3631,7 +3656,7 @@ CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR
 
 CREATE TRIGGER route_1_match BEFORE INSERT ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
 
-CREATE TRIGGER route_2_special BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((num_nonnulls(new.dedupe_key, new.run_at, new.on_duplicate, new.max_wait) > 0) OR (new.sink ~~ '%,%'::text))) EXECUTE FUNCTION relay.route_special();
+CREATE TRIGGER route_2_special BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((num_nonnulls(new.dedupe_key, new.run_at, new.on_duplicate, new.max_wait, new.claim_token) > 0) OR (new.sink ~~ '%,%'::text))) EXECUTE FUNCTION relay.route_special();
 
 CREATE TRIGGER store BEFORE INSERT ON relay.history_batches FOR EACH ROW EXECUTE FUNCTION relay.store_batch();
 

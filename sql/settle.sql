@@ -1,11 +1,38 @@
--- The settle: one transaction that ends a claim and writes the outcome of each message. The statements are in the order in
--- which `Queue.settle` runs them. Parking for a hold is in holds.sql, and for a destination in destinations.sql.
+-- The settle: one transaction that ends a claim and writes the outcome of each message. `Queue._settle_in_steps` shows the order of
+-- the statements. Parking for a hold is in holds.sql, and for a destination in destinations.sql.
 
 -- name: settle_delivered
 -- The start of every settle, and all of the usual one. It ends the claim and deletes the delivered messages. If the claim was
 -- reaped, nothing may be written. The result has the transaction's id, for was_committed if the commit's response is lost.
 select relay.settle_delivered(%(ended)s::uuid, %(ctids)s, %(lowest)s::bigint, %(bits)s, %(ids)s, %(history_bytes)s::bigint,
                               %(destinations)s, %(positions)s)
+
+-- name: regroup
+-- Move messages out of one worker's claims into a new one, and renew the leases of what remains. Each of `sources` has a token,
+-- what is taken from that claim, and what remains of it. If one lacks what is to be taken, nothing changes: it was reaped, or an
+-- earlier try has committed.
+with locked as materialized (
+  select s.*, c.claimed_at
+    from jsonb_to_recordset(%(sources)s)
+         as s (token uuid, taken_ids bigint[], taken_shards smallint[], ids bigint[], shards smallint[], counts integer[])
+   cross join lateral (select c.claimed_at from relay.claims c
+                        where c.token = s.token and c.ids @> s.taken_ids and coalesce(c.shards @> s.taken_shards, true)
+                          for update) c
+), sources as materialized (
+  select * from locked where (select count(*) from locked) = jsonb_array_length(%(sources)s)
+), emptied as (
+  delete from relay.claims where token = any(array(select s.token from sources s where s.ids = '{}'))
+), shrunk as (
+  update relay.claims c
+     set (ids, shards, counts) = (select s.ids, s.shards, s.counts from sources s where s.token = c.token),
+         locked_until = clock_timestamp() + make_interval(secs => %(lease)s)
+   where c.token = any(array(select s.token from sources s where s.ids <> '{}'))
+)
+insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids, shards, counts)
+select %(token)s, %(sink)s, %(worker)s, min(claimed_at), clock_timestamp() + make_interval(secs => %(lease)s),
+       %(ids)s::bigint[], %(shards)s::smallint[], %(counts)s::integer[]
+  from sources
+having count(*) > 0
 
 -- name: end_claim
 -- End a claim of which nothing was sent, or whose messages the caller has dealt with.

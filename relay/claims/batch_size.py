@@ -129,8 +129,12 @@ class SendTimer:
         # Only a larger batch shows whether a sink with long sends can work on more messages at once.
         may_grow = seconds < 0.75 * self._target_s or (self._cut_at is not None and not self._steady)
         if may_grow and 2 * len(outcomes) > self.limit:
-            self.limit = min(self._messages, 2 * self.limit)
+            self.grow()
         return outcomes
+
+    def grow(self) -> None:
+        """Double `limit`, up to the full size."""
+        self.limit = min(self._messages, 2 * self.limit)
 
     def start_over(self) -> None:
         """Lower `limit` to 1, from where it doubles again, because one message may have failed a whole batch."""

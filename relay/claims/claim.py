@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
 from relay.claims.watermarks import Snapshot
@@ -96,13 +96,42 @@ class Row(NamedTuple):
         return self.deaths is not None and self.attempts > (self.max_attempts or max_attempts)
 
 
+class Settled(TypedDict):
+    """The result of `relay.settle_delivered`. If the claim was gone, `ended` is False, and is the only key."""
+
+    ended: bool
+    transaction: str
+    has_history: bool | None
+    server: float
+    """The server's start time. Like `at`, it is in seconds since 1970."""
+    at: float
+
+
+class ClaimInfo(TypedDict):
+    """The last row of a claim function's result. Only `relay.claim_shards` has the keys after `seconds`."""
+
+    settled: Settled | None
+    """The result of a settle in the same call."""
+    at: float
+    """The time of the claim, in seconds since 1970."""
+    has_turns: bool
+    """True if nothing was claimed because a message has a priority or a group."""
+    seconds: NotRequired[float]
+    """The time that `relay.claim_rows` took."""
+    server: NotRequired[float]
+    last_id: NotRequired[int]
+    """The last message id that was drawn."""
+    each: NotRequired[int]
+    """The most messages that were taken from one shard."""
+    has_switch: NotRequired[bool]
+
+
 class Answer(NamedTuple):
     """The result of `relay.claim_rows` or `relay.claim_shards`."""
 
     rows: list[Row]
     """The claimed rows, in id order. There is no claim if there are none."""
-    facts: Mapping[str, Any]
-    """What the function says about the claim, and under `settled` about a settle in the same call."""
+    facts: ClaimInfo
     snapshot: Snapshot | None = None
     """As in `Claim`."""
     shares: NextShares | None = None
@@ -181,6 +210,8 @@ class Claim:
     """Set if priority and fairness chose the messages, in a sink with a rate or a window."""
     is_inferred: bool = False
     """True if the response to its settle was lost, and only the absence of its messages shows that it committed."""
+    sources: Sequence[Mapping[str, Any]] = ()
+    """If its messages have yet to move here from other claims, the argument `sources` of `settle/regroup`."""
     ordered: bool = False
     """True for a claim of an ordered sink, which owns whole shards. The fields below are used only then."""
     shards: tuple[int, ...] = ()
@@ -202,10 +233,16 @@ class Claim:
         """The size in bytes of its only message, if that was claimed without its data. Otherwise None."""
         return self.rows[0].unread if self.rows else None
 
+    @property
+    def is_suspect(self) -> bool:
+        """True if relays have died twice with its only message. The worker must then have no other."""
+        return self.unread is not None and (self.rows[0].deaths or 0) >= 2
+
     def complete(self, **columns: Any) -> None:
         """Set these `Row` fields of the claim's only row, which were read separately, and rebuild its `Message`."""
         self.rows[0] = self.rows[0]._replace(**columns)
         self.messages[:1] = messages_of(self.rows[:1], self.unsent)
+        self.size = size_of(self.rows)
 
     def drop_messages(self) -> None:
         """Clear `rows`, `messages` and `unsent`, in memory only: the only message was deleted, or has to wait."""

@@ -70,7 +70,14 @@ def write_destinations(
         failures, is_probed = _lock(conn, at) if result.probes else (0, False)
         if result.reason:
             _mark_unavailable(conn, at, result, probe=is_probed)
-        if result.works or (result.delivered and name in POOLS) or (result.untried and not result.refused):
+        if result.refill == 0:
+            continue
+        if (
+            result.refill
+            or result.works
+            or (result.delivered and name in POOLS)
+            or (result.untried and not result.refused)
+        ):
             _unpark_more(conn, at, result)
         elif failures and is_probed and not result.delivered and result.probes > 1:
             # A sink may stop at the first refusal, and one message can fail a whole batch. So one more goes alone.
@@ -120,6 +127,7 @@ def _mark_unavailable(
         "refused": result.refused,
         "delivered": result.delivered > 0,
         "probe": probe,
+        "failures": int(result.refill is None),
         "parked": result.parked,
     }
     conn.execute(
@@ -134,7 +142,9 @@ def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: D
         return
     name, works = at["destination"], result.works or result.delivered > 0
     twice = min(2 * (result.delivered + result.untried), MOST_UNPARKED)
-    if result.sorting:
+    if result.refill and not failures:
+        ids, works = _unpark(conn, at, _Choice(result.refill)), True
+    elif result.sorting:
         # One at a time while they are refused: only then is it sure which message was.
         ids = _unpark(conn, at, _Choice(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
     elif failures and not works:

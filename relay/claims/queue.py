@@ -8,17 +8,18 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
 
 import psycopg
+from psycopg.types.json import Jsonb
 
 from relay.claims.batch_size import BatchSizer
 from relay.claims.circuit import Circuit
-from relay.claims.claim import Answer, Claim, LostClaim, Row, answer_of, claim_of
-from relay.claims.ctid import lock_rows
+from relay.claims.claim import Answer, Claim, LostClaim, Row, Settled, answer_of, claim_of
+from relay.claims.ctid import Ctids, lock_rows
 from relay.claims.delivered import NO_SETTLE, settle_params
 from relay.claims.destinations import Destinations
 from relay.claims.large_messages import read
@@ -26,6 +27,7 @@ from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import sanitize
 from relay.claims.parking import write_destinations
 from relay.claims.priority.turns import Turns
+from relay.claims.regrouping import columns_of
 from relay.claims.searches import Found
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
@@ -90,7 +92,7 @@ class _AlreadyEnded(Exception):
 
 
 class Queue(ABC):
-    """Claims and settles the messages of one sink for one worker, which holds one claim at a time.
+    """Claims and settles the messages of one sink for one worker.
 
     Args:
         worker: the worker's name, which is stored with its claims.
@@ -114,14 +116,14 @@ class Queue(ABC):
         self._turns = Turns(database, settings, self._open_claims, self._watermarks)
         self._until_upkeep = 0
         """The messages that are left of `UPKEEP_MESSAGES`."""
-        self._ahead: Answer | None = None
-        """The claim that the last settle made, until `claim` returns it."""
+        self.in_flight: dict[UUID, Claim] = {}
+        """This worker's claims that are being sent, by token. A claim of shards skips only their keys."""
         self._unanswered: UUID | None = None
         """The token of the last claim that a single call tried to settle. A lost response leaves no transaction id."""
         self._last_end: tuple[UUID, str] | None = None
         """The claim token and the transaction id of the last try to end a claim."""
-        self._last_end_at: dict[float, float] = {}
-        """The time of that try, as an entry for `SharedState.last_settles`."""
+        self._settle_time_by_server: dict[float, float] = {}
+        """When the last settle ran. It shows whether a failover lost it."""
         self._has_history = settings.history is not None
         """True if `relay.sinks` gave the sink a history at the last settle."""
 
@@ -140,31 +142,27 @@ class Queue(ABC):
         """True if the last claim may have left messages for other workers."""
         return self._turns.has_backlog
 
-    @property
-    def is_ahead(self) -> bool:
-        """True if the last settle made the next claim, or found none. Call `claim` at once, with the same arguments."""
-        return self._ahead is not None
-
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         """Claim up to `limit` due messages, or return None if there are none.
 
         `token` identifies the claim, and must never have been used. By default it is random.
         """
         token, limit = token or uuid4(), min(limit, self._sizer.limit)
-        answer, self._ahead = self._ahead, None
-        was_ahead = answer is not None
         try:
-            answer = answer or self._claim_chosen(limit, token) or self._claim_oldest(limit, token, NO_SETTLE, None)
+            answer = self._claim_chosen(limit, token) or self._claim_oldest(limit, token, NO_SETTLE, None)
         except BaseException:
             self._sizer.failed()
             raise
+        if not (answer.rows or answer.facts["has_turns"]):
+            self._keep_up(0)  # Other workers may be busy meanwhile, and leave dead rows behind.
+        return self._take(answer, limit, token)
+
+    def _take(self, answer: Answer, limit: int, token: UUID) -> Claim | None:
         if answer.facts["has_turns"]:
             self._turns.use()
             return self.claim(limit, token)
         if not answer.rows:
             self._sizer.took(0, 0)
-            if not was_ahead:
-                self._keep_up(0)  # Other workers may be busy meanwhile, and leave dead rows behind.
             return None
         claim = self._claim_of(answer, token)
         self._sizer.took(len(answer.rows), claim.size)
@@ -257,39 +255,48 @@ class Queue(ABC):
     def is_one_call(self, claim: Claim, settlement: Settlement) -> bool:
         """Return whether `settle` needs one call: all is delivered, no cut-over runs, and it is the first try."""
         has_ledger = claim.receipts is not None and claim.receipts.ledger is not None
-        return settlement.is_plain and not has_ledger and self._unanswered != claim.token
+        return settlement.is_plain and not (has_ledger or claim.sources) and self._unanswered != claim.token
 
-    def settle(self, claim: Claim, settlement: Settlement, then: NextClaim | None = None) -> None:
+    def settle(self, claim: Claim, settlement: Settlement) -> None:
         """End the claim and write its outcomes, in one transaction.
-
-        Args:
-            then: a claim to make in the same call, if `is_one_call`. `is_ahead` tells afterwards whether it was made.
 
         Raises:
             LostClaim: the claim is gone, as after its lease ran out. Nothing was written.
         """
-        self._keep_up(len(claim.rows))  # Here it sees at least this claim.
-        params = settle_params(claim, settlement.delivered, has_history=self._has_history)
+        params = self._begin_settle(claim, settlement)
         if self.is_one_call(claim, settlement):
             self._unanswered = claim.token
-            self._settle_plain(claim, params, then)
+            ((settled,),) = self._database.query(statement("settle/settle_delivered"), params)
+            self._require_end(claim, json.loads(settled))
         else:
             self._settle_in_steps(claim, settlement, params)
-        self.shared.last_settles.update(self._last_end_at)
+        self._after_settle(claim, settlement)
 
-    def _settle_plain(self, claim: Claim, params: dict[str, Any], then: NextClaim | None) -> None:
-        if then is None:
-            answer, settled = None, json.loads(self._database.query(statement("settle/settle_delivered"), params)[0][0])
-        else:
-            answer = self._claim_oldest(min(then.limit, self._sizer.limit), then.token, params, claim)
-            settled = answer.facts["settled"]
-        if not self._note_end(claim.token, settled):
+    def settle_and_claim(self, claim: Claim, settlement: Settlement, then: NextClaim) -> Claim | None:
+        """Do `settle` and `claim` in one call, which `is_one_call` must allow. Return the new claim, if any."""
+        params = self._begin_settle(claim, settlement)
+        self._unanswered = claim.token
+        answer = self._claim_oldest(min(then.limit, self._sizer.limit), then.token, params, claim)
+        self._require_end(claim, answer.facts["settled"])
+        self._after_settle(claim, settlement)
+        return self._take(answer, *then)
+
+    def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
+        self._keep_up(len(claim.rows))  # Here it sees at least this claim.
+        return settle_params(claim, settlement.delivered, has_history=self._has_history)
+
+    def _require_end(self, claim: Claim, settled: Settled | None) -> None:
+        if settled is None or not self._note_end(claim.token, settled):
             self._unanswered = None
             raise LostClaim
-        self._ahead = answer
+
+    def _after_settle(self, claim: Claim, settlement: Settlement) -> None:
+        """Note a settle that has committed."""
+        self.shared.last_settles.update(self._settle_time_by_server)
 
     def _settle_in_steps(self, claim: Claim, settlement: Settlement, params: dict[str, Any]) -> None:
         with self._database.transaction() as conn, suppress(_AlreadyEnded):
+            self._regroup(conn, claim)
             _write_ledger(conn, claim, settlement.delivered)
             self._end(conn, claim, params)
             _write_in_doubt(conn, claim, settlement.delivered)
@@ -313,11 +320,31 @@ class Queue(ABC):
             died: the sink crashed, and one of the messages may be the cause. It raises the `deaths` of each.
         """
         with self._database.transaction() as conn, suppress(_AlreadyEnded):
+            self._regroup(conn, claim)
             self._end(conn, claim, settle_params(claim, (), has_history=False))
             if unknown or died:
                 _release(conn, claim, claim.rows, reason=reason, unknown=unknown, died=died)
             else:
                 _write_in_doubt(conn, claim, ())
+
+    def store_regrouped(self, claim: Claim) -> None:
+        """Commit a claim that `regrouping.regroup` has made, so that it can be sent. Raises as `settle` does."""
+        with self._database.transaction() as conn:
+            self._regroup(conn, claim)
+            if not conn.execute(statement("settle/lock_claim"), {"token": claim.token}).rowcount:
+                raise LostClaim
+        claim.sources = ()
+
+    def _regroup(self, conn: psycopg.Connection[Any], claim: Claim) -> None:
+        if claim.sources:
+            row = {"token": claim.token, "sink": claim.sink, "worker": self._worker, "lease": self._settings.lease}
+            columns = columns_of(claim.rows, claim.waiting, ordered=claim.ordered)
+            conn.execute(statement("settle/regroup"), row | columns | {"sources": Jsonb(claim.sources)})
+
+    def urgent_ids(self, claim: Claim) -> set[int]:
+        """Return the ids of the claim's messages that have a priority above the normal one."""
+        ctids = {"ctids": Ctids([row.ctid for row in claim.rows])}
+        return {row[0] for row in self._database.query(statement("claims/urgent_ids"), ctids)}
 
     def close(self) -> None:
         self._database.close()
@@ -344,12 +371,12 @@ class Queue(ABC):
         conn.execute(statement("settle/await_standby"), {"worker": self._worker})
         raise _AlreadyEnded
 
-    def _note_end(self, token: UUID, settled: Mapping[str, Any]) -> bool:
+    def _note_end(self, token: UUID, settled: Settled) -> bool:
         """Keep what `relay.settle_delivered` returned. Return False if it found no claim."""
         if not settled["ended"]:
             return False
         self._last_end, self._has_history = (token, settled["transaction"]), bool(settled["has_history"])
-        self._last_end_at = {settled["server"]: settled["at"]}
+        self._settle_time_by_server = {settled["server"]: settled["at"]}
         return True
 
 

@@ -9,7 +9,7 @@ from uuid import UUID
 from relay.claims.claim import Answer, Claim
 from relay.claims.ctid import Ctids
 from relay.claims.priority.turns import CHOICES
-from relay.claims.queue import NextClaim, Queue
+from relay.claims.queue import Queue
 from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import StartHint
@@ -69,8 +69,8 @@ class RowQueue(Queue):
         # Its ids are unknown, so the next scan starts at the beginning.
         self._hint.go_back(1)
 
-    def settle(self, claim: Claim, settlement: Settlement, then: NextClaim | None = None) -> None:
-        super().settle(claim, settlement, then)
+    def _after_settle(self, claim: Claim, settlement: Settlement) -> None:
+        super()._after_settle(claim, settlement)
         ready = [rows[0].id for rows in (*settlement.uncounted.values(), settlement.unsent) if rows]
         ready += [result.lowest_unparked for result in settlement.destinations.values() if result.lowest_unparked]
         if ready:

@@ -22,7 +22,7 @@ from relay.claims.ctid import Ids
 from relay.claims.priority.overtaking import Overtaking
 from relay.claims.priority.shares import Candidate
 from relay.claims.priority.turns import CHOICES
-from relay.claims.queue import NextClaim, Queue, SharedState
+from relay.claims.queue import Queue, SharedState
 from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
 from relay.claims.watermarks import Snapshot
@@ -87,7 +87,11 @@ class ShardQueue(Queue):
             snapshot = snapshot.raised(delivered.snapshot, _last_ids(delivered))
         which = {"wanted": min(self._wanted, limit), "besides": list(self._held), "watch": self._turns.is_watching}
         self._held = set()
-        answer = self._claim_shards(limit, token, snapshot, settle | which)
+        own = [claim for claim in self.in_flight.values() if claim.token != settle["ended"]]
+        # A choice by priority needs free shards, so then our own must come to an end.
+        skipped = _describe(own) if own and not self._turns.is_choosing else None
+        answer = self._claim_shards(limit, token, snapshot, settle | which | {"key_uptos": skipped})
+        has_left_shards = self._wanted < self._settings.shards and bool(own and answer.rows)
         deep = sum(count >= answer.facts["each"] for count in Counter([row.shard for row in answer.rows]).values())
         if not deep:
             self._wanted = self._settings.shards
@@ -96,8 +100,8 @@ class ShardQueue(Queue):
             self._wanted = (
                 share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
             )
-        self._turns.oldest(answer.rows, limit, more=deep > 0)
-        return answer._replace(snapshot=snapshot)
+        self._turns.oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
+        return answer._replace(snapshot=None if skipped else snapshot)
 
     def _claim_shards(
         self,
@@ -133,8 +137,8 @@ class ShardQueue(Queue):
             claim.waiting.append(claim.rows[0])
             claim.drop_messages()
 
-    def settle(self, claim: Claim, settlement: Settlement, then: NextClaim | None = None) -> None:
-        super().settle(claim, settlement, then)
+    def _after_settle(self, claim: Claim, settlement: Settlement) -> None:
+        super()._after_settle(claim, settlement)
         if len(settlement.delivered) == len(claim.rows) and claim.snapshot is not None:
             self._watermarks.acknowledge(claim.snapshot, _last_ids(claim))
 
@@ -146,6 +150,15 @@ def share(shards: int, workers: int) -> int:
     shards, one worker takes 16, each of four workers 8, and each of sixteen 2.
     """
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
+
+
+def _describe(claims: Sequence[Claim]) -> str:
+    """Return the JSON with which `relay.claim_shards` takes the shards of these claims again, without their keys."""
+    rows = [row for claim in claims for row in (*claim.rows, *claim.waiting)]
+    keys = {row.key: None for row in rows if row.key is not None}
+    ids = [row.id for row in rows if row.key is None]
+    tokens = [str(claim.token) for claim in claims]
+    return json.dumps({"tokens": tokens, "keys": keys, "ids": ids}, ensure_ascii=False)
 
 
 def _last_ids(claim: Claim) -> dict[int, int]:

@@ -4,19 +4,24 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
+from uuid import UUID
 
 import structlog
 
-from relay.claims.outcomes import describe_error, error_location, sanitize, validate
+from relay.claims.batch_size import SendTimer
+from relay.claims.claim import Claim, LostClaim
+from relay.claims.outcomes import batch_of, describe_error, error_location, merge_outcomes, sanitize, validate
 from relay.claims.queue import SharedState
 from relay.errors import RelayError
 from relay.liveness import expect_progress_within
 from relay.outage_retries import Backoff
+from relay.process.active import ActiveClaim, Sent
 from relay.process.leases import Lease
 from relay.process.shutdown import Shutdown
 from relay.rate_limits.limiter import Allowance, Limiter
+from relay.telemetry.metrics import Metrics
 from relay.timers import Interval
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
 
@@ -35,7 +40,7 @@ class Sender:
     """Opens, calls and closes the sink of one worker, and reports each success or outage to the circuit.
 
     Args:
-        sink: an object that no other thread uses.
+        sink: an object that no other worker uses.
         renew: called before the sink is opened, and every `Sink.secrets_interval_s`; returns a new one if its secrets
             have changed.
         limiter: the sink's rate limiter, which also learns of outages.
@@ -49,12 +54,16 @@ class Sender:
         renew: Callable[[Sink], Sink] = lambda sink: sink,
         limiter: Limiter | None = None,
     ) -> None:
-        self._limiter = limiter
+        self.limiter = limiter
         self.sink = sink
         self._renew = renew
         self._settings = shared.settings
         self._circuit = shared.circuit
         self._shutdown = shutdown
+        self.timer = SendTimer(shared.settings.batch_messages, shutdown.is_set)
+        self.settled: list[UUID] = []
+        """Tokens of settled claims. The next batch passes them on, so that the broker can delete its fence records."""
+        self._counts = {"clients_replaced": 0, "messages_dropped": 0}
         self._open = False
         self._secrets_timer = Interval(sink.secrets_interval_s or math.inf)
         self._secrets_timer.restart()
@@ -71,12 +80,43 @@ class Sender:
         limit = min(full, self._circuit.probe_messages) if continues_probe else self._circuit.allowance(self, full)
         if limit and self._open and self._secrets_timer.fire():
             self._check_secrets()
-        return limit if limit and (self._open or self._opened()) else 0
+        return min(limit, self.timer.limit) if limit and (self._open or self._opened()) else 0
 
     def usual_allowance(self) -> int:
         """Return what `allowance` would, or 0 if that has to probe, open the sink or check its secrets first."""
         is_usual = self._open and self._circuit.reason is None and not self._secrets_timer.is_due()
-        return self._circuit.allowance(self, self._settings.batch_messages) if is_usual else 0
+        return self._circuit.allowance(self, self.timer.limit) if is_usual else 0
+
+    def send_whole(self, active: ActiveClaim, decided: Mapping[int, Outcome], *, has_backlog: bool) -> Sent:
+        """Send a claim as one batch, without the messages whose positions have an outcome in `decided`."""
+        claim = active.claim
+        batch = batch_of(claim, decided, settled=self.settled, lost=active.lease.lost, stopping=self.timer.must_stop)
+        self.timer.start()
+        sent = self._try(active, claim, batch)
+        if sent.answers and sent.error is None:
+            self.settled.clear()
+            sent.answers = self.timer.end(sent.answers, has_backlog=has_backlog)
+        sent.outcomes, sent.purpose = merge_outcomes(claim, sent.answers, decided), active.purpose
+        return sent
+
+    def send_part(self, active: ActiveClaim, part: Claim) -> Sent:
+        """Send some messages of a claim, in the thread of a slot."""
+        sent = self._try(
+            active, part, batch_of(part, {}, settled=(), lost=active.lease.lost, stopping=self._shutdown.is_set)
+        )
+        if sent.error is None:
+            self.timer.grow()
+        return sent
+
+    def _try(self, active: ActiveClaim, claim: Claim, batch: Batch) -> Sent:
+        try:
+            answers, certain = self.send(batch, active.lease) if batch.messages else SendResult(())
+            if len(answers) != len(batch.messages):
+                raise LostClaim
+        except BaseException as error:  # noqa: BLE001 - a sink may raise anything, and no message may stop the relay
+            answers = [Defer(describe_error(error))] * len(batch.messages)
+            return Sent(active, claim, answers, answers, error)
+        return Sent(active, claim, answers, answers, certain=certain)
 
     def send(self, batch: Batch, lease: Lease) -> SendResult:
         """Send a batch. If the outcome is unknown, ask a fenced sink again under the same token, for up to one lease.
@@ -114,6 +154,14 @@ class Sender:
             if len(outcomes) != len(batch.messages) and not lease.lost():
                 raise RelayError(f"sink gave {len(outcomes)} outcomes for {len(batch.messages)} messages")
             return SendResult(outcomes, certain)
+
+    def export_counts(self, metrics: Metrics) -> None:
+        """Add to the metrics what the sink's own counters have gained."""
+        for name, before in self._counts.items():
+            if (now := getattr(self.sink, name)) != before:
+                # A sink that was made anew begins at 0.
+                getattr(metrics, name).labels(self._settings.name).inc(now - before if now > before else now)
+                self._counts[name] = now
 
     def nothing_to_send(self) -> None:
         """If the circuit is open, probe the broker without a message, and close the circuit if it responds."""
@@ -153,8 +201,8 @@ class Sender:
         """Open the circuit, tell the rate limiter, and log a new outage. `delivered` is the number of messages of the
         batch that the broker still took: if there are any, it is throttling and not down.
         """
-        if self._limiter is not None:
-            self._limiter.failed(throttled=delivered > 0)
+        if self.limiter is not None:
+            self.limiter.failed(throttled=delivered > 0)
         # No warning during a stop: a sink may then defer unsent messages although its broker works.
         if self._circuit.failed(sanitize(reason), delivered) and not self._shutdown.is_set():
             log.warning(

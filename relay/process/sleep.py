@@ -62,6 +62,10 @@ class Sleep:
             self._told_at = self.woken_at
         self._wake.set()
 
+    def interrupt(self) -> None:
+        """End the current sleep without news of a message, as when a send has ended."""
+        self._wake.set()
+
     def watched(self) -> None:
         """Note that the listener polls for this worker, which then need not begin to poll by itself."""
         self._told_at = time.monotonic()

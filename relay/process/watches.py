@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from relay.config.settings import UNROUTED
-from relay.process.sleep import STAND_BY_S, Watch
+from relay.process.sleep import BUSY_POLL_S, STAND_BY_S, Watch
 from relay.process.worker import Worker
 
 BUSY_CLAIMS_PER_S = 100
@@ -100,7 +100,7 @@ class Watches:
         for workers in ours.values():
             for worker in workers:
                 worker.sleep.watched()
-        return [sink for sink, workers in ours.items() if any(worker.sleep.is_asleep for worker in workers)]
+        return [sink for sink, workers in ours.items() if _is_worth_a_poll(workers)]
 
     def named_by(self, payloads: Iterable[str]) -> set[str]:
         """Return the sinks to wake for notifications with these payloads. One that names no sink is for all."""
@@ -121,3 +121,11 @@ class Watches:
         for workers in self._workers().values():
             for worker in workers:
                 worker.wake()
+
+
+def _is_worth_a_poll(workers: Sequence[Worker]) -> bool:
+    # Messages that are being sent look ready too, so each poll would wake a worker in vain.
+    is_sending = any(worker.engine.has_claims for worker in workers)
+    if is_sending and time.monotonic() < max(worker.sleep.woken_at for worker in workers) + BUSY_POLL_S / 2:
+        return False
+    return any(worker.sleep.is_asleep for worker in workers)

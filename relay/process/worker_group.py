@@ -11,8 +11,9 @@ from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.context import Context
+from relay.process.engine import Engine
 from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, Worker, new_queue
+from relay.process.worker import Worker, new_queue
 from relay.rate_limits.window import WindowPoller
 from sinks.base import Sink
 

@@ -269,6 +269,8 @@ comment on function relay.claim_rows is 'Claim messages of an unordered sink, an
 -- fewer pages than much of one.
 -- With `shards`, it takes only these, each up to its id in `uptos`. `key_uptos` limits that to some keys, by their hash, each up to
 -- its id. Without it, each of `uptos` is one message, and the claim ends before the first that is not to be had.
+-- Without `shards`, `key_uptos` may describe the caller's own open claims, by their "tokens", their "keys" and the "ids" of their
+-- messages without a key. The shards of those claims then count as free, and these keys and messages are skipped.
 create or replace function relay.claim_shards(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, without_data boolean,
                                    watch boolean, server timestamptz, since bigint, earlier bigint[], settled json,
                                    watermarks bigint[], watermarks_of float8, wanted integer, besides smallint[],
@@ -282,6 +284,9 @@ declare
   v_server constant float8 := date_part('epoch', pg_postmaster_start_time());
   v_last_id constant bigint := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
   v_has_turns constant boolean := watch and relay.has_turns(sink);
+  v_own uuid[] := '{}';
+  v_keys jsonb;
+  v_ids bigint[];
   v_by_id constant boolean := uptos is not null and key_uptos is null;
   v_at timestamptz := clock_timestamp();
   v_free smallint[] := shards;
@@ -295,6 +300,11 @@ begin
     raise exception using errcode = 'active_sql_transaction',
       message = 'relay.claim_shards: expected isolation level read committed, got ' || current_setting('transaction_isolation');
   end if;
+  if shards is null and key_uptos is not null then
+    select own.tokens, own.keys, own.ids into v_own, v_keys, v_ids
+      from jsonb_to_record(key_uptos) as own (tokens uuid[], keys jsonb, ids bigint[]);
+    key_uptos := null;
+  end if;
   if watermarks_of <> v_server or v_last_id < any (watermarks) then
     watermarks := '{}';
   end if;
@@ -306,17 +316,19 @@ begin
                    least((select o.id from relay.outbox o
                            where o.sink = sink and o.shard = slice.shard and o.run_at is null
                              and o.id > coalesce(watermarks[slice.shard + 1], 0)
+                             and (v_own = '{}' or not coalesce(v_keys ? o.key, o.id = any(v_ids)))
                            order by o.id
                            limit 1),
                          case when exists (select from relay.outbox o where o.sink = sink and o.run_at is null and o.due_at is not null)
                               then (select o.id from relay.outbox o
                                      where o.sink = sink and o.shard = slice.shard and o.run_at is null and o.due_at is not null
+                                       and (v_own = '{}' or not coalesce(v_keys ? o.key, o.id = any(v_ids)))
                                      order by o.id
                                      limit 1) end) as id
               from generate_series(0, (select s.shards - 1 from relay.sinks s
                                         where s.name = sink and s.paused_at is null and not s.resharding)) as slice (shard)
              where slice.shard <> all (besides || array(select unnest(c.shards) from relay.open_claims(server, since, earlier) c
-                                                         where c.sink = sink collate "C"))
+                                                         where c.sink = sink collate "C" and c.token <> all (v_own)))
             offset 0) ready
      where ready.id is not null;
   end if;
@@ -360,13 +372,14 @@ begin
                                                      where s.name = sink and s.paused_at is null and not s.resharding)
                                  and given.shard <> all (array(
                                        select unnest(c.shards) from relay.open_claims(server, since, earlier) c
-                                        where c.sink = sink collate "C"))
+                                        where c.sink = sink collate "C" and c.token <> all (v_own)))
                               offset 0) slice
                        cross join lateral (
                              (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                 from relay.outbox r
                                where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.due_at is not null
                                  and r.id <= least(slice.watermark, slice.upto) and not v_by_id
+                                 and (v_own = '{}' or not coalesce(v_keys ? r.key, r.id = any(v_ids)))
                                  and (key_uptos is null or r.id <= (key_uptos ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
                                order by r.id
                                limit v_each)
@@ -375,6 +388,7 @@ begin
                                 from relay.outbox r
                                where r.sink = sink and r.shard = slice.shard and r.run_at is null
                                  and r.id > slice.watermark and r.id <= slice.upto
+                                 and (v_own = '{}' or not coalesce(v_keys ? r.key, r.id = any(v_ids)))
                                  and (key_uptos is null or r.id <= (key_uptos ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
                                order by r.id
                                limit v_each)

@@ -32,7 +32,7 @@ comment on function relay.sum_up_listeners() is 'Sets the sequence relay.listene
 --
 -- Nothing here waits. Two writers can overwrite each other's charge, which allows one more notification.
 create or replace function relay.notify(sinks text) returns void
-language plpgsql security definer set search_path = pg_catalog, pg_temp
+language plpgsql set search_path = pg_catalog, pg_temp
 as $$
 declare
   v_full_at constant bigint := pg_sequence_last_value('relay.notify_budget');

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import random
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -16,8 +17,10 @@ from tests.servers import elasticmq, kafka
 from tests.servers.profile import LOCAL, Profile
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import RedisServer, run_redis
+from tests.servers.webhooks import Receiver, run_receiver
 
 REDIS = "redis:7.0"
+WEBHOOKS = ("hooks", "hooks-keys")
 
 
 class Copy(NamedTuple):
@@ -192,6 +195,26 @@ class SqsBroker(Broker):
         ]
 
 
+class WebhookBroker(Broker):
+    """An uneven receiver: one answer in a hundred is slow."""
+
+    exact = False
+    send_s = 2
+
+    def __init__(self, name: str, receiver: Receiver, url: str) -> None:
+        self.name = name
+        self.ordered = name == "hooks-keys"
+        self._receiver = receiver
+        self._url = url
+        receiver.answer = lambda request: time.sleep(1.2 if random.random() < 0.01 else 0.01) or 204
+
+    def configuration(self) -> str:
+        return section(self.name, type="http", url=self._url, order="key" if self.ordered else "none")
+
+    def held(self) -> list[Copy]:
+        return [_copy(request.body) for request in self._receiver.accepted if request.body.endswith(b"]")]
+
+
 @contextmanager
 def brokers(names: list[str], profile: Profile = LOCAL) -> Iterator[list[Broker]]:
     """Start what these sinks need."""
@@ -205,6 +228,9 @@ def brokers(names: list[str], profile: Profile = LOCAL) -> Iterator[list[Broker]
                     server = stack.enter_context(run_redis(REDIS))
                     redis = server, stack.enter_context(FaultProxy.before(server.url, profile.broker_s))
                 found.append(RedisBroker(name, *redis))
+            elif name in WEBHOOKS:
+                receiver = stack.enter_context(run_receiver())
+                found.append(WebhookBroker(name, receiver, stack.enter_context(profile.to_broker(receiver.url))))
             elif name == "slots":
                 slots = stack.enter_context(run_cluster(REDIS))
                 for proxy in slots.proxies:
@@ -220,4 +246,4 @@ def brokers(names: list[str], profile: Profile = LOCAL) -> Iterator[list[Broker]
         yield found
 
 
-ALL: tuple[str, ...] = ("stream", "jobs", "keys", "slots", "kafka", "kafka-once", "sqs")
+ALL: tuple[str, ...] = ("stream", "jobs", "keys", "slots", "kafka", "kafka-once", "sqs", *WEBHOOKS)

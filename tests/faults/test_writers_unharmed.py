@@ -126,14 +126,14 @@ def test_a_clock_that_was_set_back_does_not_silence_writers(outbox):
         assert heard(conn) == ["main"]
 
 
-def test_a_writer_that_may_not_notify_still_writes_and_our_own_sessions_never_notify(outbox):
+def test_a_writer_needs_no_privilege_to_notify_and_our_own_sessions_never_notify(outbox):
     outbox.sql(IDLE)
-    outbox.sql("revoke all on function relay.notify from public, relay_writer")
+    outbox.sql("revoke all on sequence relay.notify_budget from public")
     with psycopg.connect(outbox.url, autocommit=True) as conn, closing(Database(outbox.url)) as ours:
         conn.execute("listen relay; set role relay_writer")
         conn.execute(message())
         ours.run(message())
-        assert (heard(conn), outbox.count()) == ([], 2)
+        assert (heard(conn), outbox.count("claim_token is null")) == (["main"], 2)
 
 
 @pytest.mark.parametrize("begin", ["migrate/begin_migration", "apply/begin", "replay/begin_join"])

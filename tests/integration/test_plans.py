@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import patch
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import psycopg
 import pytest
@@ -18,6 +18,7 @@ from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import ON_HOLD
 from relay.claims.parking import count_waiting, unpark_due_destinations
 from relay.claims.priority import ordinary_rows
+from relay.claims.regrouping import regroup
 from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
 from relay.claims.stuck_keys import unpark_due_keys
@@ -99,7 +100,7 @@ update relay.outbox set expires_at = case when id % 1000 = 0 then now() else now
 """
 
 HOT = {
-    *("claim_rows", "lock_shards", "claim_shards", "watermarks", "poll"),
+    *("claim_rows", "lock_shards", "claim_shards", "watermarks", "poll", "regroup", "urgent_ids"),
     *("writers", "read_head", "read_size", "read_message", "extend_claims"),
     *("end_claim", "settle_delivered", "lock_rows", "retry", "release", "dead", "note_arrived"),
     *("stick_keys", "wait_messages", "lock_stuck_keys", "lock_due_keys", "lock_waiting", "unpark_waiting"),
@@ -224,6 +225,13 @@ def walk(database: Database, settings: Settings) -> None:
             claims.settle(claim, claims.decide(claim, said))
         claims.release(taken(claims), unknown=True, reason="no answer")
         claims.abandon(taken(claims).token)
+        for _ in range(2):
+            claim = taken(claims)
+            claims.in_flight[claim.token] = claim
+        claims.urgent_ids(claim)
+        both = regroup([(one, one.ids) for one in claims.in_flight.values()], uuid4())
+        claims.release(both, unknown=False, reason=None)
+        claims.in_flight.clear()
         claim = taken(claims)
         assert extend_claims(database, [claim.token], 30.0)[claim.token] is True
         expire(settings.database.url, claim.token)

@@ -35,6 +35,11 @@ def local_block(message: Message) -> None:
     _work(message, "local_block")
 
 
+def uneven_s(slow_s: float) -> float:
+    """The time of one answer. One in a hundred is slow."""
+    return slow_s if random.random() < 0.01 else random.uniform(0, LONGEST_S)
+
+
 def is_refused(folder: Path, sink: str, what: list[object]) -> bool:
     """Whether a sink refuses a message that says `what`. Each refusal of the last trial adds a byte to a file."""
     if what != ["refused"]:
@@ -65,7 +70,7 @@ def _work(message: Message, name: str) -> None:
                 raise Reject("as the message says")
             case _:
                 pass
-    time.sleep(random.uniform(0, LONGEST_S))
+    time.sleep(uneven_s(1.5))
     # One write at the end of the file: processes do not mix their lines.
     file = os.open(folder / f"{name}.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     os.write(file, json.dumps([number, key]).encode() + b"\n")

@@ -40,22 +40,20 @@ END_ANY = """delete from relay.claims c where c.token = (
    order by a.token = token desc limit 1)
 """
 
-INSERTS = "sql/migrations/0032_inserts.sql"
-CLAIMS = "sql/migrations/0033_claims.sql"
-WAITING = "sql/migrations/0016_waiting.sql"
-CONSUMERS = "sql/migrations/0022_consumers.sql"
-TURNS = "sql/migrations/0024_turns.sql"
+ROUTE, CLAIM, SETTLE, CANCEL, DEDUPE = (
+    f"sql/functions/{name}.sql" for name in ("route", "claim", "settle", "cancel", "dedupe")
+)
 
 PLANTS: Mapping[str, Plant] = {
     "settle without token": Plant(
-        [(CLAIMS, END, END_ANY)],
+        [(SETTLE, END, END_ANY)],
         frozenset({"lost", "second copies"}),
         ("stream", "jobs"),
         ("freeze", "freeze", "freeze redis"),
         {"lease": "2s", "send_timeout": "1s"},
     ),
     "no second look": Plant(
-        [(CLAIMS, "if v_taken <> '{}' then", "if false then")],
+        [(CLAIM, "if v_taken <> '{}' then", "if false then")],
         frozenset({"second copies"}),
         ("stream", "jobs"),
         ("look",),
@@ -92,7 +90,7 @@ PLANTS: Mapping[str, Plant] = {
         ("kill", "freeze", "disturb redis"),
     ),
     "strict without a lock": Plant(
-        [(INSERTS, "perform pg_catalog.pg_advisory_xact_lock(relay.hash_of(new.key, null));", "")],
+        [(ROUTE, "perform pg_catalog.pg_advisory_xact_lock(relay.hash_of(new.key, null));", "")],
         frozenset({"out of order"}),
         ("stream_strict",),
         ("look",),
@@ -115,7 +113,7 @@ PLANTS: Mapping[str, Plant] = {
     "duplicate of the dead": Plant(
         [
             (
-                TURNS,
+                ROUTE,
                 "from relay.outbox o where o.sink = v_sink",
                 "from (select *, null::timestamptz as run_at from relay.dead) o where o.sink = v_sink",
             )
@@ -126,21 +124,21 @@ PLANTS: Mapping[str, Plant] = {
         parts=("duplicates",),
     ),
     "cancel without a look at claims": Plant(
-        [(WAITING, "relay.unclaimed(array[v_row.place], true) = '{}'", "false")],
+        [(CANCEL, "if relay.unclaimed(array[v_row.place], true) = '{}'", "if false")],
         frozenset({"cancelled and sent"}),
         ("stream", "jobs_keys"),
         ("freeze redis", "look"),
         parts=("waiting",),
     ),
     "hold only at the command": Plant(
-        [(CLAIMS, "when not exists (table holds)", "when true")],
+        [(CLAIM, "when not exists (table holds)", "when true")],
         frozenset({"held and sent"}),
         ("stream", "jobs_keys"),
         ("hold",),
         parts=("waiting",),
     ),
     "expiry only by the sweep": Plant(
-        [(CLAIMS, "expires_at <= statement_timestamp()", "id < 0")],
+        [(CLAIM, "expires_at <= statement_timestamp()", "id < 0")],
         frozenset({"expiry"}),
         ("stream", "jobs_keys"),
         ("look",),
@@ -148,8 +146,8 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "merge with a claimed message": Plant(
         [
-            (TURNS, "cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old)", "false"),
-            (CONSUMERS, "not relay.is_claimed(live.sink, live.id)", "true"),
+            (DEDUPE, "cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old)", "false"),
+            (DEDUPE, "not relay.is_claimed(live.sink, live.id)", "true"),
         ],
         frozenset({"lost"}),
         ("stream", "jobs"),
@@ -173,7 +171,7 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "a probe always takes the oldest messages": Plant(
         [
-            ("relay/process/worker.py", "self._searches.take()", "None"),
+            ("relay/process/recovery.py", "self._searches.take()", "None"),
             ("relay/claims/parking.py", "_Choice(1, 1, OTHERS_PROBED if", "_Choice(10) or (OTHERS_PROBED if"),
             ("relay/claims/parking.py", "and result.probes > 1", "and False"),
         ],

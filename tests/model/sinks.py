@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import copy
 import json
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar
 
 from tests.crash.brokers import Copy
-from tests.model.jobs import is_refused
+from tests.model.jobs import is_refused, uneven_s
 from tests.model.stage import Stage, Wires
 from tests.servers.webhooks import Request, run_receiver
 
@@ -157,6 +158,7 @@ class HttpDestination(Destination):
     def _answer(self, request: Request) -> int:
         if (self._folder / "down").exists():
             return 503
+        time.sleep(uneven_s(0.7))
         return 401 if is_refused(self._folder, self.name, json.loads(request.body)[2:]) else 204
 
     def held(self) -> Iterator[Copy]:

@@ -24,15 +24,13 @@ PUBLIC_MAY_CALL = {
     "relay.bucket_of(text,text,uuid)",
     "relay.names_sinks(text)",
     "relay.schema_version()",
-    # Every insert may call it. It notifies, which any role can do, and at worst makes relays poll.
-    "relay.notify(text)",
     # These insert as the caller, who needs the right to.
     "relay.publish(text,json,text,jsonb,uuid,text,timestamp with time zone)",
     "relay.enqueue(text,json,timestamp with time zone,integer,text,jsonb,text,text,"
     "timestamp with time zone,text,interval)",
 }
-PUBLIC_MAY_READ = ("listeners",)
-"""Every insert reads it. It tells whether relays listen, which any role can see by listening too."""
+PUBLIC_MAY_READ = ("listeners", "notify_budget")
+"""Inserts read them. They tell whether relays listen and writers notify, which any role can see by listening too."""
 WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",
@@ -41,7 +39,6 @@ WRITERS_MAY_CALL = {
     "relay.find_job(text)",
     "relay.has_scheduled_jobs()",
     "relay.is_unattended()",
-    "relay.notify(text)",
     "relay.reschedule_job(text,timestamp with time zone)",
     "relay.reschedule(text,timestamp with time zone,text)",
 }
@@ -121,7 +118,7 @@ def test_who_may_do_what_to_tables(world: World) -> None:
     """
     rows = world.rows(granted)
     assert {row for row in rows if row[1] in ("public", "relay_consumer") or row[3]} == {
-        (*PUBLIC_MAY_READ, "public", "SELECT", False)
+        (name, "public", "SELECT", False) for name in PUBLIC_MAY_READ
     }
     assert {row[:3] for row in rows if row[1] == "relay_writer"} == {
         ("debezium_outbox", "relay_writer", "INSERT"),
@@ -216,5 +213,5 @@ def test_a_role_without_rights_reaches_nothing(world: World, role: str) -> None:
            and case when c.relkind = 'S' then has_sequence_privilege(%s, c.oid, 'usage, select, update') end
     """
     name = world.names[role]
-    assert world.rows(query, name, name, name) == [PUBLIC_MAY_READ]
+    assert sorted(world.rows(query, name, name, name)) == [(one,) for one in PUBLIC_MAY_READ]
     assert world.rows("select has_schema_privilege(%s, 'relay', 'usage, create')", name) == [(False,)]

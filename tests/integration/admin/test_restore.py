@@ -220,7 +220,7 @@ RECORDS = {
 def test_every_sequence_is_advanced_after_rows_were_copied_without_them(relay, conn):
     """As logical replication leaves them. The only message is a scheduled one."""
     sequences = "select sequencename, last_value from pg_sequences where schemaname = 'relay'"
-    sequences += " and sequencename <> 'listeners'"  # It holds a time, and numbers no rows.
+    sequences += " and sequencename not in ('listeners', 'notify_budget')"  # They hold times, and number no rows.
     without_triggers(
         conn, *(f"insert into relay.{name} {row.format('overriding system value')}" for name, row in RECORDS.items())
     )

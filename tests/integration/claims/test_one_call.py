@@ -15,8 +15,9 @@ def settle(worker, claim, *outcomes, limit=2):
     """Settle with a next claim, and return that."""
     then = NextClaim(limit, uuid4())
     settlement = worker.queue.decide(claim, outcomes or [DELIVERED] * len(claim.messages))
-    worker.queue.settle(claim, settlement, then)
-    return worker.queue.claim(*then) if worker.queue.is_ahead else None
+    if worker.queue.is_one_call(claim, settlement):
+        return worker.queue.settle_and_claim(claim, settlement, then)
+    return worker.queue.settle(claim, settlement)
 
 
 @pytest.mark.parametrize("history", [None, "1 day"])
@@ -51,7 +52,7 @@ def test_a_lost_claim_writes_nothing_and_claims_nothing(worker):
     worker.sink.upkeep()
     with pytest.raises(LostClaim):
         settle(worker, claim)
-    assert (worker.queue.is_ahead, worker.sink.count("claims")) == (False, 0)
+    assert worker.sink.count("claims") == 0
     worker.queue.shared.start_hint.go_back(1)
     assert worker.claim().ids == [1, 2, 3]
 

@@ -142,8 +142,9 @@ def test_encoding_of_a_database_without_the_schema(quiet_server: str, tmp_path: 
 @pytest.mark.parametrize("mode", ["transaction", "session"])
 def test_pooler(system: System, mode: str) -> None:
     with run_pgbouncer("1.26", system.url, pool_mode=mode, pool_size=5) as (pooled, _):
-        assert system.doctor(url=pooled).problems == {"pooler"}
-        system.doctor(url=pooled, listen_url=pooled).one("pooler")
+        expected = {"pooler"} if mode == "transaction" else set()
+        assert system.doctor(url=pooled).problems == expected
+        assert system.doctor(url=pooled, listen_url=pooled).problems == expected
         assert system.doctor(url=pooled, listen_url=system.url).problems == set()
         assert system.doctor(url=pooled, notify=False).problems == set()
 

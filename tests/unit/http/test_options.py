@@ -42,7 +42,6 @@ TWO = 'endpoints = { a = { url = "https://a.example" }, b = { url = "https://b.e
         (TWO + 'endpoint = "c"', "endpoint", "one of the endpoints"),
         (TWO + 'endpoint = "shop {key}"', "endpoint", "one of the endpoints"),
         (URL + 'endpoint = "{key}"', "endpoint", "only with endpoints"),
-        (TWO + 'order = "key"', "order", "would delay the others"),
         (URL + "dead_statuses = [200]", "dead_statuses", "at least 400"),
         (URL + 'ca_file = "/no/such/file"', "ca_file", "can be read"),
         (URL + f'ca_file = "{__file__}"', "ca_file", "PEM"),
@@ -56,8 +55,11 @@ def test_a_mistake_is_named_once(tmp_path, keys, key, words):
     assert words in found
 
 
-def test_several_endpoints_get_a_worker_each(tmp_path):
-    assert [settings(tmp_path, HEAD + keys).sinks["hooks"].workers for keys in (URL, TWO)] == [1, 2]
+def test_several_endpoints_share_one_worker_and_take_the_released_keys(tmp_path):
+    assert [settings(tmp_path, HEAD + keys).sinks["hooks"].workers for keys in (URL, TWO + 'slow_after = "2s"')] == [
+        1,
+        1,
+    ]
 
 
 def test_secrets_are_not_shown(tmp_path):

@@ -16,7 +16,7 @@ def test_a_probe_that_is_swallowed_and_a_queue_that_fills_are_told(monkeypatch: 
     stopping = Shutdown()
     # One round, whether it ends by closing the connection or by waking the workers.
     database = Mock(pooled=False, close=stopping.stop)
-    database.connection().execute().fetchone.return_value = (listener.ALARMING_USAGE, None, False)
+    database.query.return_value = [(listener.ALARMING_USAGE, None, False)]
     one = listener.Listener(
         Mock(database=Mock(return_value=database), shutdown=stopping), Mock(wake_all=stopping.stop), lambda: 0
     )

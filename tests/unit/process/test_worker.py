@@ -29,7 +29,7 @@ class Rounds(Engine):
         self.closed = False
         self.rounds = 0
         self.waited_s = 0.0
-        self.queue = Mock(is_ahead=False)
+        self.queue = Mock(in_flight={})
         self.until_recheck = lambda since: None
         self._stop = stopping
 

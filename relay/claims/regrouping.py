@@ -1,0 +1,59 @@
+"""Claims that end in parts. The messages that have ended move to a new claim, which is settled like any other."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from typing import Any
+from uuid import UUID
+
+from relay.claims.claim import Claim, Row, size_of
+from sinks.receipts import Receipts
+
+
+def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Claim:
+    """Return one claim with the given message ids of each claim, and with their `waiting` rows. It changes nothing, and
+    the database learns of it through `Claim.sources`.
+    """
+    pairs = [pair for claim, ids in parts for pair in zip(claim.rows, claim.messages, strict=True) if pair[0].id in ids]
+    pairs.sort(key=lambda pair: pair[0].id)
+    rows, first = [row for row, _ in pairs], parts[0][0]
+    new = Claim(
+        token, first.sink, rows, [one for _, one in pairs], first.claimed_us, size_of(rows), ordered=first.ordered
+    )
+    for claim, ids in parts:
+        taken = [row for row in claim.rows if row.id in ids]
+        source = {
+            "token": str(claim.token),
+            "taken_ids": list(ids),
+            "taken_shards": list({row.shard for row in (*taken, *claim.waiting)}),
+            **columns_of([row for row in claim.rows if row.id not in ids], ordered=claim.ordered),
+        }
+        new.sources = [*new.sources, source]
+        new.waiting += claim.waiting
+        new.stuck |= claim.stuck
+        new.unsent |= {number: reason for number, reason in claim.unsent.items() if number in ids}
+        new.switching = {**new.switching, **claim.switching}
+        if claim.receipts is not None and not (new.receipts and new.receipts.ledger):
+            new.receipts = Receipts(claim.receipts.ledger)
+    return new
+
+
+def remove(claim: Claim, ids: Collection[int]) -> None:
+    """Take these messages and the `waiting` rows out of a claim, in memory."""
+    claim.rows = [row for row in claim.rows if row.id not in ids]
+    claim.messages = [message for message in claim.messages if message.id not in ids]
+    # Not all of them may have been delivered, so the rest must not advance the watermarks.
+    claim.waiting, claim.size, claim.snapshot = [], size_of(claim.rows), None
+
+
+def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:
+    """Return `ids`, `shards` and `counts` of the row in `relay.claims`. Of `waiting` rows, it has only the shards."""
+    shards = defaultdict[int | None, list[int]](list, {row.shard: [] for row in waiting})
+    for row in rows:
+        shards[row.shard].append(row.id)
+    return {
+        "ids": [number for ids in shards.values() for number in ids],
+        "shards": list(shards) if ordered else None,
+        "counts": [len(ids) for ids in shards.values()] if ordered else None,
+    }

@@ -1,0 +1,60 @@
+"""A claim that a worker is working on, and the results of its sends."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import ExitStack
+from contextvars import Context
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from relay.claims.claim import Claim
+from relay.claims.searches import Search
+from relay.process.leases import Lease
+from sinks.base import Outcome
+
+
+class Purpose(NamedTuple):
+    """Why a claim was made. The defaults are those of a usual claim."""
+
+    search: Search | None = None
+    is_probe: bool = False
+    """True if the circuit was open."""
+
+
+USUAL = Purpose()
+
+
+@dataclass(slots=True, eq=False)
+class ActiveClaim:
+    """A claim from its arrival until its last message is settled. Meanwhile the heartbeat renews its lease."""
+
+    claim: Claim
+    """The messages that are not settled yet."""
+    purpose: Purpose
+    received_at: float
+    """The `time.monotonic()` of its arrival."""
+    lease: Lease
+    context: Context
+    """The context that has its trace span."""
+    resources: ExitStack
+
+
+@dataclass(slots=True)
+class Sent:
+    """The result of a send, for a whole claim or for some of its messages."""
+
+    active: ActiveClaim
+    claim: Claim
+    """The messages that it is about."""
+    outcomes: Sequence[Outcome]
+    """One for each of these messages."""
+    answers: Sequence[Outcome] = ()
+    """The outcomes of the messages that the sink got."""
+    error: BaseException | None = None
+    """The exception of the sink. The answers are then stand-ins."""
+    purpose: Purpose = USUAL
+    certain: bool = True
+    """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""
+    is_overlapped: bool = False
+    """True if the worker went on meanwhile, so that a later send may have opened the circuit."""

@@ -1,0 +1,151 @@
+"""The claims of one worker: how large they may be, their leases, and the claim that a settle makes in the same call."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import Context
+from functools import partial
+from uuid import UUID
+
+from relay.claims.claim import Claim
+from relay.claims.queue import NextClaim, Queue
+from relay.claims.regrouping import remove
+from relay.claims.settlement import Settlement
+from relay.claims.start_hint import LONGEST_PAUSE_S
+from relay.errors import RelayError
+from relay.process.active import USUAL, ActiveClaim, Purpose
+from relay.process.database_calls import DatabaseCalls
+from relay.process.leases import Leases
+from relay.process.recovery import Recovery
+from relay.process.sender import Sender
+from relay.telemetry.metrics import Metrics
+from relay.timers import Interval, period_s
+
+SLOW_CLAIM_SHARE = 0.1
+"""The fraction of the lease from which a claim is too slow to share a call with a settle. Its time-out would undo the
+settle, and no heartbeat renews the lease meanwhile.
+"""
+SLOW_SKIP_S, SKIP_SHARE = 0.02, 0.2
+"""An empty claim beside running sends may read a key's whole backlog in order to skip it. From this many seconds on,
+such claims take at most this fraction of the time.
+"""
+
+
+class Claimer:
+    """Makes claims, and keeps each until `end` is called."""
+
+    def __init__(
+        self, queue: Queue, sender: Sender, recovery: Recovery, calls: DatabaseCalls, leases: Leases, metrics: Metrics
+    ) -> None:
+        self._queue = queue
+        self._shared = queue.shared
+        self._sender = sender
+        self._recovery = recovery
+        self._calls = calls
+        self._leases = leases
+        self._metrics = metrics
+        self.ahead: deque[ActiveClaim | None] = deque(maxlen=1)
+        """The result of the next `claim`, if that is known already."""
+        self._unconfirmed: UUID | None = None
+        """The token of a claim that was requested, and whose response was lost."""
+        self._pause = Interval(0.0)
+        self._took_s = 0.0
+        """The seconds that the last claim took."""
+
+    def claim(self, room: int) -> ActiveClaim | float | None:
+        """Claim up to `room` messages, or return None if nothing is due. If the circuit, a rate, a window or a database
+        error prevents the claim, return the seconds to wait.
+        """
+        if self._queue.in_flight and (pause_s := self._pause.remaining):
+            return pause_s
+        purpose = self._recovery.next_purpose()
+        continues_probe = purpose.search is not None and purpose.search.is_probe
+        if not (limit := min(room, self._sender.allowance(continues_probe=continues_probe))):
+            return self._shared.circuit.wait()
+        try:
+            if self._shared.mismatch is not None:
+                self._calls.call(self._queue.refuse_mismatch, "claim")
+            if self._sender.limiter is not None:
+                allowance = self._calls.call(partial(self._sender.limiter.allowance, limit), "pace")
+                if not (limit := allowance.messages):
+                    return self._sender.limited(allowance)
+            active = self._calls.call(partial(self._claim, limit, purpose), "claim")
+        except RelayError:
+            return self._calls.wait()
+        if active is None and purpose.search is not None:
+            return self.claim(room)
+        if active is None:
+            self._sender.nothing_to_send()
+            if self._queue.in_flight and self._shared.settings.ordered and self._took_s > SLOW_SKIP_S:
+                self._pause.restart(period_s(self._took_s, SKIP_SHARE, longest_s=LONGEST_PAUSE_S) - self._took_s)
+        return active
+
+    def settle(self, claim: Claim, settlement: Settlement, room: int) -> None:
+        """Settle a claim, and raise as `Queue.settle` does. In the usual case, the same call claims up to `room`
+        messages into `ahead`.
+        """
+        if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
+            asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
+            following = self._queue.settle_and_claim(claim, settlement, NextClaim(limit, self._unconfirmed))
+            self.ahead.append(self._received(following, USUAL, asked_at))
+            return
+        self._queue.settle(claim, settlement)
+        with suppress(RelayError):  # The next claim tries again, but a shutdown or an open circuit makes none.
+            self._abandon_unconfirmed()
+
+    def begin(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
+        """Start the heartbeat and the trace span of a claim that was requested at `asked_at`, a `time.monotonic()`."""
+        context, resources = Context(), ExitStack()
+        lease = resources.enter_context(self._leases.holding(claim, self._shared.settings.lease, asked_at))
+        context.run(resources.enter_context, self._metrics.traces.batch(claim, asked_at))
+        context.run(self._metrics.took, "claim", claim.sink, asked_at)
+        self._queue.in_flight[claim.token] = claim
+        return ActiveClaim(claim, purpose, time.monotonic(), lease, context, resources)
+
+    def end(self, active: ActiveClaim) -> None:
+        """Forget a claim. If it is still in the database, its lease runs out."""
+        self._queue.in_flight.pop(active.claim.token, None)
+        active.context.run(active.resources.close)
+
+    @contextmanager
+    def removing(self, ids: Mapping[ActiveClaim, Collection[int]]) -> Iterator[None]:
+        """After the block, forget these messages of each claim, and end the claims that have no others."""
+        if not any(self.ahead):
+            self.ahead.clear()  # The block may make messages due.
+        try:
+            yield
+        finally:
+            for active, taken in ids.items():
+                remove(active.claim, taken)
+                if not active.claim.rows:
+                    self.end(active)
+
+    def _claim(self, limit: int, purpose: Purpose) -> ActiveClaim | None:
+        asked_at = time.monotonic()
+        self._abandon_unconfirmed()
+        token = self._unconfirmed = self._sender.sink.new_token()
+        if purpose.search is None:
+            return self._received(self._queue.claim(limit, token), purpose, asked_at)
+        return self._received(self._recovery.search(purpose.search, limit, token), purpose, asked_at)
+
+    def _received(self, claim: Claim | None, purpose: Purpose, asked_at: float) -> ActiveClaim | None:
+        if claim is not None:
+            self._queue.ask_for_receipts(claim)
+        self._unconfirmed, self._took_s = None, time.monotonic() - asked_at
+        return None if claim is None else self.begin(claim, purpose, asked_at)
+
+    def _abandon_unconfirmed(self) -> None:
+        """End a claim that may exist although its response was lost. None of its messages was sent."""
+        if self._unconfirmed is not None:
+            self._queue.abandon(self._unconfirmed)
+            self._unconfirmed = None
+
+    def _may_claim_ahead(self, claim: Claim, settlement: Settlement) -> bool:
+        is_troubled = self._shared.unavailable or self._recovery.is_testing or self._unconfirmed is not None
+        is_slow = self._took_s > SLOW_CLAIM_SHARE * self._shared.settings.lease
+        if is_troubled or is_slow or self._sender.limiter or any(self.ahead):
+            return False
+        return self._queue.can_claim_ahead and self._queue.is_one_call(claim, settlement)

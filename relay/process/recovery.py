@@ -1,0 +1,85 @@
+"""What one worker concludes from failed sends: it opens the circuit, plans searches, and parks refused messages."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from uuid import UUID
+
+from relay.claims.claim import Claim
+from relay.claims.pools import Pooling
+from relay.claims.queue import Queue
+from relay.claims.searches import Search, Searches, find
+from relay.claims.settlement import Settlement
+from relay.process.active import Purpose, Sent
+from relay.process.sender import Sender
+from relay.process.shutdown import Shutdown
+from sinks.base import Outcome, SinkUnavailable
+
+
+class Recovery:
+    """The engine's one way to the handling of failures. While all is delivered, it changes nothing."""
+
+    def __init__(self, queue: Queue, sender: Sender, shutdown: Shutdown) -> None:
+        self._queue = queue
+        self._circuit = queue.shared.circuit
+        self._destinations = queue.shared.destinations
+        self._sender = sender
+        self._shutdown = shutdown
+        self._searches = Searches()
+
+    @property
+    def is_testing(self) -> bool:
+        """True if the next claim is a probe or a search."""
+        return self._circuit.reason is not None or self._searches.is_planned
+
+    def next_purpose(self) -> Purpose:
+        return Purpose(self._searches.take(), self._circuit.reason is not None)
+
+    def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
+        """Claim the messages that a search finds."""
+        started = time.monotonic()
+        try:
+            found = find(self._queue.database, self._queue.shared.settings.name, search, limit)
+            claim = self._queue.claim_found(found, token) if found else None
+        finally:
+            self._searches.claimed(time.monotonic() - started)
+        if claim is None:
+            self._searches.after_search(search, 0)
+        return claim
+
+    def pooled(self, sent: Sent) -> Sequence[Outcome]:
+        """Note which messages of one send were refused. Return its outcomes, with the pools in which these wait."""
+        # At a stop, a sink defers messages without any fault.
+        if self._shutdown.is_set() or not sent.answers or not isinstance(sent.error, SinkUnavailable | None):
+            return sent.outcomes
+        search, is_probe = sent.purpose
+        pooling = Pooling(self._destinations, sent.claim, sent.outcomes)
+        pooling.note_evidence(claimed_at=sent.active.received_at, probe=is_probe, search=search is not None)
+        return pooling.pooled()
+
+    def note(self, sent: Sent, settlement: Settlement) -> None:
+        """Open or close the circuit after a send, and plan a search if one is due."""
+        search, is_probe = sent.purpose
+        # A send that began before the circuit opened is no news. Only a probe shows whether the outage is over.
+        if not sent.answers or (sent.is_overlapped and self._circuit.reason is not None and not is_probe):
+            return
+        if settlement.unavailable is not None:
+            reason = sent.error.reason if isinstance(sent.error, SinkUnavailable) else settlement.unavailable
+            self._broken(sent, reason, len(settlement.delivered))
+        elif sent.error is not None and len(sent.answers) > 1:
+            # Refusals depend on the message. Batches start over at one, until the cause is alone and can be parked.
+            self._sender.timer.start_over()
+        else:
+            self._sender.answered(sent.answers)
+            self._searches.after_batch(search, sent.answers)
+
+    def _broken(self, sent: Sent, reason: str, delivered: int) -> None:
+        """Open the circuit, unless this was the search that ends a refused probe. After such a probe, plan it."""
+        search, is_probe = sent.purpose
+        if delivered or search is None or not search.is_probe:
+            self._sender.broken(reason, delivered)
+        if search is not None:
+            self._searches.after_search(search, delivered)
+        elif is_probe and not delivered:
+            self._searches.after_probe(sent.claim.rows[0].id, next(self._circuit.refused_probes))
