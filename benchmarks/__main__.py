@@ -11,6 +11,7 @@ NAMES = (
     "insert",
     "application",
     "releases",
+    "uneven",
     "delay",
     "horizon",
     "scan_starts",

@@ -1,5 +1,6 @@
 """The working tree beside the last release: the latency at steady rates, and backlogs. `--cloud` uses that profile."""
 
+import re
 import secrets
 import statistics
 import time
@@ -13,18 +14,22 @@ from benchmarks.report import Report, arguments
 from tests.compat.releases import COMMITS, TREE, install
 from tests.servers import kafka
 from tests.servers.base import wait_until
+from tests.servers.fast_receiver import run_fast_receiver
 from tests.servers.profile import add_option
 from tests.servers.redis import run_redis
+from tests.servers.sqs_stub import run_stub
 
 INSERT = "insert into relay.outbox (kind, key, payload) select %s, n::text, %s from generate_series(%s::integer, %s) n"
 BACKLOG_BYTES = 60_000_000
 STEADY_S = 4
+WHOLE_BATCHES = ("redis", "kafka")
 
 
 def main():
     parser = arguments("releases")
     add_option(parser)
     parser.add_argument("--pairs", type=int, default=5)
+    parser.add_argument("--only", default="", help="a pattern for the names of figures")
     asked = parser.parse_args()
     profile, report = asked.profile, Report("releases", check=asked.check)
     payload = f'"{secrets.token_hex(max(300, profile.payload_bytes) // 2)}"'
@@ -32,15 +37,26 @@ def main():
         postgres, redis, cluster = map(stack.enter_context, (server(profile), run_redis(), kafka.new_cluster()))
         cluster.set_round_trip(profile.broker_s)
         client = cluster.proxied_client if profile.broker_s else cluster.client
+        hooks = stack.enter_context(profile.to_broker(stack.enter_context(run_fast_receiver()).url))
+        sqs = stack.enter_context(run_stub())
         sinks = {
             "redis": {"type": "redis-stream", "url": stack.enter_context(profile.to_broker(redis.url)), "maxlen": 5000},
             "kafka": {"type": "kafka", "topic": cluster.new_topic(partitions=6), "order": "key", "client": client},
+            "http": {"type": "http", "url": f"{hooks}/hook"},
+            "sqs": {
+                "type": "sqs",
+                "queue": "jobs",
+                "client": sqs.client | {"endpoint_url": stack.enter_context(profile.to_broker(sqs.url))},
+            },
+            "local": {"type": "local", "handlers": {"*": "builtins:id"}, "concurrency": 16},
         }
         ours, last = (
             stack.enter_context(deployed(postgres, sinks, profile, one)) for one in (TREE, install(max(COMMITS)))
         )
 
         def compare(name, unit, measure, *args, **bar):
+            if not re.search(asked.only, name):
+                return
             pairs = [
                 {url: measure(url, payload, *args) for url in (ours, last)[:: (-1) ** n]} for n in range(asked.pairs)
             ]
@@ -52,7 +68,13 @@ def main():
         compare("p50 at 10 a second", "ms", latency, redis, 10, at_most=1.25)
         compare("p50 at 200 a second", "ms", latency, redis, 200)
         for sink in sinks:
-            compare(f"backlog to {sink}", "messages a second", backlog, sink, at_least=0.95)
+            compare(
+                f"backlog to {sink}",
+                "messages a second",
+                backlog,
+                sink,
+                at_least=0.95 if sink in WHOLE_BATCHES else None,
+            )
     report.finish()
 
 
@@ -79,7 +101,7 @@ def latency(url, payload, redis, rate):
 
 
 def backlog(url, payload, sink):
-    messages = BACKLOG_BYTES // len(payload)
+    messages = BACKLOG_BYTES // len(payload) // (1 if sink in WHOLE_BATCHES else 20)
     sql(url, "alter table relay.outbox set (autovacuum_enabled = off); truncate relay.outbox")
     with psycopg.connect(url, autocommit=True, options="-c enable_seqscan=off -c enable_bitmapscan=off") as conn:
         conn.execute(INSERT, [sink, payload, 1, messages])
