@@ -91,6 +91,8 @@ select c.token, exists (select from renewed r where r.token = c.token)
   from relay.claims c
  where c.token = any(%(tokens)s)
 
--- name: urgent_ids
--- Those of these claimed messages that have a priority above the normal one.
-select o.id from relay.outbox o where o.ctid = any(%(ctids)s) and o.priority in ('urgent', 'high')
+-- name: shares
+-- The priority and the group of those of these claimed messages that have either.
+select o.id, coalesce(o.priority, 'normal'), coalesce(o.fair_group, 0)
+  from relay.outbox o
+ where o.ctid = any(%(ctids)s) and num_nonnulls(o.priority, o.fair_group) > 0

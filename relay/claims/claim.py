@@ -10,6 +10,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
+from relay.claims.surplus import MARK
 from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import EPOCH_2000_US
@@ -80,7 +81,7 @@ class Row(NamedTuple):
     @property
     def may_pass(self) -> bool:
         """True if the message is sent even to an unavailable destination: it is a probe, or a stuck key's retry."""
-        return self.destination is not None or self.send_limit is not None
+        return self.send_limit is not None if self.destination is None else MARK not in self.destination
 
     @property
     def must_wait(self) -> bool:

@@ -77,8 +77,8 @@ class DestinationResult:
     """True if messages that wait for it are parked. False for a sink's only destination: the circuit opens."""
     rows: list[Row] = field(default_factory=list)
     """The messages to park. Keyed messages of an ordered sink are not among them: they wait with their key."""
-    refill: int | None = None
-    """For a destination that works but is slow, the number of parked messages that it has room for. Otherwise None."""
+    is_surplus: bool = False
+    """True if it works but is slow. The worker then unparks its messages as slots become free."""
     news: bool = False
     """True if this claim made the destination unavailable, or available again, and that is to be logged."""
 

@@ -70,14 +70,9 @@ def write_destinations(
         failures, is_probed = _lock(conn, at) if result.probes else (0, False)
         if result.reason:
             _mark_unavailable(conn, at, result, probe=is_probed)
-        if result.refill == 0:
+        if result.is_surplus:
             continue
-        if (
-            result.refill
-            or result.works
-            or (result.delivered and name in POOLS)
-            or (result.untried and not result.refused)
-        ):
+        if result.works or (result.delivered and name in POOLS) or (result.untried and not result.refused):
             _unpark_more(conn, at, result)
         elif failures and is_probed and not result.delivered and result.probes > 1:
             # A sink may stop at the first refusal, and one message can fail a whole batch. So one more goes alone.
@@ -99,6 +94,17 @@ def unpark_due_destinations(database: Database, destinations: int) -> int:
             conn.execute(statement("destinations/reschedule"), {**at, "works": False, "unparked": count})
             unparked += count
     return unparked
+
+
+def unpark_surplus(database: Database, sink: str, name: str, messages: int) -> list[int]:
+    """Unpark the oldest messages of a destination that works, and return their ids."""
+    at = {"sink": sink, "destination": name}
+    with database.transaction() as conn:
+        if _lock(conn, at)[0] != 0:
+            return []
+        ids = _unpark(conn, at, _Choice(messages))
+        conn.execute(statement("destinations/reschedule"), {**at, "works": True, "unparked": len(ids)})
+    return ids
 
 
 def count_waiting(database: Database, destinations: int = 100, messages: int | None = 100_000) -> list[Unavailable]:
@@ -127,7 +133,7 @@ def _mark_unavailable(
         "refused": result.refused,
         "delivered": result.delivered > 0,
         "probe": probe,
-        "failures": int(result.refill is None),
+        "failures": int(not result.is_surplus),
         "parked": result.parked,
     }
     conn.execute(
@@ -142,9 +148,7 @@ def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: D
         return
     name, works = at["destination"], result.works or result.delivered > 0
     twice = min(2 * (result.delivered + result.untried), MOST_UNPARKED)
-    if result.refill and not failures:
-        ids, works = _unpark(conn, at, _Choice(result.refill)), True
-    elif result.sorting:
+    if result.sorting:
         # One at a time while they are refused: only then is it sure which message was.
         ids = _unpark(conn, at, _Choice(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
     elif failures and not works:

@@ -25,13 +25,14 @@ from relay.claims.destinations import Destinations
 from relay.claims.large_messages import read
 from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import sanitize
-from relay.claims.parking import write_destinations
+from relay.claims.parking import unpark_surplus, write_destinations
 from relay.claims.priority.turns import Turns
 from relay.claims.regrouping import columns_of
 from relay.claims.searches import Found
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
 from relay.claims.stuck_keys import park_on_hold, unpark_keys, write_stuck_keys
+from relay.claims.surplus import Share
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -341,10 +342,16 @@ class Queue(ABC):
             columns = columns_of(claim.rows, claim.waiting, ordered=claim.ordered)
             conn.execute(statement("settle/regroup"), row | columns | {"sources": Jsonb(claim.sources)})
 
-    def urgent_ids(self, claim: Claim) -> set[int]:
-        """Return the ids of the claim's messages that have a priority above the normal one."""
-        ctids = {"ctids": Ctids([row.ctid for row in claim.rows])}
-        return {row[0] for row in self._database.query(statement("claims/urgent_ids"), ctids)}
+    def shares_of(self, claim: Claim) -> dict[int, Share]:
+        """Return the priority and the group, by id, of the claim's messages that have either."""
+        rows = self._database.query(statement("claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])})
+        return {number: (priority, group) for number, priority, group in rows}
+
+    def unpark(self, name: str, messages: int) -> int:
+        """Unpark up to so many messages of a slow destination's surplus. Return their number."""
+        if ids := unpark_surplus(self._database, self._settings.name, name, messages):
+            self.shared.start_hint.go_back(min(ids))
+        return len(ids)
 
     def close(self) -> None:
         self._database.close()

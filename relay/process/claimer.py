@@ -110,11 +110,15 @@ class Claimer:
         self._queue.in_flight.pop(active.claim.token, None)
         active.context.run(active.resources.close)
 
+    def look_again(self) -> None:
+        """Forget that the next claim was known to find nothing."""
+        if not any(self.ahead):
+            self.ahead.clear()
+
     @contextmanager
     def removing(self, ids: Mapping[ActiveClaim, Collection[int]]) -> Iterator[None]:
         """After the block, forget these messages of each claim, and end the claims that have no others."""
-        if not any(self.ahead):
-            self.ahead.clear()  # The block may make messages due.
+        self.look_again()  # The block may make messages due.
         try:
             yield
         finally:

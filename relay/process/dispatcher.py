@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import replace
 from itertools import groupby
 from typing import NamedTuple
@@ -13,10 +13,10 @@ from uuid import uuid4
 
 from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim
-from relay.claims.destinations import DestinationResult
 from relay.claims.queue import Queue
 from relay.claims.regrouping import regroup
 from relay.claims.settlement import Settlement
+from relay.claims.surplus import Surplus
 from relay.errors import RelayError
 from relay.liveness import expect_progress_within
 from relay.process.active import USUAL, ActiveClaim, Sent
@@ -138,27 +138,34 @@ class Dispatcher:
         """Return the seconds after which `collect` should be called."""
         return min(self._sends.until_due(), self._uploads.until_due())
 
-    @contextmanager
-    def refilling(self, settlement: Settlement) -> Iterator[None]:
-        """Let the settle in this block unpark as many messages of each slow destination as that has room for."""
-        refilled = []
+    def mark_surplus(self, settlement: Settlement) -> None:
+        """Tell a settle which of its destinations are only slow, so that it leaves the unparking to `refill`."""
+        for _, _, surplus in self._surpluses() if settlement.destinations else ():
+            for name in surplus.levels.keys() & settlement.destinations.keys():
+                settlement.destinations[name].is_surplus = True
+
+    def refill(self) -> bool:
+        """Unpark as many messages of each slow destination as that has room for. Return whether there were any."""
+        unparked = 0
+        with suppress(RelayError):  # The next call that ends tries again, and so does maintenance.
+            for slots, destination, surplus in self._surpluses():
+                room = slots.take_refill(destination)
+                while room > 0 and surplus.levels:
+                    found = self._queue.unpark(name := surplus.take_turn(), room)
+                    room, unparked = room - found, unparked + found
+                    if room:
+                        del surplus.levels[name]
+        return unparked > 0
+
+    def _surpluses(self) -> Iterator[tuple[Slots, str, Surplus]]:
         for slots in (self._sends, self._uploads):
-            for name, messages in slots.refills().items():
-                if name not in self._destinations.unavailable and (messages or name in settlement.destinations):
-                    result = settlement.destinations.setdefault(name, DestinationResult())
-                    result.refill, settlement.is_plain = messages + (result.refill or 0), False
-                    refilled.append((slots, name, result))
-        yield
-        for slots, name, result in refilled:
-            if result.refill and result.lowest_unparked is None:
-                slots.caught_up(name)
+            for name, surplus in slots.surpluses().items():
+                if name not in self._destinations.unavailable:
+                    yield slots, name, surplus
 
     def _with_surplus_parked(self, slots: Slots, claim: Claim, lanes: list[deque[Step]]) -> list[deque[Step]]:
         with suppress(RelayError):  # Then they wait for a slot, and are given back if none comes.
-            surplus = slots.surplus((lane[0] for lane in lanes), lambda: self._queue.urgent_ids(claim))
-            for lane in lanes:
-                if outcome := surplus.get(lane[0].rows[0].id):
-                    lane[0] = lane[0]._replace(outcome=outcome)
+            slots.park_surplus(lanes, lambda: self._queue.shares_of(claim))
         return lanes
 
     def _has_destinations(self) -> bool:

@@ -172,9 +172,9 @@ class Engine:
 
     def _write_outcomes(self, sent: Sent, settlement: Settlement) -> bool:
         claim, answered_at = sent.claim, time.monotonic()
-        with self._dispatcher.refilling(settlement):
-            if not self._write(claim, lambda: self._claimer.settle(claim, settlement, self._room())):
-                return False
+        self._dispatcher.mark_surplus(settlement)
+        if not self._write(claim, lambda: self._claimer.settle(claim, settlement, self._room())):
+            return False
         self._metrics.took("settle", self.name, answered_at)
         self._metrics.settled(
             self.name, settlement, claim.claimed_us + round((answered_at - sent.active.received_at) * 1e6)
@@ -195,8 +195,9 @@ class Engine:
     # Claims that end in parts.
 
     def _settle_ended(self) -> None:
-        if self.has_claims:
-            self._dispatcher.collect()
+        if not self.has_claims:
+            return
+        self._dispatcher.collect()
         while self._dispatcher.ended:
             parts = self._dispatcher.ended.popleft()
             with self._claimer.removing(ids_by_claim(parts)):
@@ -205,6 +206,8 @@ class Engine:
                 self._settle_parts(parts)
         while self._dispatcher.uploaded:
             self._send_uploaded(self._dispatcher.uploaded.popleft())
+        if self._dispatcher.refill():
+            self._claimer.look_again()
 
     def _settle_parts(self, parts: Sequence[Sent]) -> None:
         sent, sources, asked_at = join(parts), ids_by_claim(parts), time.monotonic()

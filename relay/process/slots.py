@@ -10,7 +10,7 @@ import math
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
@@ -19,6 +19,7 @@ from relay.claims.batch_size import UNSENT
 from relay.claims.circuit import PROBE_MESSAGES
 from relay.claims.claim import Claim, Row
 from relay.claims.destinations import HeldBack
+from relay.claims.surplus import ORDINARY, Share, Surplus
 from relay.config.settings import SinkSettings
 from relay.process.active import USUAL, ActiveClaim, Purpose, Sent
 from relay.process.thread_pool import ThreadPool
@@ -77,10 +78,17 @@ class _Destination:
     full_since: float = math.inf
     """The time since which it has been short of slots."""
     delivered_at: deque[float] = field(default_factory=deque)
-    has_parked: bool = False
-    """True from when this worker parks its messages until it finds no more to unpark."""
+    surplus: Surplus = field(default_factory=Surplus)
     has_ended: bool = False
     """True if one of its calls has ended since the last refill."""
+
+    @property
+    def has_parked(self) -> bool:
+        return bool(self.surplus.levels)
+
+    def rank(self) -> tuple[int, int]:
+        """Return its place in the line for a slot: fewer running calls come first, and then older messages."""
+        return self.running, self.waiting[0].steps[0].rows[0].id if self.waiting else 0
 
     def prefetch(self) -> int:
         """Return the number of its deliveries in the last `PREFETCH_S`."""
@@ -137,42 +145,46 @@ class Slots:
                 wanted = wanted if self._calls else max(wanted, PROBE_MESSAGES)
             elif self._is_parking:
                 wanted = left  # The messages of other destinations may be far behind.
+            elif capacity.messages > 1:
+                # Only a large claim fills the calls of many destinations.
+                wanted = left if waiting <= capacity.calls * capacity.messages else 0
             elif 2 * waiting <= self._prefetch():
                 wanted += self._prefetch()
             return max(0, min(wanted - waiting, left - self._waiting()))
 
-    def surplus(self, steps: Iterable[Step], exempt: Callable[[], Collection[int]]) -> dict[int, Outcome]:
-        """Return outcomes, by message id, that park the steps for which a slow destination has no room.
+    def park_surplus(self, lanes: Sequence[deque[Step]], shares: Callable[[], Mapping[int, Share]]) -> None:
+        """Give an outcome that parks it to each lane for which a slow destination has no room.
 
         Args:
-            exempt: returns the ids of messages that must not be parked.
+            shares: returns the priority and the group of messages, by id.
         """
         with self._lock:
-            room = {name: self._room_of(name) for name in self._destinations if self._is_slow(name)}
-            parked: dict[int, Outcome] = {}
-            for step in steps if room else ():
-                if step.destination in room and step.outcome is None and step.probes is None:
-                    room[step.destination] -= 1
-                    if room[step.destination] < 0:
-                        parked[step.rows[0].id] = HeldBack(SLOW, step.destination)
-                        self._destinations[step.destination].has_parked = True
-        parked = {number: parked[number] for number in parked.keys() - exempt()} if parked else parked
-        self._is_parking = bool(parked)
-        return parked
+            slow = {name: one for name, one in self._destinations.items() if name and self._is_slow(name)}
+            room = {name: self._room_of(name) for name in slow}
+        surplus = []
+        # Unparked messages have waited for their turn already.
+        for lane in sorted(lanes if slow else (), key=lambda lane: lane[0].rows[0].destination is None):
+            if (name := lane[0].destination or "") in room and lane[0].outcome is None and lane[0].probes is None:
+                room[name] -= 1
+                if room[name] < 0:
+                    surplus.append((name, lane))
+        self._is_parking = bool(surplus)
+        known = shares() if surplus else {}
+        for name, lane in surplus:
+            parked_as = slow[name].surplus.name_for(name, known.get(lane[0].rows[0].id, ORDINARY))
+            lane[0] = lane[0]._replace(outcome=HeldBack(SLOW, parked_as))
 
-    def refills(self) -> dict[str, int]:
-        """Return, for each destination whose surplus is parked, the number of messages to unpark now."""
+    def surpluses(self) -> dict[str, Surplus]:
+        """Return what this worker has parked, by destination. Only the worker's thread changes that."""
         with self._lock:
-            wanted = {}
-            for name, one in self._destinations.items():
-                if name is not None and one.has_parked:
-                    wanted[name], one.has_ended = max(0, self._room_of(name)) * one.has_ended, False
-            return wanted
+            return {name: one.surplus for name, one in self._destinations.items() if name and one.has_parked}
 
-    def caught_up(self, name: str) -> None:
-        """Note that a destination has no more parked messages."""
+    def take_refill(self, name: str) -> int:
+        """Return the number of a slow destination's messages to unpark, for the calls that have ended."""
         with self._lock:
-            self._destinations[name].has_parked = False
+            one = self._destinations[name]
+            has_ended, one.has_ended = one.has_ended, False
+            return self._room_of(name) if has_ended else 0
 
     def add(self, active: ActiveClaim, lanes: Sequence[deque[Step]]) -> None:
         """Take the messages of a new claim, and start as many as there are free slots."""
@@ -255,7 +267,7 @@ class Slots:
             if one.waiting or one.full_since < math.inf or one.running
         ]
         running = self._running()
-        for name, one in sorted(busy, key=lambda item: item[1].running):
+        for name, one in sorted(busy, key=lambda item: item[1].rank()):
             capacity = self._capacity(name)
             if self._is_full(one, capacity, running):
                 one.full_since = min(one.full_since, time.monotonic()) if one.running else math.inf
@@ -333,13 +345,13 @@ class Slots:
         return one.running >= capacity.calls_each or running >= total - (reserved if one.running else 0)
 
     def _is_slow(self, name: str | None) -> bool:
-        """Return whether a destination's surplus is parked: it has long been short of slots, and takes less than a
-        batch a second. A faster one clears the way about as soon as parking would.
+        """Return whether a destination's surplus is parked: it has long been short of slots, and the sink takes less
+        than a batch a second. A faster sink clears the way about as soon as parking would.
         """
         one = self._destinations[name]
         if one.has_parked or name is None or time.monotonic() - one.full_since < LONGEST_WAIT_S / 2:
             return one.has_parked
-        return one.prefetch() < PREFETCH_S * self._settings.batch_messages and not self._capacity(name).keeps_order
+        return self._prefetch() < PREFETCH_S * self._settings.batch_messages and not self._capacity(name).keeps_order
 
     def _room_of(self, name: str | None) -> int:
         """Return how many more messages a slow destination may have: for its free slots, and to prefetch."""

@@ -51,7 +51,7 @@ class BatchSender:
         self._config = config
         self._maker = maker
         self._client = client
-        started = time.monotonic()
+        self._started = started = time.monotonic()
         self._deadline = started + config.send_timeout
         # A call needs time for its response, so none starts in the second half of `send_timeout`.
         self._last_start = started + config.send_timeout / 2
@@ -90,6 +90,9 @@ class BatchSender:
                 self._outcomes[position] = retry_later(deferred.reason, self._batch, position)
         outcomes = self._outcomes.complete()
         if self.failures.unavailable and not any(map(is_conclusive, outcomes)):
+            if len(self._destinations) == 1 and self._client.accepted_at > self._started:
+                # AWS has accepted another call meanwhile, so only this destination is at fault.
+                return [Defer(self.failures.unavailable.reason, *self._destinations)] * len(outcomes)
             raise self.failures.unavailable
         return outcomes
 
@@ -206,6 +209,7 @@ class BatchSender:
             self._outcomes[entry.position] = outcome
         if asked & taken.keys():
             self._accepting_destinations.add(destination)
+            self._client.accepted_at = max(self._client.accepted_at, self._started)
         if asked <= taken.keys():
             self._client.concurrency[destination].succeeded()
         self._planner.ended(call)

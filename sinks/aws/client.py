@@ -83,6 +83,8 @@ class AwsClient(ABC):
         self._closed = threading.Event()
         self._sender.meta.events.register_last("before-send", partial(_refuse_if, self._closed))
         self._last_call = time.monotonic()
+        self.accepted_at = 0.0
+        """The `time.monotonic()` at the start of the latest batch of which AWS accepted a message."""
         self._size_limit = options.size_limit
         self._destinations: dict[str, Destination] = {}
         self.call_limits: dict[str, int] = {}

@@ -46,4 +46,4 @@ select case when messages < 100000 then messages
 -- Other sources of a sink's destinations: routes that name one kind, and destinations that relays found unavailable.
 select kind, null from relay.routes where sink = %(sink)s and kind !~ '[*?]'
 union all
-(select null, destination from relay.destinations where sink = %(sink)s order by destination limit 100)
+(select null, destination from relay.destinations where sink = %(sink)s and failures > 0 order by destination limit 100)

@@ -148,17 +148,48 @@ def test_a_slow_destination_gets_its_slots_and_no_more(outbox, receiver, sqs_stu
         assert len(slow.accepted) + len(sqs_stub.bodies("slow")) == 1200
 
 
-def test_an_urgent_message_passes_the_parked_surplus_of_its_destination(outbox, receiver):
-    receiver.answer = lambda request: time.sleep(0.3) or 204
+@pytest.mark.parametrize(
+    ("backlog", "later"),
+    [
+        (("low", "slow", "a"), ("normal", "slow", "a")),
+        (("normal", "slow", "a"), ("normal", "slow", "b")),
+        (("high", "slow", "a"), ("high", "idle", "a")),
+    ],
+    ids=["priority", "group", "destination"],
+)
+def test_a_parked_backlog_keeps_no_other_share_waiting(outbox, receiver, backlog, later):
+    def insert(count, priority, to, tenant):
+        return outbox.insert(count, priority=priority, headers=json.dumps({"to": to, "tenant": tenant}))
+
+    receiver.answer = lambda request: time.sleep(0.1) or 204
     endpoints = {name: {"url": receiver.url} for name in ("slow", "idle")}
-    outbox.configure(
-        {"main": {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints, "in_flight": 1}}, **PATIENT
-    )
-    write(outbox, 1000, to="slow")
+    sink = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints, "in_flight": 2}
+    outbox.configure({"main": sink}, fair_by="{header.tenant}", **PATIENT)
+    last = insert(2000, *backlog)[-1]
     with outbox.relay():
-        wait_until(lambda: outbox.count("run_at = 'infinity'") > 800)
-        outbox.insert(priority="urgent", headers='{"to": "slow"}')
-        wait_until(lambda: not outbox.count("priority = 'urgent'"))
+        wait_until(lambda: outbox.count("run_at = 'infinity'") > 1000)
+        insert(20, *later)
+        wait_until(lambda: not outbox.count("id > %s", last))
+        assert outbox.count() > 500
+
+
+def test_the_calls_to_many_queues_are_filled(outbox, sqs_stub):
+    outbox.configure({"main": {"type": "sqs", "queue": "q{key}", "client": sqs_stub.client}}, **PATIENT)
+    write(outbox, 1000, key="(n % 50)::text")
+    with outbox.relay():
+        outbox.wait_until_empty()
+    assert len(sqs_stub.sends()) <= 250
+
+
+def test_a_queue_that_times_out_is_no_outage_of_the_others(outbox, sqs_stub, gate):
+    sqs_stub.on_send = lambda call: gate.wait() and None if call.queue == "slow" else None
+    sink = {"type": "sqs", "queue": "{header.to}", "client": sqs_stub.client}
+    outbox.configure({"main": sink}, send_timeout="5s", lease="1m")
+    write(outbox, 1, to="slow")
+    with outbox.relay() as relay:
+        wait_until(lambda: write(outbox, 1, to="fast") or relay.events("destination_unavailable"), interval=0.2)
+        assert relay.events("destination_unavailable")[0]["name"] == "slow"
+        gate.set()
 
 
 @ORDERS

@@ -100,7 +100,7 @@ update relay.outbox set expires_at = case when id % 1000 = 0 then now() else now
 """
 
 HOT = {
-    *("claim_rows", "lock_shards", "claim_shards", "watermarks", "poll", "regroup", "urgent_ids"),
+    *("claim_rows", "lock_shards", "claim_shards", "watermarks", "poll", "regroup", "shares"),
     *("writers", "read_head", "read_size", "read_message", "extend_claims"),
     *("end_claim", "settle_delivered", "lock_rows", "retry", "release", "dead", "note_arrived"),
     *("stick_keys", "wait_messages", "lock_stuck_keys", "lock_due_keys", "lock_waiting", "unpark_waiting"),
@@ -228,7 +228,7 @@ def walk(database: Database, settings: Settings) -> None:
         for _ in range(2):
             claim = taken(claims)
             claims.in_flight[claim.token] = claim
-        claims.urgent_ids(claim)
+        claims.shares_of(claim)
         both = regroup([(one, one.ids) for one in claims.in_flight.values()], uuid4())
         claims.release(both, unknown=False, reason=None)
         claims.in_flight.clear()
