@@ -29,6 +29,15 @@ class Celery(celery.Celery):
 
     control_cls = "relay.celery.control:Control"
 
+    @property
+    def _custom_task_cls_used(self) -> bool:
+        # Celery 5.5 and 5.6 assume that any subclass has its own task class, and then leave `delay_on_commit` out.
+        return bool(self.task_cls != celery.Celery.task_cls)
+
+    @_custom_task_cls_used.setter
+    def _custom_task_cls_used(self, _: bool) -> None:
+        pass
+
     def send_task(
         self,
         name: str,
@@ -117,9 +126,11 @@ class Celery(celery.Celery):
 
     def create_task_cls(self) -> Any:
         base = super().create_task_cls()
-        if hasattr(base, "delay_on_commit"):
-            base.delay_on_commit = _in_transaction(base.delay_on_commit, "delay")
-            base.apply_async_on_commit = _in_transaction(base.apply_async_on_commit, "apply_async")
+        for method in "delay", "apply_async":
+            on_commit = getattr(base, f"{method}_on_commit", None)
+            # An application's own method of this name may do more than Celery's.
+            if getattr(on_commit, "__module__", None) == "celery.contrib.django.task":
+                setattr(base, f"{method}_on_commit", _in_transaction(on_commit, method))
         return base
 
     def _is_for_another_broker(self, producer: Any) -> bool:

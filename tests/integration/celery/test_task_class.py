@@ -1,0 +1,32 @@
+"""The tasks of a Django project have the same class as with plain Celery."""
+
+import pytest
+
+from tests.harness.installations import ROOT, Installation
+
+PROGRAM = """
+import celery, relay.celery
+
+class Own(celery.Task):
+    def delay_on_commit(self):
+        return "own"
+
+for Celery in celery.Celery, relay.celery.Celery:
+    class Subclass(Celery):
+        task_cls = Own
+
+    assert Celery().Task.__base__.__name__ == "DjangoTask"
+    assert Celery(task_cls=Own).Task().delay_on_commit() == "own"
+assert Subclass().Task.__base__ is Own
+"""
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("version", ["5.6", "5.4", "5.5", "5.7"])
+def test_tasks_keep_delay_on_commit(tmp_path, version):
+    installation = Installation(tmp_path / "venv")
+    installation.install(f"celery=={version}.*")
+    installation.lend_libraries()
+    (tmp_path / "settings.py").touch()
+    variables = {"PYTHONPATH": str(ROOT), "DJANGO_SETTINGS_MODULE": "settings"}
+    installation.run("python", ["-c", PROGRAM], cwd=tmp_path, check=True, **variables)
