@@ -42,7 +42,7 @@ class OutboxProducer:
             transactions.write(self._app, rows, alone=self._alone)
         except transactions.Unreachable as error:
             # Only the outbox can keep the promises of the options.
-            if self._fields.keys() - {"sink", "priority", "max_attempts"} and not self._alone:
+            if self._fields.keys() - {"sink", "priority", "max_attempts"} and not self._app.current_worker_task:
                 raise
             log.warning(
                 "task %s goes straight to the broker: %s", rows[0].kind, error, extra={"code": "task_sent_directly"}

@@ -143,7 +143,11 @@ def at_once(app: Any, work: Callable[[Any], T]) -> T:
         if engine.dialect.is_async:
             return _in_thread(lambda: asyncio.run(_on_async_engine(engine, work)))
         with engine.begin() as conn:
-            return work(conn)
+            try:
+                return work(conn)
+            except Exception:
+                conn.invalidate()  # After a failover, only a new connection finds the writable server.
+                raise
     except Exception as error:
         if not _is_outage(error):
             raise
@@ -223,7 +227,9 @@ def _is_alias(database: Any) -> bool:
 
 
 def _is_outage(error: Exception) -> bool:
-    return any(cls.__name__ in ("OperationalError", "InterfaceError", "OSError") for cls in type(error).__mro__)
+    """Return whether the error comes from the database, its driver or its pool, whatever the reason is."""
+    libraries = ("psycopg", "asyncpg", "sqlalchemy", "django.db")
+    return isinstance(error, OSError) or any(cls.__module__.startswith(libraries) for cls in type(error).__mro__)
 
 
 def _library(conn: Any) -> str | None:
