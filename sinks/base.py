@@ -269,6 +269,14 @@ class Sink(ABC, Generic[OptionsT_co]):
         return None
 
     @classmethod
+    def takes_hand_over(cls, options: Any) -> bool:
+        """Return whether a job with the header `relay.at` never runs before that time, however early it is sent.
+
+        `relay messages hand-over` works only for such a sink.
+        """
+        return False
+
+    @classmethod
     def deduplication_s(cls, options: Any) -> float | None:
         """Return the seconds for which the broker accepts a repeated `message_id` but drops the message; None if it
         never does, and `math.inf` if no time limits it. `relay dead requeue --wait` then does not claim that such a

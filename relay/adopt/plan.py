@@ -144,7 +144,7 @@ def _use_sink(plan: Plan, existing: Sources, suggested: Mapping[str, Any]) -> st
     """Return the configured sink that is closest to the `suggested` keys, and say so in `plan`; None if none fits."""
     fitting: dict[str, list[str]] = {}
     for name, keys in _sinks(existing):
-        is_celery = (keys.get("type"), keys.get("envelope")) == ("rabbitmq", "celery")
+        is_celery = keys.get("type") in ("rabbitmq", "sqs") and keys.get("envelope") == "celery"
         own = {**keys, "type": "celery"} if is_celery else keys
         # By their text, as the environment gives numbers as text.
         other = [key for key, value in suggested.items() if str(own.get(key)).lower() != str(value)]

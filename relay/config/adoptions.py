@@ -126,7 +126,11 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     if keys is None or options is None:
         return None
     sink_type = sources.at("sinks", keys.sink, "type") if keys.sink is not None else None
-    if keys.sink is not None and sink_type == "rabbitmq" and sources.at("sinks", keys.sink, "envelope") == "celery":
+    if (
+        keys.sink is not None
+        and sink_type in ("rabbitmq", "sqs")
+        and sources.at("sinks", keys.sink, "envelope") == "celery"
+    ):
         sink_type = "celery"
     try:
         at = library.at(keys.schema_, keys.table, sink_type, options)

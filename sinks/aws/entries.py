@@ -108,12 +108,13 @@ class EntryMaker(ABC):
         group = self._group_of(message, fifo)
         if group is not None:
             fields["MessageGroupId"] = group
-        lane: str | int = position
-        if self._config.ordered:
-            lane = position if message.key is None else message.key
-        elif fifo:
-            lane = f"{destination} {group}"
+        lane = self._lane(message, position, destination, group)
         return Entry(position, destination, lane, _length(body) + size, fields)
+
+    def _lane(self, message: Message, position: int, destination: str, group: str | None) -> str | int:
+        if self._config.ordered:
+            return position if message.key is None else message.key
+        return f"{destination} {group}" if destination.endswith(".fifo") else position
 
     def body_of(self, message: Message) -> bytes:
         """Return the body of a message's entry. It is always UTF-8, as the extended clients need it."""

@@ -1,20 +1,25 @@
 """Messages as tasks in Celery's protocol 2, for any broker.
 
-Only JSON is sent, so that a writer cannot make a Celery worker load a pickle.
+These tasks are always JSON. `celery_client.py` has the tasks that may use another serializer.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from datetime import UTC, datetime
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from sinks.base import REPLAY, SHADOW, Message, Unsendable
 from sinks.envelopes.celery_checks import CONTEXT_INTERNALS, Eta, Expiry, TimeLimit, decode
-from sinks.wire import digits_kept, replay_of
+from sinks.wire import DUE_AT, digits_kept, due_at, replay_of
 
 _BODY: Final = b'[%b,%b,{"callbacks":null,"errbacks":null,"chain":null,"chord":null}]'
+_SOON_S: Final = 5
+"""The most seconds until a task's `eta` with which it counts as due. They allow for a difference between clocks."""
+_LAST_ETA_S: Final = datetime(9999, 12, 29, tzinfo=UTC).timestamp()
+"""The latest time that a worker can convert to its time zone, in seconds since 1970."""
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
@@ -93,10 +98,35 @@ def to_task(message: Message, task_id: str, own_types: Collection[str]) -> Task:
     if replay := replay_of(message):
         ours[REPLAY] = str(replay)
     return Task(
-        {"lang": "py", "root_id": task_id, "retries": 0, **header.get("headers", {}), **ours},
+        with_due_time(message, {"lang": "py", "root_id": task_id, "retries": 0, **header.get("headers", {}), **ours}),
         _body(message, own_types, whole=header.get("protocol") is not None),
         header.get("reply_to"),
     )
+
+
+def with_due_time(message: Message, headers: dict[str, Any]) -> dict[str, Any]:
+    """Return a task's checked headers. If the message is handed over early, their `eta` makes the worker wait."""
+    at = due_at(message.headers)
+    if at is None or at <= max(_eta_s(headers), 0):
+        return headers
+    return {**headers, "eta": datetime.fromtimestamp(min(at, _LAST_ETA_S), UTC).isoformat()}
+
+
+def early_s(message: Message, headers: Mapping[str, Any]) -> float:
+    """Return the seconds for which a task should still wait in the outbox: 0 if it is due soon, or handed over.
+
+    In a worker it would use up the prefetch limit of a quorum queue, or outlast the visibility timeout of SQS.
+    """
+    seconds = _eta_s(headers) - datetime.now(UTC).timestamp()
+    return seconds if seconds > _SOON_S and DUE_AT not in message.headers else 0.0
+
+
+def _eta_s(headers: Mapping[str, Any]) -> float:
+    """Return a task's `eta` in seconds since 1970, or 0 if it has none."""
+    if headers.get("eta") is None:
+        return 0.0
+    at = datetime.fromisoformat(headers["eta"])
+    return at.replace(tzinfo=at.tzinfo or UTC).timestamp()
 
 
 def _celery_header(message: Message, own_types: Collection[str]) -> Mapping[str, Any]:

@@ -10,21 +10,33 @@ import json
 import lzma
 import zlib
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, Literal, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 
 from sinks.base import REPLAY, SHADOW, Message, Unsendable
-from sinks.envelopes.celery import TaskHeaders, validate, whole_body
+from sinks.envelopes.celery import TaskHeaders, validate, whole_body, with_due_time
 from sinks.envelopes.celery_checks import decode
-from sinks.wire import replay_of
+from sinks.wire import quoted, replay_of
 
+JSON: Final = "application/json"
 _COMPRESSORS: Final[Mapping[str, Callable[[bytes], bytes]]] = {
     "application/x-gzip": zlib.compress,
     "application/x-bz2": bz2.compress,
     "application/x-lzma": lzma.compress,
 }
 """The standard library's compressors, by kombu's names. A task that asks for another one is sent uncompressed."""
+
+
+def _check_content_types(types: tuple[str, ...]) -> tuple[str, ...]:
+    if {"", "pickle", "msgpack", "yaml", "auth"} & {*types}:
+        raise ValueError('content types, not names of serializers: "application/x-python-serialize" for pickle')
+    return types
+
+
+ContentTypes = Annotated[tuple[str, ...], AfterValidator(_check_content_types)]
+"""The type of the option `content_types`: what a task's body may be besides JSON. The default is nothing else, so that
+a writer cannot make a worker load a pickle."""
 
 
 class ClientHeader(BaseModel):
@@ -38,6 +50,8 @@ class ClientHeader(BaseModel):
     """The task's headers as JSON text, because `jsonb` would reorder them."""
     properties: str
     """Its AMQP properties, likewise."""
+    content_type: str = JSON
+    content_encoding: str = Field(default="utf-8", pattern=r"^[A-Za-z0-9_.-]{1,40}$")
     exchange: str = ""
     routing_key: str = ""
     """The routing key for `exchange`. Without an exchange, the sink's own template chooses the queue."""
@@ -45,11 +59,17 @@ class ClientHeader(BaseModel):
     in_chord: bool = False
     """True for a member of a chord's header, which `relay.cancel_task` leaves to the workers."""
     prefix: str | None = None
-    """Redis: the application's `global_keyprefix`."""
+    """The application's `global_keyprefix` on Redis, or its `queue_name_prefix` on SQS."""
     list_suffix: str = Field(default="", pattern=r"^([^\r\n]{0,8}[0-9])?$")
     """Redis: what follows the queue's name in the key of the list for the task's priority."""
     broadcast: bool = False
     """Redis: the header `queue` names a Pub/Sub topic."""
+    literal_db: bool = False
+    """Redis: that topic's channel has the text `{db}` in place of the database's number."""
+    queue_url: str | None = None
+    """SQS: the queue's URL in the application's `predefined_queues`."""
+    base64: bool = True
+    """SQS: the application's `sqs_base64_encoding`."""
 
 
 class _Properties(BaseModel):
@@ -80,11 +100,13 @@ def client_header(message: Message) -> ClientHeader | None:
     return validate(ClientHeader, header, 'header "celery{}"')
 
 
-def client_task(message: Message, header: ClientHeader, own_types: Collection[str]) -> ClientTask:
+def client_task(
+    message: Message, header: ClientHeader, own_types: Collection[str], content_types: Collection[str] = ()
+) -> ClientTask:
     """Return the task as its client would have sent it. `own_types` is the sink's option `json_types`.
 
     Raises:
-        Unsendable: a Celery worker could not read the task.
+        Unsendable: a Celery worker could not read the task, or it is neither JSON nor of one of `content_types`.
     """
     if SHADOW in message.headers:
         raise Unsendable("a shadow copy of a task of Celery's client: its result would replace the real task's")
@@ -95,11 +117,24 @@ def client_task(message: Message, header: ClientHeader, own_types: Collection[st
     headers["task"] = message.kind
     if replay := replay_of(message):
         headers[REPLAY] = str(replay)
-    # The application has encoded the body's types, so its workers know them. A body with NaN is stored as bytes.
-    body = whole_body(message.data, None)
+    body = _body(message, header, content_types)
     if compress := _COMPRESSORS.get(header.compression or ""):
         body, headers["compression"] = compress(body), header.compression
-    return ClientTask(headers, properties, body)
+    return ClientTask(with_due_time(message, headers), properties, body)
+
+
+def _body(message: Message, header: ClientHeader, content_types: Collection[str]) -> bytes:
+    if header.content_type != JSON:
+        if header.content_type not in content_types:
+            raise Unsendable(
+                f"the task's content type is {quoted(header.content_type)}: add it to the sink's content_types"
+            )
+        return message.data  # Unchecked: decoding it might run the writer's code in the relay.
+    # With another encoding, a worker would read another text than the one that is checked here.
+    if header.content_encoding.lower() not in ("utf-8", "utf8", "binary", "ascii", "us-ascii"):
+        raise Unsendable('header "celery.content_encoding": expected utf-8 for JSON')
+    # The application has encoded the body's types, so its workers know them. A body with NaN is stored as bytes.
+    return whole_body(message.data, None)
 
 
 def _checked(model: type[BaseModel], text: str, own_types: Collection[str], name: str) -> dict[str, Any]:

@@ -70,9 +70,10 @@ class StructuredOptions(SinkOptions):
 
 
 def structured(config: SinkConfig[StructuredOptions]) -> CloudEvents | None:
-    """Return the envelope that a sink's `StructuredOptions` ask for; None for raw messages."""
+    """Return the envelope that a sink's `StructuredOptions` ask for; None if they ask for no CloudEvents."""
     options = config.options
-    return None if options.envelope == "raw" else CloudEvents(config.name, options.source, structured=True)
+    is_event = options.envelope == "cloudevents-structured"
+    return CloudEvents(config.name, options.source, structured=True) if is_event else None
 
 
 class CloudEvents:

@@ -7,6 +7,7 @@ from typing import Annotated, ClassVar, Final, Literal
 
 from pydantic import Field, ValidationInfo, field_validator
 
+from sinks.envelopes.celery_client import ContentTypes
 from sinks.envelopes.cloudevents import Source
 from sinks.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.quantities import Seconds
@@ -43,6 +44,7 @@ class RabbitMqOptions(BrokerOptions):
     source: Source = None
     json_types: tuple[str, ...] = ()
     """For Celery: further `__type__` values that its workers have registered."""
+    content_types: ContentTypes = ()
     heartbeat: Annotated[Seconds, Field(le=65_535)] | None = None
     """The heartbeat timeout; 0 turns heartbeats off. Default: the server's."""
     properties: Properties = Properties()
@@ -66,11 +68,11 @@ class RabbitMqOptions(BrokerOptions):
         # RabbitMQ's tools show the default exchange under this name, but nothing can be published to it.
         return "" if exchange == "amq.default" else exchange
 
-    @field_validator("json_types")
+    @field_validator("json_types", "content_types")
     @classmethod
-    def _check_json_types(cls, types: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
+    def _only_for_celery(cls, types: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
         if types and info.data.get("envelope", "celery") != "celery":
-            raise ValueError('no json_types but with envelope = "celery"')
+            raise ValueError(f'no {info.field_name} but with envelope = "celery"')
         return types
 
     @field_validator("properties")

@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 import math
 import re
-from datetime import UTC, datetime
+from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 from pika import BasicProperties
 
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
-from sinks.envelopes.celery import task_id_of, to_task
+from sinks.envelopes.celery import early_s, task_id_of, to_task
 from sinks.envelopes.celery_checks import decode
-from sinks.envelopes.celery_client import ClientHeader, client_header, client_task
+from sinks.envelopes.celery_client import JSON, ClientHeader, client_header, client_task
 from sinks.pipelined.content import ContentMaker
 from sinks.pipelined.names import DottedTemplate, examples
 from sinks.rabbitmq.options import EXCHANGE_NAMES, LONGEST_NAME, RabbitMqOptions, is_exchange_for_messages
@@ -33,8 +33,6 @@ _BROKERS_HEADER: Final = re.compile(
 _CELERYS_QUEUE: Final = re.compile(r"celeryev\..*|.*\.pidbox", re.DOTALL)
 """Matches the queues of Celery's events and remote control."""
 _TEXT_PROPERTIES: Final = ("correlation_id", "reply_to", "expiration", "message_id", "type", "user_id", "app_id")
-_SOON_S: Final = 5
-"""The most seconds until a task's `eta` with which it is published. They allow for a difference between clocks."""
 _DEEPEST: Final = 30
 """The most levels of tables and arrays in a task's headers. pika encodes 32."""
 _FIXED_BYTES: Final = 128
@@ -97,21 +95,24 @@ class PublicationMaker:
             "delivery_mode": PERSISTENT,
         }
         headers: dict[str, Any]
-        early_s = 0.0
+        wait_s = 0.0
         if self._options.envelope == "celery":
             if client is None:
                 task_id = task_id_of(message)
                 headers, body, reply_to = to_task(message, task_id, self._options.json_types)
                 texts |= {"correlation_id": task_id, "reply_to": reply_to or ""}
+                texts |= {"content_type": JSON, "content_encoding": "utf-8"}
             else:
-                headers, given, body = client_task(message, client, self._options.json_types)
+                headers, given, body = client_task(
+                    message, client, self._options.json_types, self._options.content_types
+                )
                 headers, (texts, fixed) = _amqp_headers(headers), _amqp_properties(given)
-            texts |= {"content_type": "application/json", "content_encoding": "utf-8"}
+                texts |= {"content_type": client.content_type, "content_encoding": client.content_encoding}
             if texts.get("reply_to") == DIRECT_REPLY:
                 raise Unsendable(f'header "celery.reply_to": expected a queue, not {DIRECT_REPLY}')
             size = _size_of_field(headers, 0) if client else _size_of_task_headers(headers)
             # In an ordered sink, the later messages of its key would wait with it.
-            early_s = 0.0 if self._config.ordered else _early_s(headers.get("eta"))
+            wait_s = 0.0 if self._config.ordered else early_s(message, headers)
         else:
             body, texts["content_type"], attributes, headers = self._content.make(message)
             headers |= attributes
@@ -125,7 +126,7 @@ class PublicationMaker:
                 raise Unsendable(f'AMQP takes at most {LONGEST_NAME} bytes in the property "{name}", not {length:,}')
             size += length
         properties = BasicProperties(headers=headers, **fixed, **texts)
-        return Publication(position, *address, body, properties, size + _FIXED_BYTES, early_s)
+        return Publication(position, *address, body, properties, size + _FIXED_BYTES, wait_s)
 
     def _client_header(self, message: Message) -> ClientHeader | None:
         return client_header(message) if self._options.envelope == "celery" else None
@@ -190,18 +191,6 @@ def _amqp_properties(given: dict[str, Any]) -> tuple[dict[str, Any], dict[str, A
     if wrong:
         raise Unsendable(f'header "celery.properties.{wrong[0]}": expected a value that fits this property of AMQP')
     return texts, numbers
-
-
-def _early_s(eta: str | None) -> float:
-    """Return the seconds until a task's `eta`, or 0 if that is soon.
-
-    A worker cannot prefetch beyond its limit from a quorum queue, so tasks for later would keep it from all others.
-    """
-    if eta is None:
-        return 0.0
-    at = datetime.fromisoformat(eta)
-    seconds = (at.replace(tzinfo=at.tzinfo or UTC) - datetime.now(UTC)).total_seconds()
-    return seconds if seconds > _SOON_S else 0.0
 
 
 def _size_of_task_headers(headers: dict[str, Any]) -> int:

@@ -44,6 +44,10 @@ class RabbitMqSink(PipelinedSink[RabbitMqOptions, Publication, RabbitConnection]
     def messages_dropped(self) -> int:
         return self._dropped
 
+    @classmethod
+    def takes_hand_over(cls, options: RabbitMqOptions) -> bool:
+        return options.envelope == "celery"
+
     def fingerprint(self) -> str:
         options = self.config.options
         place = f"{options.location.servers} vhost {options.virtual_host}"

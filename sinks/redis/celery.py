@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import json
-from base64 import b64encode
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
-from functools import cache
-from typing import Annotated, Any, Final
+from functools import cache, partial
+from typing import Annotated, Final
 
 from pydantic import field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
 from sinks.deprecation import moved
-from sinks.envelopes.celery import task_id_of, to_task
-from sinks.envelopes.celery_client import ClientHeader, client_header, client_task
+from sinks.envelopes.celery import task_id_of
+from sinks.envelopes.celery_client import ClientHeader, ContentTypes, client_header
+from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
@@ -22,7 +22,7 @@ from sinks.redis.stream import is_stream_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import Load, Wanted
-from sinks.wire import destination_of, digits_kept, quoted
+from sinks.wire import destination_of, quoted
 
 __getattr__ = moved(__name__, {name: f"sinks.envelopes.celery:{name}" for name in ("TaskHeaders", "CeleryHeader")})
 
@@ -32,7 +32,6 @@ QUEUE_NAMES: Final = (
 )
 _RESERVED: Final = frozenset({"", "unacked", "unacked_index", "unacked_mutex"})
 _RESERVED_PREFIXES: Final = ("_kombu.", "celery-task-meta-", "celery-taskset-meta-", "chord-unlock-")
-_CHOSEN_BY_TASK: Final = Template("{header.queue:celery}")
 
 SEPARATORS: Final = ("\x06\x16", ":")
 """The texts between a queue's name and a priority, in the key of the list for that priority: kombu's default, and the
@@ -49,13 +48,14 @@ class CeleryOptions(RedisOptions):
     """Configuration keys of `type = "celery"`."""
 
     url: Annotated[RedisUrl, no_cluster("this sink")]
-    queue: Template = _CHOSEN_BY_TASK
+    queue: Template = CHOSEN_BY_TASK
     """The template that gives each message's Celery queue."""
     prefix: str = ""
     """The prefix of every queue's key, as Celery's transport option `global_keyprefix`."""
     json_types: tuple[str, ...] = ()
     """Further `__type__` values that a message's JSON may use: those that the Celery workers have registered with
     `kombu.utils.json.register_type`. A message with an unknown one is rejected."""
+    content_types: ContentTypes = ()
 
     @field_validator("queue")
     @classmethod
@@ -75,6 +75,10 @@ class CelerySink(JobSink[CeleryOptions]):
     def __init__(self, config: SinkConfig[CeleryOptions]) -> None:
         super().__init__(config)
         config.options.queue.check("queue", config.name, is_queue_name, QUEUE_NAMES)
+
+    @classmethod
+    def takes_hand_over(cls, options: CeleryOptions) -> bool:
+        return True
 
     def fingerprint(self) -> str:
         options = self.config.options
@@ -99,9 +103,10 @@ class CelerySink(JobSink[CeleryOptions]):
             theirs = quoted(client.prefix or "")
             raise Unsendable(f"the application's global_keyprefix is {theirs}: give the sink the same prefix")
         if client.broadcast:
-            if self.config.options.queue != _CHOSEN_BY_TASK or ".pidbox" in queue or queue.startswith("celeryev"):
+            if self.config.options.queue != CHOSEN_BY_TASK or ".pidbox" in queue or queue.startswith("celeryev"):
                 raise Unsendable("a broadcast: expected a sink with the default queue, and no exchange of Celery's own")
-            return f"{prefix}/{self.place.options.get('db', 0)}.{queue}"
+            database = "{db}" if client.literal_db else self.place.options.get("db", 0)
+            return f"{prefix}/{database}.{queue}"
         if not is_queue_name(queue + client.list_suffix.replace(SEPARATORS[0], " ")):
             raise Unsendable(f'header "celery.list_suffix": expected {QUEUE_NAMES}')
         return prefix + queue + client.list_suffix
@@ -137,14 +142,17 @@ class CelerySink(JobSink[CeleryOptions]):
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         lpush = cache(lambda key: Command(key, "LPUSH", key, many=True))
         options = self.config.options
+        wrap = partial(
+            document_of,
+            keeps_route=options.queue == CHOSEN_BY_TASK,
+            json_types=options.json_types,
+            content_types=options.content_types,
+        )
 
         def push(message: Message) -> Push:
             queue, client = self._queue_of(message), client_header(message)
             key = self._key(queue, client)
-            if client is None:
-                task = _task(message, self.job_id(message), queue, options.json_types)
-            else:
-                task = _task_of_client(message, client, queue, options)
+            task = text_of(wrap(message, client, queue), client)
             check_size(task, self.fence.largest_argument)
             return Command(key, "PUBLISH", key) if client and client.broadcast else lpush(key), bulk(task), 1
 
@@ -160,36 +168,3 @@ def _is_due_in(entry: bytes, queues: Collection[str]) -> bool:
         return queue in queues and (at is None or at.replace(tzinfo=at.tzinfo or UTC) <= datetime.now(UTC))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         return False
-
-
-def _task(message: Message, task_id: str, queue: str, own_types: Collection[str]) -> bytes:
-    headers, body, reply_to = to_task(message, task_id, own_types)
-    properties = {
-        "correlation_id": task_id,
-        "reply_to": reply_to,
-        "delivery_mode": 2,
-        # A worker sends a retry there, and puts back there what it has not run when it stops.
-        "delivery_info": {"exchange": "", "routing_key": queue},
-        "priority": 0,
-    }
-    return digits_kept(_envelope(message, headers, properties, body)).encode()
-
-
-def _task_of_client(message: Message, client: ClientHeader, queue: str, options: CeleryOptions) -> bytes:
-    headers, properties, body = client_task(message, client, options.json_types)
-    # A retry must return to the queue that the sink has chosen.
-    named = client.exchange and options.queue == _CHOSEN_BY_TASK
-    exchange, routing_key = (client.exchange, client.routing_key) if named else ("", queue)
-    properties["delivery_info"] = {"exchange": exchange, "routing_key": routing_key}
-    return json.dumps(_envelope(message, headers, properties, body)).encode()
-
-
-def _envelope(message: Message, headers: dict[str, Any], properties: dict[str, Any], body: bytes) -> dict[str, Any]:
-    return {
-        "body": b64encode(body).decode(),
-        "content-encoding": "utf-8",
-        "content-type": "application/json",
-        "headers": headers,
-        # Workers keep what they hold under this tag, and two rows may have one message_id.
-        "properties": {**properties, "body_encoding": "base64", "delivery_tag": f"{message.message_id}-{message.id}"},
-    }

@@ -73,6 +73,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures):
     def schedule_ahead_s(cls, options: SidekiqOptions) -> int | None:
         return 2**31 - 1 if options.schedule == "sidekiq" else None
 
+    @classmethod
+    def takes_hand_over(cls, options: SidekiqOptions) -> bool:
+        return True
+
     def fingerprint(self) -> str:
         options = self.config.options
         return f"{self.place} sidekiq {options.namespace or ''} queue {options.queue}"

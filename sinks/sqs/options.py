@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import re
-from typing import TYPE_CHECKING, Final, Literal
+import string
+from typing import TYPE_CHECKING, Any, Final, Literal
 
-from pydantic import field_validator
+from pydantic import ValidationInfo, field_validator, model_validator
 
 from sinks.aws.options import AwsOptions
 from sinks.base import SinkConfig
 from sinks.deprecation import moved
+from sinks.envelopes.celery_client import ContentTypes
+from sinks.envelopes.kombu import CHOSEN_BY_TASK
 from sinks.template import Template
 
 if not TYPE_CHECKING:
@@ -25,6 +28,7 @@ _NAME = re.compile(r"(?=.{1,80}\Z)[A-Za-z0-9_-]+(?:\.fifo)?")
 _ARN = re.compile(rf"arn:aws[a-z-]*:sqs:[a-z0-9-]+:(\d{{12}}):({_NAME.pattern})")
 _BEGINNING_OF_ARN = re.compile(r"arn:aws[a-z-]*:sqs:([a-z0-9-]+):")
 _URL = re.compile(r"https?://[^\s/]+/\S+")
+_KOMBUS_SPELLING = str.maketrans(dict.fromkeys(string.punctuation, "_") | {".": "-", "-": "-"})
 
 _URL_PLACE = re.compile(r"^\{header\.[^{}]+\}(?=/)")
 """A placeholder that stands for the beginning of a URL."""
@@ -52,6 +56,7 @@ client's endpoint.
 class SqsOptions(AwsOptions):
     """Configuration keys of `type = "sqs"`."""
 
+    envelope: Literal["raw", "cloudevents-structured", "celery"] = "raw"  # type: ignore[assignment]
     queue: Template
     """The template of the queue's name, URL or ARN. A URL or an ARN also gives the default region. A URL gives the
     endpoint too, unless its host is AWS's usual one for the region.
@@ -64,6 +69,31 @@ class SqsOptions(AwsOptions):
     """The place where a scheduled message waits. `"relay"`: in the outbox until it is due. `"sqs"`: a standard queue
     gets it up to 15 minutes early, with `DelaySeconds` for the rest.
     """
+    prefix: str = ""
+    """For Celery: its transport option `queue_name_prefix`. A task of `relay.celery` brings its own."""
+    json_types: tuple[str, ...] = ()
+    """For Celery: further `__type__` values that its workers have registered."""
+    content_types: ContentTypes = ()
+
+    @model_validator(mode="before")
+    @classmethod
+    def _tasks_choose_their_queue(cls, given: Any) -> Any:
+        is_celery = isinstance(given, dict) and given.get("envelope") == "celery"
+        return {"queue": CHOSEN_BY_TASK.text, **given} if is_celery else given
+
+    @field_validator("prefix", "json_types", "content_types")
+    @classmethod
+    def _only_for_celery(cls, value: object, info: ValidationInfo) -> object:
+        if value and info.data.get("envelope", "celery") != "celery":
+            raise ValueError(f'no {info.field_name} but with envelope = "celery"')
+        return value
+
+    @field_validator("schedule", "attributes", "attribute_types")
+    @classmethod
+    def _not_for_celery(cls, value: object, info: ValidationInfo) -> object:
+        if info.data.get("envelope") == "celery" and value != cls.model_fields[str(info.field_name)].default:
+            raise ValueError(f'no {info.field_name} with envelope = "celery"')
+        return value
 
     @field_validator("queue")
     @classmethod
@@ -82,6 +112,17 @@ class SqsOptions(AwsOptions):
 def is_queue(queue: str) -> bool:
     """Return whether `queue` can be the name, the URL or the ARN of a queue."""
     return any(form.fullmatch(queue) for form in (_NAME, _URL, _ARN))
+
+
+def is_address(queue: str) -> bool:
+    """Return whether `queue` is a URL or an ARN."""
+    return bool(_URL.fullmatch(queue) or _ARN.fullmatch(queue))
+
+
+def queue_for_celery(queue: str, prefix: str) -> str:
+    """Return the name that a queue of Celery has in SQS. A URL or an ARN stays as it is."""
+    stem = queue.removesuffix(".fifo")
+    return queue if is_address(queue) else (prefix + stem).translate(_KOMBUS_SPELLING) + queue[len(stem) :]
 
 
 def check_queue(config: SinkConfig[SqsOptions]) -> None:

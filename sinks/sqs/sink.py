@@ -13,10 +13,11 @@ from sinks.aws.errors import AwsError
 from sinks.aws.sink import AwsSink
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
+from sinks.sqs.celery import TaskMaker
 from sinks.sqs.client import SqsClient
 from sinks.sqs.doctor import examine_queue
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
-from sinks.sqs.options import SqsOptions, check_queue
+from sinks.sqs.options import SqsOptions, check_queue, queue_for_celery
 from sinks.window import Load, Measured, Wanted
 
 DEDUPLICATION_S = 300.0
@@ -30,7 +31,8 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Examined):
     measures = frozenset({"depth", "queues", "unacked"})
 
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
-        super().__init__(config, EntryMaker(config), SqsClient)
+        maker = TaskMaker if config.options.envelope == "celery" else EntryMaker
+        super().__init__(config, maker(config), SqsClient)
         check_queue(config)
 
     @classmethod
@@ -42,13 +44,24 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Examined):
         may_be_fifo = options.queue.text.endswith(".fifo") or not options.queue.literals
         return DEDUPLICATION_S if may_be_fifo else None
 
+    @classmethod
+    def takes_hand_over(cls, options: SqsOptions) -> bool:
+        return options.envelope == "celery"
+
     def fingerprint(self) -> str:
         endpoint = urlsplit(str(self.config.client.get("endpoint_url", ""))).netloc.rpartition("@")[2]
-        return f"sqs {endpoint or self.config.options.region or ''} queue {self.config.options.queue}"
+        options = self.config.options
+        return f"sqs {endpoint or options.region or ''} queue {options.prefix}{options.queue}"
 
     @property
     def sole_destination(self) -> str | None:
-        return self.config.options.queue.constant
+        options = self.config.options
+        return options.queue.constant and queue_for_celery(options.queue.constant, options.prefix)
+
+    def check_references(self) -> None:
+        if self.config.options.envelope == "celery":
+            raise BadOption("large_payloads", 'no such table with envelope = "celery": workers cannot fetch a task')
+        super().check_references()
 
     def check_window(self, wanted: Wanted) -> None:
         if not (wanted.queues or self.sole_destination):

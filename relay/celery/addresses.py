@@ -1,0 +1,103 @@
+"""The queues of a task on each broker, as kombu's transports would choose them. Nothing is connected."""
+
+from __future__ import annotations
+
+from bisect import bisect
+from typing import Any, Final
+
+import kombu
+from kombu.transport.virtual.exchange import STANDARD_EXCHANGE_TYPES
+
+from relay.errors import InvalidMessage
+
+BROKERS: Final = ("redis", "amqp", "sqs", "memory")
+"""The values of kombu's `driver_type` that can be used. An application's tests often have the last."""
+
+Address = tuple[str, dict[str, Any]]
+"""A message's header `queue`, and the fields of its header `celery` that route it."""
+
+
+def addresses(
+    app: Any, connection: Any, declared: list[Any], exchange: str, routing_key: str, priority: Any
+) -> list[Address]:
+    """Return the address of each copy of a task. `declared` has the queues that Celery would declare for the task.
+
+    Raises:
+        InvalidMessage: the task has no queue, or the relay cannot reach it.
+    """
+    broker = connection.transport.driver_type
+    if broker == "amqp":
+        return [_on_rabbitmq(exchange, routing_key, declared)]
+    # Redis and SQS have no exchanges, so the client routes.
+    route = {"exchange": exchange, "routing_key": routing_key} if exchange else {}
+    queues = _bound([*declared, *app.amqp.queues.values()], exchange, routing_key) if exchange else [routing_key]
+    if queues is None:
+        topic, fields = _broadcast(connection, exchange, routing_key)
+        return [(topic, _on_redis(connection, priority) | route | fields)]
+    if broker == "sqs":
+        return [(queue, _on_sqs(connection, queue) | route) for queue in queues]
+    return [(queue, _on_redis(connection, priority) | route) for queue in queues]
+
+
+def _on_rabbitmq(exchange: str, routing_key: str, declared: list[Any]) -> Address:
+    if not exchange:
+        return routing_key, {}
+    # The task waits in the outbox, so it skips the delay queues of quorum queues, and goes to the exchange behind them.
+    exchange = "celery_delayed_delivery" if exchange == "celery_delayed_27" else exchange
+    return declared[0].name if declared else routing_key, {"exchange": exchange, "routing_key": routing_key}
+
+
+def _on_redis(connection: Any, priority: Any) -> dict[str, Any]:
+    options = connection.transport_options
+    fields = {"prefix": options.get("global_keyprefix") or ""}
+    steps = options.get("priority_steps") or (0, 3, 6, 9)
+    if step := steps[bisect(steps, max(0, min(int(priority or 0), 9))) - 1]:
+        fields["list_suffix"] = options.get("sep", "\x06\x16") + str(step)
+    return fields
+
+
+def _on_sqs(connection: Any, queue: str) -> dict[str, Any]:
+    options = connection.transport_options
+    fields: dict[str, Any] = {"prefix": options.get("queue_name_prefix", "")}
+    if not options.get("sqs_base64_encoding", True):
+        fields["base64"] = False
+    if predefined := options.get("predefined_queues"):
+        # The method needs no channel, and making one would call SQS.
+        name = connection.transport.Channel.entity_name(None, fields["prefix"] + queue)
+        if name not in predefined:
+            raise InvalidMessage(f'queue: expected one of predefined_queues, got "{name}"')
+        fields["queue_url"] = predefined[name]["url"]
+    return fields
+
+
+def _broadcast(connection: Any, exchange: str, routing_key: str) -> Address:
+    transport, options = connection.transport, connection.transport_options
+    if transport.driver_type == "sqs" or options.get("fanout_prefix", True) is not True:
+        raise InvalidMessage(
+            "a broadcast: expected RabbitMQ, or Redis with the default fanout_prefix; give the task outbox=False"
+        )
+    fields = {"broadcast": True}
+    if kombu.VERSION < (5, 4) and "master_name" in getattr(transport.Channel, "from_transport_options", ()):
+        fields["literal_db"] = True  # On Sentinel, those versions do not fill in the database's number.
+    patterns = routing_key and options.get("fanout_patterns", True)
+    return f"{exchange}/{routing_key}" if patterns else exchange, fields
+
+
+def _bound(queues: list[Any], exchange: str, routing_key: str) -> list[str] | None:
+    """Return the names of the `queues` that the exchange routes to, or None if it broadcasts."""
+    bound = [(queue, one) for queue in queues for one in (queue, *queue.bindings) if _name(one.exchange) == exchange]
+    kind = bound[0][1].exchange.type if bound else "direct"
+    if kind == "fanout":
+        return None
+    exchange_class: Any = STANDARD_EXCHANGE_TYPES[kind]
+    router = exchange_class(None)
+    table = [router.prepare_bind(queue.name, exchange, one.routing_key or "", None) for queue, one in bound]
+    if not (names := router.lookup(table, exchange, routing_key, None)):
+        raise InvalidMessage(
+            f'routing_key: no queue is bound to exchange "{exchange}" for "{routing_key}": add one to task_queues'
+        )
+    return sorted(names)
+
+
+def _name(exchange: Any) -> str | None:
+    return None if exchange is None else str(exchange.name)

@@ -1,0 +1,113 @@
+"""Encodes a message as a Celery task, as kombu's SQS transport does: `envelope = "celery"`."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from typing import Annotated, Any
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from sinks.aws.attributes import ILLEGAL, MAX_ATTRIBUTES
+from sinks.aws.entries import Entry, NotYet, legal_group
+from sinks.base import Message, SinkConfig, Unsendable
+from sinks.envelopes.celery import early_s, validate
+from sinks.envelopes.celery_checks import decode
+from sinks.envelopes.celery_client import ClientHeader, client_header
+from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
+from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
+from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_address, is_queue, queue_for_celery
+from sinks.wire import destination_of, quoted
+
+
+class _Attribute(BaseModel):
+    model_config = ConfigDict(extra="forbid")
+
+    DataType: str
+    StringValue: str | None = None
+    BinaryValue: bytes | None = None
+
+
+class _SqsProperties(BaseModel):
+    """The options of `apply_async` that kombu passes on to SQS."""
+
+    MessageGroupId: str | None = None
+    MessageDeduplicationId: str | None = None
+    DelaySeconds: Annotated[float, Field(allow_inf_nan=False)] | None = None
+    delay_seconds: Annotated[float, Field(allow_inf_nan=False)] | None = None
+    message_attributes: dict[str, _Attribute] = Field(default={}, max_length=MAX_ATTRIBUTES)
+
+
+class TaskMaker(EntryMaker):
+    """Encodes messages as `SendMessageBatch` entries that a Celery worker can read."""
+
+    def __init__(self, config: SinkConfig[SqsOptions]) -> None:
+        super().__init__(config)
+        self._options = config.options
+
+    def destination_of(self, message: Message) -> str:
+        return self._queues(message, client_header(message))[0]
+
+    def make(self, message: Message, position: int, claimed_us: int) -> Entry:
+        client, options = client_header(message), self._options
+        destination, queue = self._queues(message, client)
+        document = document_of(
+            message,
+            client,
+            queue,
+            keeps_route=options.queue == CHOSEN_BY_TASK,
+            json_types=options.json_types,
+            content_types=options.content_types,
+        )
+        # In an ordered sink, the later messages of its key would wait with it.
+        if not self._config.ordered and (seconds := early_s(message, document["headers"])):
+            raise NotYet(seconds)
+        fields = self._fields(message, document["properties"], fifo=destination.endswith(".fifo"))
+        document["properties"].pop("message_attributes", None)
+        text = text_of(document, client)
+        body = text if client and not client.base64 else b64encode(text)
+        size = len(body) + _size_of(fields.get("MessageAttributes", {}))
+        lane = self._lane(message, position, destination, fields.get("MessageGroupId"))
+        return Entry(position, destination, lane, size, {self.body_field: body.decode(), **fields})
+
+    def _queues(self, message: Message, client: ClientHeader | None) -> tuple[str, str]:
+        """Return a task's queue in SQS, and Celery's name for that queue. May raise `Unsendable`."""
+        if client and client.broadcast:
+            raise Unsendable("a broadcast: expected a sink for Redis")
+        name, prefix, url = self._queue.render(message, self._config.name), self._options.prefix, None
+        if client and self._queue == CHOSEN_BY_TASK:
+            prefix, url = prefix if client.prefix is None else client.prefix, client.queue_url
+        queue = destination_of(message, url or queue_for_celery(name, prefix))
+        if not is_queue(queue):
+            raise Unsendable(f"queue: expected {QUEUE_FORMS}, got {quoted(queue)}")
+        if is_address(name):  # Only the workers' `predefined_queues` know the name of a URL.
+            name = CHOSEN_BY_TASK.render(message, self._config.name)
+        return queue, destination_of(message, name)
+
+    def _fields(self, message: Message, properties: dict[str, Any], *, fifo: bool) -> dict[str, Any]:
+        """Return an entry's fields other than its body."""
+        given = {name: properties[name] for name in _SqsProperties.model_fields if properties.get(name) is not None}
+        decoded = decode(json.dumps(given).encode(), (), 'header "celery.properties"')
+        asked = validate(_SqsProperties, decoded, 'header "celery.properties{}"')
+        fields: dict[str, Any] = {}
+        if asked.message_attributes:
+            fields["MessageAttributes"] = asked.model_dump(exclude_none=True)["message_attributes"]
+        # As with kombu, the tasks that name no group are all in one, and so keep their order.
+        ours = "default" if fifo and not (self._options.group or message.key) else self._group_of(message, fifo)
+        if group := asked.MessageGroupId or ours:
+            fields["MessageGroupId"] = legal_group(group)
+        delay = asked.DelaySeconds if asked.delay_seconds is None else asked.delay_seconds
+        if fifo:
+            # Not the message_id alone: a retry has that of its task, and SQS would drop the retry as a copy.
+            fields["MessageDeduplicationId"] = legal_group(asked.MessageDeduplicationId or properties["delivery_tag"])
+        elif delay is not None:
+            fields["DelaySeconds"] = max(0, min(int(delay), LONGEST_DELAY_S))
+        return fields
+
+
+def _size_of(attributes: dict[str, dict[str, Any]]) -> int:
+    """Return the bytes of a task's attributes, as SQS counts them. Raises `Unsendable` for a forbidden character."""
+    parts = [part for name, attribute in attributes.items() for part in (name, *attribute.values())]
+    if any(isinstance(part, str) and ILLEGAL.search(part) for part in parts):
+        raise Unsendable('header "celery.properties.message_attributes": expected only characters that SQS takes')
+    return sum(len(part.encode() if isinstance(part, str) else part) for part in parts)
