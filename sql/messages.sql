@@ -18,6 +18,7 @@ with recursive chosen as not materialized (
      and (%(error)s::text is null or strpos(m.last_error, %(error)s) > 0)
      and (%(newer_than)s::timestamptz is null or m.created_at >= %(newer_than)s::timestamptz)
      and (%(older_than)s::timestamptz is null or m.created_at < %(older_than)s::timestamptz)
+     and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
 ), shards as (
   (select o.sink, o.shard from relay.outbox o where o.run_at is null order by o.sink, o.shard limit 1)
   union all
@@ -114,3 +115,10 @@ delete from relay.outbox where ctid = any(%(ctids)s)
 
 -- name: set_run_at
 select relay.set_run_at(%(ctids)s, %(run_at)s::timestamptz)
+
+-- name: hand_over
+-- Make scheduled messages ready, with their time in the header that the sink passes on to the broker.
+update relay.outbox
+   set headers = coalesce(headers, '{}') || jsonb_build_object('relay.at', extract(epoch from run_at)),
+       run_at = null, due_at = clock_timestamp()
+ where ctid = any(%(ctids)s)

@@ -77,6 +77,8 @@ class Filters:
     older_than: str | None = None
     last: int = LAST_ID
     """Only messages with an id up to this one. It keeps out messages that are written while a command runs."""
+    expires_later: bool = False
+    """True leaves out the messages that expire before their `run_at`."""
 
 
 class LiveMessage(NamedTuple):
@@ -123,6 +125,11 @@ def cancel(conn: Connection[Any], ctids: Ctids) -> None:
 def set_run_at(conn: Connection[Any], ctids: Ctids, run_at: str | None = None) -> None:
     """Reschedule the locked, unclaimed messages at these row addresses to `run_at`, a timestamp text. None: now."""
     conn.execute(statement("messages/set_run_at"), {"ctids": ctids, "run_at": run_at})
+
+
+def hand_over(conn: Connection[Any], ctids: Ctids) -> None:
+    """Let relays send the locked, scheduled messages at these row addresses now, for the broker to keep until due."""
+    conn.execute(statement("messages/hand_over"), {"ctids": ctids})
 
 
 def header_values(value: Any) -> list[str]:

@@ -34,6 +34,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "messages show": ["relay messages show 1234 --payload", f"relay messages show {_MESSAGE_ID} --sink orders"],
     "messages cancel": ["relay messages cancel --kind 'newsletter.*' --dry-run", "relay messages cancel 1234 --yes"],
     "messages delay": ["relay messages delay --kind SendReport --until 2h"],
+    "messages hand-over": ["relay messages hand-over --sink tasks --dry-run"],
     "messages now": ["relay messages now --sink orders --state retrying"],
     "dead list": ["relay dead list --sink orders --since 2h"],
     "dead show": ["relay dead show 1234 --payload", f"relay dead show {_MESSAGE_ID} --sink orders"],

@@ -1,4 +1,4 @@
-"""`relay messages list`, `show`, `cancel`, `delay`, `now`."""
+"""`relay messages list`, `show`, `cancel`, `delay`, `now`, `hand-over`."""
 
 from __future__ import annotations
 
@@ -203,6 +203,25 @@ def now(options: Globals, /, **given: Any) -> None:
         _change(
             database, Operation(set_run_at), ("reschedule", "rescheduled"), states_of=("later", "retrying"), **given
         )
+
+
+@messages.command("hand-over")
+@single_option("--sink", metavar="NAME", required=True, help="A sink for Celery or Sidekiq.")
+@change_options
+@click.pass_obj
+def hand_over(options: Globals, /, sink: str, **given: Any) -> None:
+    """Let relays send a sink's scheduled jobs now. Celery or Sidekiq then keeps each job until its time.
+
+    Use it before you remove the outbox. A job that expires before its time stays in the outbox.
+    """
+    from relay.admin import messages as work
+
+    configured = options.settings(brokers=False).sinks.get(sink)
+    if configured is None or not configured.sink_class.takes_hand_over(configured.options):
+        raise UsageError(f'--sink: expected a sink for Celery or Sidekiq in the configuration, got "{sink}"')
+    given |= {"sink": sink, "states": ("later",), "expires_later": True, "everything": False}
+    with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
+        _change(database, work.Operation(work.hand_over), ("release", "released"), **given)
 
 
 def _change(
