@@ -27,11 +27,11 @@ def main() -> None:
     """Run the command line and exit. If a required package is missing, print the command that installs it."""
     missing = [name for name in LIBRARIES if find_spec(name) is None]
     if missing:
-        from relay.installation import install_command
+        from relay.installation import OWN_ENVIRONMENT, install_command
 
         command = next((word for word in sys.argv[1:] if not word.startswith("-")), None)
         extra = command if command in OWN_EXTRAS else "relay"
-        sys.exit(f"Error: not installed: {', '.join(missing)}; run: {install_command(extra)}")
+        sys.exit(f"{OWN_ENVIRONMENT}\nError: not installed: {', '.join(missing)}; run: {install_command(extra)}")
     # Imports create many objects and no garbage. Scanning them, also at exit, slows a short command down.
     gc.set_threshold(100_000)
     atexit.register(gc.freeze)

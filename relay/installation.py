@@ -16,6 +16,11 @@ from typing import Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
 NAME: Final = "outbox-relay"
+OWN_ENVIRONMENT: Final = (
+    "An extra can replace an application's packages and its database driver. In an application's environment, give "
+    "the relay one of its own instead: docs/start/existing-application.md#1-install"
+)
+"""The advice for those who find the command `relay` without its libraries."""
 
 
 def install_command(extra: str) -> str:

@@ -45,3 +45,10 @@ select s.name
                     where r.sinks is null
                        or pg_catalog.jsonb_extract_path(r.sinks, s.name, 'waits') operator(pg_catalog.=) 'null')
  order by 1
+
+-- name: has_messages
+select 1 from relay.outbox limit 1
+
+-- name: schema_state
+-- Whether the schema exists, and whether this role could create it.
+select pg_catalog.to_regnamespace('relay') is not null, pg_catalog.has_database_privilege(pg_catalog.current_database(), 'create')

@@ -16,7 +16,9 @@ from tests.servers.chromium import find_chromium
 from tests.servers.debian import debian_root
 from tests.servers.node import npm_package
 from tests.servers.packages import conda_program, maven_jars
+from tests.servers.pythons import python_with
 
+CELERY_5_6 = ("celery[redis,sqs]==5.6.*", "django==5.2.*", "sqlalchemy==2.0.*", "psycopg2-binary")
 NPM = {
     "pg": "8",
     "ioredis": "5",
@@ -64,6 +66,7 @@ DOWNLOADS = {
         (maven_jars, postgres.maven_artifact(postgres.OLDEST_VERSION))
     ],
     "PgBouncer 1.26, from Debian, which keeps prepared statements": [(debian_root, "sid", "pgbouncer")],
+    "Celery 5.6, from PyPI, as the version that most applications have": [(python_with, None, *CELERY_5_6)],
     "Our last release, from git history and PyPI, for upgrades": [(releases.install, max(releases.COMMITS))],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""

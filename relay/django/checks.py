@@ -1,33 +1,61 @@
-"""System checks for a missing schema, route or relay. All are warnings, because an error would stop `migrate`."""
+"""System checks for all that keeps messages from being sent. They are warnings: an error would stop `migrate`."""
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from functools import partial
-from importlib import import_module
 from typing import Any
 
-from django.apps import apps
 from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db.migrations.recorder import MigrationRecorder
 
 from relay.database.migrations import missing, unfinished
-from relay.django import project
-from relay.django.schema import query
-from relay.django.task_runner import is_task
+from relay.django import configuration, project, senders
+from relay.django.schema import has_migrations, query
 from relay.errors import ConfigError, RelayError
 from relay.statements import statement
 
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
-    """Check that the project has a database for the outbox. This needs no connection."""
-    if any(map(project.has_outbox, connections.all())):
+    """Check the databases' engines and Celery's settings. This needs no connection."""
+    # Every command runs this check, and only these two should pay for importing all tasks and for asking the relay.
+    is_thorough = sys.argv[1:2] in (["check"], ["runserver"])
+    if is_thorough:
+        senders.import_tasks()
+    if senders.is_switched_off():
         return []
-    hint = 'Set ENGINE to "django.db.backends.postgresql", and let your routers migrate the app "relay".'
-    return [checks.Warning("No database in DATABASES can have the outbox.", hint=hint, id="relay.W001")]
+    with_outbox = list(filter(project.has_outbox, connections.all()))
+    if not with_outbox:
+        hint = 'Set ENGINE to "django.db.backends.postgresql", and let your routers migrate the app "relay".'
+        return [checks.Warning("No database in DATABASES can have the outbox.", hint=hint, id="relay.W001")]
+    app = senders.celery_app()
+    if problems := app and app.outbox_problems():
+        hint = "Change that, or set Celery's outbox_enabled to False."
+        return [checks.Warning(f"Celery cannot send tasks: {one}.", hint=hint, id="relay.W008") for one in problems]
+    return [warning for connection in with_outbox for warning in _check_sinks(connection)] if is_thorough else []
+
+
+def _check_sinks(connection: Any) -> Iterator[checks.CheckMessage]:
+    """Yield a warning for each reason why no configured sink can send some of Celery's tasks."""
+    tasks = senders.celery_tasks(connection.alias)
+    if not (tasks and project.config_file() and configuration.is_readable()):
+        return
+    try:
+        sinks = configuration.sinks(connection)
+    except RelayError:  # Only the relay's machine may have the brokers' variables. W005 reports other mistakes.
+        return
+    first_task_by_hint: dict[str, str] = {}
+    for task, named in tasks.items():
+        is_fixed = isinstance(named, str)  # A function chooses the sink for each call.
+        keys = senders.missing_keys(task, [sink for name, sink in sinks.items() if name == named or not is_fixed])
+        if lines := ", ".join(f"{key} = {json.dumps(value)}" for key, value in keys.items()):
+            sink = f"[sinks.{named}]" if is_fixed else "its sink"
+            first_task_by_hint.setdefault(f"In {project.config_file()}, give {sink}: {lines}", task.name)
+    for hint, name in first_task_by_hint.items():
+        yield checks.Warning(f"No sink can send tasks such as {name} to Celery's broker.", hint=hint, id="relay.W009")
 
 
 def check_databases(databases: Sequence[str] | None = None, **_: Any) -> list[checks.CheckMessage]:
@@ -61,57 +89,32 @@ def _problems(connection: Any) -> Iterator[tuple[str, str, str]]:
     run = partial(query, connection)
     if run(statement("django/is_denied")):
         return
-    if todo := missing(run, only_reads=True):
-        # After `migrate --fake`, or a restore without the schema, Django has nothing left to apply.
+    todo = missing(run, only_reads=True)
+    is_missing = bool(todo) and todo[0].version == 1
+    if senders.is_switched_off() and (is_missing or not run(statement("django/has_messages"))):
+        return
+    if is_missing:
+        yield "W002", 'The schema "relay" is missing.', "migrate" if has_migrations() else "relay migrate"
+        return
+    if todo:
+        # After `migrate --fake`, Django has nothing left to apply.
         is_recorded = ("relay", str(todo[-1])) in MigrationRecorder(connection).applied_migrations()
-        state = "is missing" if todo[0].version == 1 else "is older than this release"
-        yield "W002", f'The schema "relay" {state}.', "relay migrate" if is_recorded else "migrate"
+        yield "W002", 'The schema "relay" is older than this release.', "relay migrate" if is_recorded else "migrate"
         return
     if unfinished(run):
         yield "W002", 'The upgrade of the schema "relay" was interrupted.', "relay migrate"
     has_routes = bool(run(statement("apply/configured_routes")))
+    routed = {"tasks": senders.routed_kinds(connection.alias)}
     if not has_routes:
         yield "W003", "The database has no routes, so messages wait in the outbox.", "relay apply"
-    elif kinds := [kind for (kind,) in run(statement("django/unrouted_kinds"), {"tasks": _routed_tasks(connection)})]:
+    elif kinds := [kind for (kind,) in run(statement("django/unrouted_kinds"), routed)]:
         names = ", ".join(map(repr, kinds))
         yield "W003", f"Messages of these kinds wait until you add a route for them: {names}.", "relay apply"
-    if project.config_file() and project.can_load_configuration():
-        from relay.admin.apply_plan import difference
-
+    if project.config_file() and configuration.is_readable():
         try:
-            if difference(run, project.load_configuration(connection)) and has_routes:
+            if configuration.differs(connection) and has_routes:
                 yield "W004", f"The sinks and routes differ from those in {project.config_file()}.", "relay apply"
         except ConfigError as error:
             yield "W005", f"The configuration is invalid: {'; '.join(error.problems)}", "relay config check"
     if sinks := [name for (name,) in run(statement("django/unserved_sinks"))]:
         yield "W006", f"No running relay serves these sinks, so their messages wait: {', '.join(sinks)}.", "relay run"
-
-
-def _routed_tasks(connection: Any) -> list[str]:
-    """Return the kinds of the tasks in the apps' modules `tasks` that need a route in this database."""
-    modules = []
-    for config in apps.get_app_configs():
-        # Most apps have no such module, and that of another may need a queue library which this project does not use.
-        with suppress(Exception):
-            modules.append(import_module(f"{config.name}.tasks"))
-    kinds = [
-        task.module_path
-        for module in modules
-        for task in filter(is_task, vars(module).values())
-        if getattr(task.get_backend(), "outbox_database", None) == connection.alias
-    ]
-    app = _celery_app()
-    if app and not app.outbox_problems() and (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) == connection.alias:
-        # Celery's built-in tasks are sent only by some workflows.
-        options = {name: app.outbox_options(task) for name, task in app.tasks.items()}
-        own = (name for name in options if not name.startswith(("celery.", "relay.")))
-        kinds += [name for name in own if options[name] is not None and not options[name].get("sink")]
-    return kinds
-
-
-def _celery_app() -> Any:
-    """Return the project's Celery app if it sends its tasks through the outbox, or else None."""
-    if "relay.celery" not in sys.modules:
-        return None
-    app = sys.modules["celery"].current_app._get_current_object()
-    return app if isinstance(app, sys.modules["relay.celery"].Celery) else None

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from contextlib import closing
 from functools import partial
 from typing import Any
 
 from django.db import connections
 
-from relay.django import project, schema
+from relay.django import configuration, project, schema
 from relay.statements import statement
 
 
@@ -26,14 +25,8 @@ def prepare(using: str, plan: Any = None, **_: Any) -> None:
     schema.upgrade(connection)  # Tests may run without migrations.
     with connection.cursor() as cursor:
         cursor.execute(statement("django/flush"))
-    if project.can_load_configuration():
-        from relay.admin.apply import apply
-        from relay.database.connection import Database
-
-        settings = project.load_configuration(connection)
-        if settings.sinks:
-            with closing(Database(settings.database_url, name="relay apply", brief=True)) as database:
-                apply(database, settings)
+    if configuration.is_readable():
+        configuration.apply(connection)
 
 
 def extend_flush(connection: Any, **_: Any) -> None:

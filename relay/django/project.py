@@ -1,9 +1,10 @@
-"""What the relay takes from a project's settings: its databases, and the place of its configuration file."""
+"""What the relay takes from a project's settings: its databases, its configuration file and its command."""
 
 from __future__ import annotations
 
 import json
 import os
+import shutil
 import sys
 from importlib.util import find_spec
 from pathlib import Path
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 URL_VARIABLES: Final = frozenset({"RELAY_DATABASE", "RELAY_DATABASE_URL", "RELAY_DATABASE__URL"})
 """The variables that can name the relay's database."""
+COMMAND: Final = "OUTBOX_RELAY_COMMAND"
+"""The variable or setting with the path of `relay` in the relay's own environment."""
+_OF_DRIVER: Final = frozenset({"autocommit", "client_encoding", "prepare_threshold"})
+"""The connection parameters with plain values that are meant only for Django's driver."""
 
 
 def has_outbox(connection: Any) -> bool:
@@ -48,20 +53,36 @@ def config_file() -> Path | None:
     return next(filter(Path.exists, usual), None)
 
 
+def named_command() -> str | None:
+    """Return the value of `COMMAND`, or None if the relay has no environment of its own.
+
+    There is no default on the PATH: other programs are called `relay` too, and would get the database's password.
+    """
+    named = os.environ.get(COMMAND) or getattr(settings, COMMAND, None)
+    return str(named) if named else None
+
+
+def command() -> str:
+    """Return the path of the program that `COMMAND` names, or raise `UsageError`."""
+    if (found := shutil.which(os.path.expanduser(named_command() or ""))) is None:
+        raise UsageError(f'{COMMAND}: expected the path of the program "relay", got "{named_command()}"')
+    return found
+
+
 def database_url(connection: Any) -> str:
     """Return the libpq URL of one of Django's connections, with its password and its `OPTIONS`.
 
     Raises:
         UsageError: the database is not PostgreSQL.
     """
-    from psycopg.pq import Conninfo
-
     if connection.vendor != "postgresql":
         raise UsageError(f'DATABASES["{connection.alias}"]: expected PostgreSQL, got {connection.vendor}')
-    # The other keys are for Django's driver, such as `cursor_factory`.
-    of_libpq = {option.keyword.decode() for option in Conninfo.get_defaults()} - {"client_encoding"}
-    given = connection.get_connection_params()
-    parameters = {key: str(value) for key, value in given.items() if key in of_libpq and value is not None}
+    # Objects such as `cursor_factory` are for the driver too. psycopg2 also takes the name `database`.
+    parameters = {
+        "dbname" if key == "database" else key: str(value)
+        for key, value in connection.get_connection_params().items()
+        if key not in _OF_DRIVER and isinstance(value, str | int | float | os.PathLike)
+    }
     if role := connection.settings_dict["OPTIONS"].get("assume_role"):
         escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")
         parameters["options"] = f"{parameters.get('options', '')} -c role={escaped}".strip()
@@ -80,6 +101,8 @@ def environment(connection: Any, *, override: bool = False) -> dict[str, str]:
         UsageError: the database is not PostgreSQL.
     """
     env = dict(os.environ)
+    if named_command():  # The application's packages must not replace those of the relay's own environment.
+        env = {name: value for name, value in env.items() if name not in ("PYTHONPATH", "PYTHONHOME")}
     if file := config_file():
         env["RELAY_CONFIG"] = str(file)
     if is_test_database(connection):

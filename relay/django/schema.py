@@ -8,10 +8,13 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from django.db import OperationalError, connections, transaction
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
 
 from relay.database import concurrent
 from relay.database.migrations import missing, script
 from relay.django.project import has_outbox
+from relay.django.senders import is_switched_off
 from relay.errors import ActionRequired
 from relay.statements import statement
 from relay.write.migrate import migrate
@@ -39,6 +42,8 @@ def upgrade(connection: Any) -> None:
         ActionRequired: other transactions kept their locks for a minute, or another role owns the schema.
         SchemaMismatch: the database is newer than this release, and not compatible.
     """
+    if is_switched_off() and not any(query(connection, statement("django/schema_state"))[0]):
+        return  # An unused option must not fail `migrate`. `upgrade_early` creates the schema once it is switched on.
     if not connection.get_autocommit():
         migrate(connection)
         return
@@ -62,14 +67,28 @@ def upgrade(connection: Any) -> None:
         concurrent.finish(connection.connection, _notice)
 
 
-def upgrade_early(using: str, plan: Sequence[tuple[Any, bool]], **_: Any) -> None:
-    """Receive `pre_migrate`. If the app's migrations are due with those of other apps, upgrade before them all.
+def has_migrations() -> bool:
+    """Return whether Django's `migrate` looks after the schema, which `MIGRATION_MODULES` can turn off."""
+    return MigrationLoader.migrations_module("relay")[0] is not None
 
-    A data migration may enqueue a task, and names no dependency on this app.
+
+def upgrade_early(using: str, plan: Sequence[tuple[Any, bool]], **_: Any) -> None:
+    """Receive `pre_migrate`. Upgrade now if the app's migrations would come too late, or not at all.
+
+    A data migration may enqueue a task, and names no dependency on this app. And after the schema was dropped, Django
+    still takes the app's migrations for applied.
     """
-    due = {migration.app_label for migration, backwards in plan if not backwards}
-    if due > {"relay"} and has_outbox(connections[using]):
-        upgrade(connections[using])
+    connection = connections[using]
+    if not has_outbox(connection) or any(backwards for _, backwards in plan):
+        return
+    if {migration.app_label for migration, _ in plan} > {"relay"} or _was_dropped(connection):
+        upgrade(connection)
+
+
+def _was_dropped(connection: Any) -> bool:
+    if is_switched_off() or not has_migrations() or query(connection, statement("django/schema_state"))[0][0]:
+        return False
+    return any(app == "relay" for app, _ in MigrationRecorder(connection).applied_migrations())
 
 
 def _notice(text: str) -> None:

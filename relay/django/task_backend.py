@@ -18,10 +18,10 @@ from relay.write.outbox import publish
 
 if TYPE_CHECKING or find_spec(BUILT_IN):
     from django.tasks.backends.base import BaseTaskBackend
-elif find_spec(BACKPORT):
+elif find_spec(BACKPORT) and find_spec(f"{BACKPORT}.base"):
     from django_tasks.backends.base import BaseTaskBackend
 else:
-    raise ImportError("expected Django 6 or the package django-tasks, got neither")
+    raise ImportError("expected Django 6, or django-tasks 0.9 or later, got neither")
 
 
 class OutboxBackend(BaseTaskBackend):
@@ -71,6 +71,9 @@ class OutboxBackend(BaseTaskBackend):
         )
         send_signal("task_enqueued", result)
         return result
+
+    def save_metadata(self, result_id: str, metadata: dict[str, Any]) -> None:
+        """Do nothing, because no result is stored. django-tasks 0.11 requires this method."""
 
     def check(self, **_: Any) -> list[checks.CheckMessage]:
         where, errors = f'TASKS["{self.alias}"]', []

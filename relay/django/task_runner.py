@@ -65,7 +65,9 @@ def run(found: Any, payload: Mapping[str, Any], earlier_attempts: int = 0) -> No
         _update(result, status=base.TaskResultStatus.FAILED, finished_at=timezone.now())
         send_signal("task_finished", result)
         raise
-    _update(result, status=base.TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
+    # django-tasks has the first name since 0.12.
+    status = getattr(base.TaskResultStatus, "SUCCESSFUL", None) or base.TaskResultStatus.SUCCEEDED
+    _update(result, status=status, finished_at=timezone.now(), _return_value=value)
     send_signal("task_finished", result)
 
 
@@ -87,6 +89,7 @@ def new_result(
         backend=task.backend,
         errors=[],
         worker_ids=[],
+        **({"metadata": {}} if "metadata" in base.TaskResult.__dataclass_fields__ else {}),  # django-tasks 0.11
     )
 
 

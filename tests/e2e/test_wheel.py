@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from relay.__main__ import LIBRARIES
+from relay.installation import OWN_ENVIRONMENT
 from tests.harness.installations import PYPROJECT, ROOT, Installation, build_wheel
 
 PROJECT = PYPROJECT["project"]
@@ -103,7 +104,7 @@ def test_without_the_extra_the_command_says_what_to_install(
     program, *argv = command.split()
     done = installation.run(program, argv)
     advice = shlex.join(["uv", "pip", "install", "--python", str(installation.bin / "python"), f"{wheel}[{extra}]"])
-    expected = f"Error: not installed: {', '.join(LIBRARIES)}; run: {advice}\n"
+    expected = f"{OWN_ENVIRONMENT}\nError: not installed: {', '.join(LIBRARIES)}; run: {advice}\n"
     assert (done.returncode, done.stdout, done.stderr) == (1, "", expected)
 
 

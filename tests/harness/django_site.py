@@ -36,10 +36,17 @@ def _with_django_6(folder, tasks_db):
 
 @pytest.fixture
 def python(request, tmp_path_factory):
-    """The interpreter of the tests, or one with Django 6. Only django-tasks-db 0.12 brings the backport there."""
+    """The interpreter of the tests, or one with Django 6, or with the named version of django-tasks.
+
+    On Django 6, only django-tasks-db 0.12 brings the backport.
+    """
     name = getattr(request, "param", "installed")
     if name == "installed":
         return Path(sys.executable)
+    if name.startswith("django-tasks"):
+        installation = Installation(tmp_path_factory.mktemp("backport"))
+        installation.install("--editable", f"{ROOT}[redis]", "django<6", name)
+        return installation.bin / "python"
     tasks_db = {"6": "django-tasks-db>=0.13", "6-with-backport": "django-tasks-db==0.12.*"}[name]
     return _with_django_6(tmp_path_factory.getbasetemp() / f"django-{name}", tasks_db)
 

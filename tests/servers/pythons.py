@@ -1,12 +1,15 @@
-"""Versions of Python besides the one that runs the tests, unpacked from Debian."""
+"""Versions of Python besides the one that runs the tests, unpacked from Debian, and environments of applications."""
 
 from __future__ import annotations
 
+import hashlib
 import shlex
+import sys
 from pathlib import Path
 
-from tests.servers.base import locked
+from tests.servers.base import cache_dir, downloads, locked
 from tests.servers.debian import debian_root, loaded
+from tests.servers.packages import run_quietly
 
 DEBIAN_SUITES = {"3.13": "trixie", "3.14": "sid", "3.15": "sid"}
 """No current suite has 3.12."""
@@ -28,3 +31,17 @@ def find_python(version: str) -> Path:
             script.write_text(f'#!/bin/sh\nexec {shlex.join(loader)} --argv0 "$0" {shlex.quote(program)} "$@"\n')
             script.chmod(0o755)
     return script
+
+
+@downloads
+def python_with(version: str | None, *packages: str) -> Path:
+    """The interpreter of a kept environment that has only these packages, and not ours. None: the tests' own Python."""
+    base = find_python(version) if version else Path(sys.executable).resolve()
+    folder = cache_dir() / "environments" / hashlib.sha256(repr((base, packages)).encode()).hexdigest()[:16]
+    python, uv = folder / "bin" / "python", [sys.executable, "-m", "uv"]
+    with locked("environments"):
+        if not (folder / "installed").exists():
+            run_quietly(*uv, "venv", "--clear", "--no-project", "--python", base, folder)
+            run_quietly(*uv, "pip", "install", "--python", python, *packages)
+            (folder / "installed").touch()
+    return python

@@ -16,9 +16,10 @@ from django.db import migrations
 
 from relay.database.migrations import migrations as sql_files
 from relay.django.schema import upgrade
+from relay.statements import folder
 
 
-def _upgrade(_: Any, schema_editor: Any) -> None:
+def _upgrade(apps: Any, schema_editor: Any) -> None:
     # The first unapplied migration applies all files, because a release's grants fit only its newest schema.
     if schema_editor.connection.vendor == "postgresql":
         upgrade(schema_editor.connection)
@@ -38,7 +39,9 @@ class _Importer(Loader):
         return ModuleSpec(fullname, self) if fullname.rpartition(".")[2] in self._names else None
 
     def exec_module(self, module: ModuleType) -> None:
-        earlier = self._names[: self._names.index(module.__name__.rpartition(".")[2])]
+        own = module.__name__.rpartition(".")[2]
+        earlier = self._names[: self._names.index(own)]
+        module.__file__ = str(folder() / "migrations" / f"{own}.sql")  # Linters of migrations read it.
 
         class Migration(migrations.Migration):
             atomic = False  # Indexes are built concurrently.

@@ -157,7 +157,7 @@ def test_checks_of_what_is_broken(site):
     site.manage("migrate")
     with psycopg.connect(site.url) as conn:
         conn.execute("drop schema relay cascade")
-    assert "manage.py relay migrate" in warnings(site)["W002"]
+    assert "manage.py migrate" in warnings(site)["W002"]
     site.url += "_missing"
     assert "relay.W007" in site.manage("check", "--database", "default", "--tag", "relay").stderr
     site.settings |= {

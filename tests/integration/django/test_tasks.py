@@ -53,3 +53,15 @@ def test_tasks_run_in_a_celery_worker(site, redis_url):
             wait_until(lambda: len(site.notes()) == 4 and "unregistered task" in worker.tail(1000), timeout=90)
             wait_until(lambda: f"Task shop.tasks.describe[{task_id}] succeeded" in worker.tail(1000))
     assert in_order(site.notes()) == expected_notes(task_id)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("python", [f"django-tasks==0.{minor}.*" for minor in (9, 10, 11)], indirect=True)
+def test_tasks_of_an_older_backport_succeed(site):
+    test_tasks_run_in_a_local_sink(site, "thread")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("python", ["django-tasks==0.8.*"], indirect=True)
+def test_too_old_a_backport_is_refused_at_the_start(site):
+    assert "0.9" in site.run("-c", ENQUEUE, code=1).stderr.splitlines()[-1]

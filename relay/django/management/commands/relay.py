@@ -13,7 +13,7 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from relay.__main__ import main
-from relay.django import project
+from relay.django import configuration, project
 from relay.errors import UsageError
 from relay.installation import install_command
 
@@ -40,30 +40,53 @@ class Command(BaseCommand):
         except CommandError as error:
             parser.exit(error.returncode, f"Error: {error}\n")
         connections.close_all()  # `relay run --processes` forks.
+        if project.named_command():
+            sys.stdout.flush()
+            program = project.command()
+            try:
+                # The relay takes this process's place, so it gets the signals, and Django's memory is freed.
+                os.execve(program, [program, *words], env)  # noqa: S606
+            except OSError as error:
+                parser.exit(UsageError.exit_code, f"Error: {project.COMMAND}: cannot run {program}: {error.strerror}\n")
         _set_environment(env)
         sys.argv[1:] = words
         main()
 
     def handle(self, *words: str, **options: Any) -> None:
         """Run the command for `call_command`. An exit code other than 0 raises `CommandError`."""
-        with (
-            _temporarily(_environment(options["database"])),
-            redirect_stdout(options.get("stdout") or sys.stdout),
-            redirect_stderr(options.get("stderr") or sys.stderr),
-        ):
-            from relay import cli
+        env = _environment(options["database"])
+        with redirect_stdout(options.get("stdout") or sys.stdout), redirect_stderr(options.get("stderr") or sys.stderr):
+            code = _run(list(words), env)
+        if code:
+            raise CommandError(f"relay ended with exit code {code}", returncode=code)
 
-            try:
-                cli.main(words)
-            except SystemExit as end:
-                if end.code:
-                    raise CommandError(f"relay ended with exit code {end.code}", returncode=end.code) from None
+
+def _run(words: list[str], env: dict[str, str]) -> int | str | None:
+    """Run a command to its end, and return its exit code."""
+    if project.named_command():
+        done = configuration.run_command(words, env)
+        sys.stdout.write(done.stdout)
+        sys.stderr.write(done.stderr)
+        return done.returncode
+    from relay import cli
+
+    try:
+        with _temporarily(env):
+            cli.main(words)
+    except SystemExit as end:
+        return end.code
 
 
 def _environment(alias: str | None) -> dict[str, str]:
-    if not project.can_load_configuration():
-        raise CommandError(f"the relay's commands are not installed; run: {install_command('relay')}")
     try:
+        if project.named_command():
+            project.command()
+        elif not project.can_load_configuration():
+            raise CommandError(
+                f"the relay's commands are not installed. Install the relay in an environment of its own, and set "
+                f"{project.COMMAND} to its bin/relay. Or, if this project may change to psycopg 3, "
+                f"run: {install_command('relay')}"
+            )
         return project.environment(connections[alias or DEFAULT_DB_ALIAS], override=alias is not None)
     except UsageError as error:
         raise CommandError(str(error), returncode=error.exit_code) from error

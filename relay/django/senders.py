@@ -1,0 +1,94 @@
+"""The tasks that a project sends through the outbox, with Celery or with Django's tasks framework."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from importlib import import_module
+from types import ModuleType
+from typing import Any
+
+from django.apps import apps
+from django.conf import settings
+from django.db import DEFAULT_DB_ALIAS
+
+from relay.django.task_runner import is_task
+from relay.errors import ConfigError, InvalidMessage
+
+
+def celery_app() -> Any:
+    """Return the project's Celery app if its class is that of `relay.celery`, or else None."""
+    if "relay.celery" not in sys.modules:
+        return None
+    app = sys.modules["celery"].current_app._get_current_object()
+    return app if isinstance(app, sys.modules["relay.celery"].Celery) else None
+
+
+def is_switched_off() -> bool:
+    """Return whether Celery's `outbox_enabled` is false, and no task that is known by now uses the outbox anyway."""
+    if any(str(one.get("BACKEND")).startswith("relay.") for one in getattr(settings, "TASKS", {}).values()):
+        return False
+    if (app := celery_app()) is None:  # Some projects import their app only with their first task.
+        return getattr(settings, "CELERY_OUTBOX_ENABLED", True) is False
+    try:
+        # Not `app.tasks`, which would finalize the app in every command.
+        return all(app.outbox_options(task) is None for task in (None, *app._tasks.values()))
+    except InvalidMessage:
+        return False
+
+
+def import_tasks() -> list[ModuleType]:
+    """Import the apps' modules `tasks`, let Celery register their tasks, and return the modules."""
+    modules = []
+    for config in apps.get_app_configs():
+        # Most apps have no such module, and that of another may need a queue library which this project does not use.
+        with suppress(Exception):
+            modules.append(import_module(f"{config.name}.tasks"))
+    if app := celery_app():
+        with suppress(ConfigError):  # A check reports `outbox_problems`.
+            app.finalize()
+    return modules
+
+
+def celery_tasks(alias: str) -> dict[Any, str | None]:
+    """Return the Celery tasks that are written to this database, each with the sink that it names, if any."""
+    app = celery_app()
+    if not app or app.outbox_problems() or (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) != alias:
+        return {}
+    # Celery's built-in tasks are sent only by some workflows.
+    own = (task for name, task in app.tasks.items() if not name.startswith(("celery.", "relay.")))
+    return {task: options.get("sink") for task in own if (options := app.outbox_options(task)) is not None}
+
+
+def routed_kinds(alias: str) -> list[str]:
+    """Return the kinds of the tasks in the apps' modules `tasks` that need a route in this database."""
+    kinds = [
+        task.module_path
+        for module in import_tasks()
+        for task in filter(is_task, vars(module).values())
+        if getattr(task.get_backend(), "outbox_database", None) == alias
+    ]
+    return kinds + [task.name for task, sink in celery_tasks(alias).items() if not sink]
+
+
+def missing_keys(task: Any, sinks: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return the keys that the closest of these sinks lacks to send a Celery task to its broker; none if one fits."""
+    from kombu.serialization import registry
+
+    broker = task.app.connection_for_write()
+    needed = {
+        "redis": {"type": "celery", "prefix": broker.transport_options.get("global_keyprefix") or ""},
+        "amqp": {"type": "rabbitmq", "envelope": "celery"},
+        "sqs": {"type": "sqs", "envelope": "celery"},
+    }.get(broker.transport.driver_type)
+    if needed is None or task.app.conf.task_always_eager:
+        return {}
+    content_type = registry.name_to_type.get(task.serializer or task.app.conf.task_serializer)
+
+    def lacks(sink: dict[str, Any]) -> dict[str, Any]:
+        keys = {key: value for key, value in needed.items() if sink.get(key, "") != value}
+        if content_type not in ("application/json", *sink.get("content_types", ())):
+            keys["content_types"] = [content_type]
+        return keys
+
+    return min(map(lacks, sinks or [{}]), key=lambda keys: ("type" in keys, len(keys)))

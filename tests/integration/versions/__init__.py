@@ -1,0 +1,1 @@
+"""Existing applications: their versions, brokers and serializers, and the relay in an environment of its own."""
