@@ -9,3 +9,31 @@ insert into relay.outbox (kind, key, payload, headers, message_id, run_at, max_a
 values (%(kind)s::pg_catalog.text, %(key)s::pg_catalog.text, %(payload)s::pg_catalog.text::pg_catalog.json,
         %(headers)s::pg_catalog.text::pg_catalog.jsonb, %(message_id)s::pg_catalog.text::pg_catalog.uuid,
         %(run_at)s::pg_catalog.text::pg_catalog.timestamptz, %(max_attempts)s::pg_catalog.int4, %(sink)s::pg_catalog.text)
+
+-- name: waiting_tasks
+select sink, headers operator(pg_catalog.->>) 'queue', coalesce(run_at operator(pg_catalog.>) pg_catalog.now(), false),
+       headers operator(pg_catalog.#>>) '{celery,headers}',
+       case when %(scheduled)s::pg_catalog.bool then payload::pg_catalog.text end
+  from relay.outbox
+ where headers operator(pg_catalog.?) 'celery' and headers operator(pg_catalog.@>) '{"celery": {"client": 1}}'
+   and coalesce(headers operator(pg_catalog.#>>) '{celery,prefix}' operator(pg_catalog.=) %(prefix)s::pg_catalog.text, true)
+   and (run_at operator(pg_catalog.>) pg_catalog.now() or not %(scheduled)s::pg_catalog.bool)
+ order by run_at, id
+
+-- name: begin
+-- The limits end a session whose client has given up. They are local, because a pooler may share the session.
+begin isolation level read committed;
+set local statement_timeout = {timeout_ms};
+set local idle_in_transaction_session_timeout = {timeout_ms}
+
+-- name: commit
+commit
+
+-- name: savepoint
+savepoint relay_task
+
+-- name: rollback_to_savepoint
+rollback to savepoint relay_task
+
+-- name: release_savepoint
+release savepoint relay_task

@@ -1,10 +1,16 @@
 """A Celery application whose tasks are written to the outbox. docs/writing/celery.md is its manual.
 
 Celery's own client builds each message. `app.py` hands it the producer of `producer.py`, which sends nothing:
-`rows.py` makes rows of the message, and `transactions.py` writes them. `control.py` cancels them.
+`rows.py` makes rows of the message, and `transactions.py` finds their transaction. `joined.py` and `waiting.py` write
+them there. Without a transaction, `sends.py` writes them through `pool.py`. `control.py` lists and cancels them.
 """
 
-from relay.celery.app import Celery
-from relay.celery.transactions import bind
+import os
 
-__all__ = ["Celery", "bind"]
+from relay.celery.app import Celery
+from relay.celery.transactions import asend, bind
+
+__all__ = ["Celery", "asend", "bind"]
+
+if os.environ.get("OUTBOX_RELAY_REPORT"):
+    import relay.report  # noqa: F401

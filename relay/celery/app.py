@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
 import celery
-from celery.backends.rpc import RPCBackend
+from celery import signals
 from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
-from relay.celery import transactions
-from relay.celery.producer import OutboxProducer
-from relay.celery.rows import BROKERS, JSON, JSON_ONLY
+from relay.celery import backends, control, locks, transactions
+from relay.celery.addresses import BROKERS
+from relay.celery.databases import database_for, database_of, uses_django
+from relay.celery.producer import OutboxProducer, one_write
+from relay.celery.rows import content_type_problem
+from relay.celery.sends import timeout_of
 from relay.errors import ConfigError, InvalidMessage
+from relay.write.django_threads import track_connections
 
 _DEDUPLICATION: Final = ("dedupe_key", "on_duplicate", "max_wait")
 _OPTIONS: Final = ("key", "priority", "sink", "max_attempts", *_DEDUPLICATION)
@@ -23,11 +28,20 @@ _OPTIONS: Final = ("key", "priority", "sink", "max_attempts", *_DEDUPLICATION)
 class Celery(celery.Celery):
     """A `celery.Celery` that writes tasks to the outbox, in the current transaction.
 
-    Its settings are `outbox_database`, `outbox_sink` and `outbox_enabled`. A task or a call takes the option `outbox`:
+    Its settings are `outbox_database`, `outbox_sink`, `outbox_enabled`, `outbox_timeout` and `outbox_content_types`.
+    A task or a call takes the option `outbox`:
     False, True, or a mapping with `key`, `dedupe_key`, `on_duplicate`, `max_wait`, `priority`, `sink`, `max_attempts`.
     """
 
     control_cls = "relay.celery.control:Control"
+    _is_worker = False
+    """True in the processes of a worker and of beat."""
+    _has_written = False
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if uses_django() or "django" in sys.modules:
+            track_connections()
 
     @property
     def _custom_task_cls_used(self) -> bool:
@@ -54,16 +68,30 @@ class Celery(celery.Celery):
     ) -> Any:
         # Not `self.tasks`, which would finalize the application.
         fields = self.outbox_options(options.get("task_type") or self._tasks.get(name), outbox)
-        if fields is not None and not connection and not self._is_for_another_broker(producer):
+        if fields is not None and not connection and not (producer and self._is_another_broker(producer.connection)):
             task_id = str(task_id or uuid())
             continues = self._continues_running_task(task_id, options)
             if continues:
                 # The task's first message, or a later duplicate, may hold the key.
                 fields = {field: value for field, value in fields.items() if field not in _DEDUPLICATION}
             fields = {field: _value(option, args or (), kwargs or {}) for field, option in fields.items()}
-            producer = OutboxProducer(self, producer, fields, alone=continues)
-            _keep_from_connecting(self.backend)
+            producer = OutboxProducer(
+                self,
+                producer,
+                fields,
+                alone=continues,
+                in_canvas=bool(options.get("group_id") or options.get("chain")),
+                from_worker=self._is_worker or self.current_worker_task is not None,
+                on_end=None if continues else locks.release_if_dropped(options.get("task_type"), args, kwargs),
+            )
+            self._has_written = True
+            backends.adapt(self.backend)
         return super().send_task(name, args, kwargs, countdown, eta, task_id, producer, connection, *more, **options)
+
+    def producer_or_acquire(self, producer: Any = None) -> Any:
+        acquiring = super().producer_or_acquire(producer)
+        # Celery has no hook around a group. An application's own block may wait for results, so its tasks cannot wait.
+        return one_write(acquiring) if sys._getframe(1).f_code.co_name == "_apply_tasks" else acquiring
 
     def outbox_options(self, task: Any, given: bool | Mapping[str, Any] | None = None) -> dict[str, Any] | None:
         """Return the outbox options of a task, or None if it goes straight to the broker.
@@ -90,12 +118,21 @@ class Celery(celery.Celery):
 
     def outbox_problems(self) -> list[str]:
         """Return a sentence for each setting or task that cannot work with the outbox. Nothing is connected."""
+        problems = self._setting_problems()
+        if not problems and self._uses_outbox():
+            try:
+                database_for(database_of(self))
+            except ConfigError as error:
+                return error.problems
+        return problems
+
+    def _setting_problems(self) -> list[str]:
         conf, problems = self.conf, []
         used = self.outbox_options(None) is not None
         if conf.task_always_eager:
             return []
-        if used and not _is_json(conf.task_serializer):
-            return [f'task_serializer: expected "json", got "{conf.task_serializer}": {JSON_ONLY}']
+        if used and (problem := self._serializer_problem(conf.task_serializer)):
+            return [f"task_serializer: {problem}"]
         for name, task in self._tasks.items():
             try:
                 if self.outbox_options(task) is None:
@@ -103,16 +140,17 @@ class Celery(celery.Celery):
             except InvalidMessage as error:
                 problems.append(f"task {name}: {error}")
             used = True
-            if not _is_json(serializer := task.serializer or conf.task_serializer):
-                problems.append(f'task {name}: expected the serializer "json", got "{serializer}": {JSON_ONLY}')
+            if problem := self._serializer_problem(task.serializer or conf.task_serializer):
+                problems.append(f"task {name}: {problem}")
         if not used:
             return problems
         if conf.task_protocol != 2:
             problems.append(f"task_protocol: expected 2, got {conf.task_protocol}: the relay sends no other")
         if (broker := self.connection_for_write().transport.driver_type) not in BROKERS:
-            problems.append(f"broker_url: expected Redis or RabbitMQ, got {broker}: the relay has no sink for it")
+            problems.append(f"broker_url: expected Redis, RabbitMQ or SQS, got {broker}: the relay has no sink for it")
         try:
-            transactions.database_of(self)
+            database_of(self)
+            timeout_of(self)
         except ConfigError as error:
             problems += error.problems
         return problems
@@ -121,8 +159,11 @@ class Celery(celery.Celery):
         """Finalize the application, as a worker does when it starts. Raises `ConfigError` for `outbox_problems`."""
         first = not self.finalized
         super().finalize(auto)
-        if first and (problems := self.outbox_problems()):
+        # Any use of a task finalizes automatically, also in a build step that has only a dummy database.
+        if (first or not auto) and (problems := self._setting_problems() if auto else self.outbox_problems()):
             raise ConfigError(problems)
+        if not auto:
+            locks.warn_of_locks(self)
 
     def create_task_cls(self) -> Any:
         base = super().create_task_cls()
@@ -133,13 +174,25 @@ class Celery(celery.Celery):
                 setattr(base, f"{method}_on_commit", _in_transaction(on_commit, method))
         return base
 
-    def _is_for_another_broker(self, producer: Any) -> bool:
-        """Return whether the caller has passed a producer for another broker. Groups and beat pass one for ours."""
-        if producer is None:
+    def _serializer_problem(self, serializer: str) -> str | None:
+        # An application may register its serializer later. Each call is checked too.
+        content_type = registry.name_to_type.get(serializer)
+        return content_type_problem(self, content_type) if content_type else None
+
+    def _is_in_outbox(self, task: Any) -> bool:
+        return not self.conf.task_always_eager and self.outbox_options(task) is not None
+
+    def _uses_outbox(self) -> bool:
+        """Return whether the outbox is switched on, or a task or a call has opted in."""
+        if self.conf.task_always_eager:
             return False
+        return self._has_written or any(map(self._is_in_outbox, [None, *self._tasks.values()]))
+
+    def _is_another_broker(self, connection: Any) -> bool:
+        """Return whether a connection of the caller leads to another broker. Groups and beat pass one to ours."""
         ours = self.producer_pool.connections.connection
         # kombu renames this host when it connects to RabbitMQ.
-        uris = {one.as_uri().replace("localhost", "127.0.0.1") for one in (ours, producer.connection)}
+        uris = {one.as_uri().replace("localhost", "127.0.0.1") for one in (ours, connection)}
         return not ours.alt and len(uris) > 1
 
     def _continues_running_task(self, task_id: str, options: Mapping[str, Any]) -> bool:
@@ -157,10 +210,6 @@ def _value(option: Any, args: Any, kwargs: Any) -> Any:
     return option(*args, **kwargs) if callable(option) else option
 
 
-def _is_json(serializer: str) -> bool:
-    return bool(registry.name_to_type.get(serializer) == JSON)
-
-
 def _in_transaction(on_commit: Any, method: str) -> Any:
     """Return a method like `on_commit`, one of Django's tasks, that calls `method` at once if that joins the commit."""
 
@@ -176,21 +225,11 @@ def _in_transaction(on_commit: Any, method: str) -> Any:
     return call
 
 
-def _keep_from_connecting(backend: Any) -> None:
-    """Make a result backend do without its server when a task is written to the outbox. Redis is often both.
+def _note_worker(sender: Any, **_: Any) -> None:
+    if isinstance(sender.app, Celery):
+        sender.app._is_worker = True
 
-    The Redis backend would subscribe to the result, which `AsyncResult.get` does anyway. The backend `rpc` declares its
-    reply queue, which must exist before a worker answers.
-    """
-    if "on_task_call" in vars(backend) or not backend.is_async:
-        return
-    original = backend.on_task_call
 
-    def on_task_call(producer: Any, task_id: str) -> Any:
-        if not isinstance(producer, OutboxProducer):
-            return original(producer, task_id)
-        if isinstance(backend, RPCBackend):
-            producer.if_broker_answers(lambda real: original(real, task_id))
-        return None
-
-    backend.on_task_call = on_task_call
+signals.worker_init.connect(_note_worker)
+signals.beat_init.connect(_note_worker)
+control.extend_purge_command()

@@ -1,56 +1,140 @@
-"""Celery's remote control, with a `revoke` that cancels tasks in the outbox.
+"""Celery's remote control, which also lists, revokes and purges the tasks in the outbox.
 
 Workers forget a revoked id after three hours, or when they restart. A task can wait in the outbox for much longer.
 """
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Any
+import sys
+from collections.abc import Collection, Iterator, Mapping
+from functools import cached_property, partial
+from typing import Any, Final, NamedTuple
 
 from celery.app import control
 from celery.utils.functional import maybe_list
+from kombu.utils.json import loads
 
-from relay.celery import transactions, waiting
-from relay.celery.producer import log
+from relay.celery import transactions
+from relay.celery.joined import cancel_on
+from relay.celery.pool import Unreachable
 from relay.celery.rows import message_id_of
+from relay.celery.sends import at_once, log
 from relay.errors import ConfigError
 from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
+NODE: Final = "outbox"
+"""The name under which the outbox appears among the workers."""
+_CANCELS_PER_COMMIT: Final = 50
+"""Each cancellation is a subtransaction, and more than 64 in one transaction slow the whole server."""
+
+
+class _Waiting(NamedTuple):
+    """A task in the outbox."""
+
+    sink: str
+    queue: str
+    is_scheduled: bool
+    headers: dict[str, Any]
+    payload: str | None
+
+
+class Inspect(control.Inspect):
+    """The class of `app.control.inspect()`."""
+
+    def _request(self, command: str, **arguments: Any) -> Any:
+        replies = super()._request(command, **arguments)
+        if command != "scheduled" or self.destination or self.pattern:
+            return replies
+        if not (scheduled := [_as_scheduled(task) for task in _waiting(self.app, only_scheduled=True)]):
+            return replies
+        if self.callback:
+            self.callback({NODE: scheduled})
+        return {**(replies or {}), NODE: scheduled}
+
 
 class Control(control.Control):
-    """The class of `app.control`, which `AsyncResult.revoke` and `GroupResult.revoke` call too."""
+    """The class of `app.control`, which `AsyncResult.revoke` and the command `celery control` call too."""
 
-    def revoke(self, task_id: Any, destination: Any = None, terminate: bool = False, *more: Any, **options: Any) -> Any:
-        """Cancel the tasks that wait in the outbox, and tell the workers to skip the others."""
-        cancelled = [self._cancel(str(one)) for one in maybe_list(task_id) or []]
-        if cancelled and all(cancelled) and not (terminate or options.get("reply")):
-            return None
-        return super().revoke(task_id, destination, terminate, *more, **options)
+    @cached_property
+    def inspect(self) -> Any:
+        return self.app.subclass_with_self(Inspect, reverse="control.inspect")
 
-    def _cancel(self, task_id: str) -> bool:
-        """Return True if the task was waiting, and will now never be sent."""
-        if self.app.conf.task_always_eager:
-            return False
-        message_id = str(message_id_of(task_id))
-        cancelled: bool | None = None  # None: the current transaction cannot tell.
+    def broadcast(self, command: str, arguments: Any = None, *more: Any, **options: Any) -> Any:
+        """Send a command to the workers. One that revokes tasks first cancels those that wait in the outbox."""
+        if command == "revoke" and arguments and self.app._uses_outbox():
+            ids = [str(one) for one in maybe_list(arguments.get("task_id")) or []]
+            if 0 < len(ids) == self._revoke(ids) and not (arguments.get("terminate") or options.get("reply")):
+                return None
+        elif command == "revoke_by_stamped_headers" and arguments:
+            stamps = arguments["headers"]
+            stamps = stamps if isinstance(stamps, Mapping) else dict(one.split("=", 1) for one in stamps)
+            self._revoke([task.headers["id"] for task in _waiting(self.app) if _has_stamp(task, stamps)])
+        return super().broadcast(command, arguments, *more, **options)
+
+    def purge(self, connection: Any = None) -> int:
+        """Discard the waiting tasks, in the outbox and in the broker, and return their number."""
+        is_ours = connection is None or not self.app._is_another_broker(connection)
+        discarded = self._purge_outbox(self.app.amqp.queues.consume_from) if is_ours else 0
+        return discarded + int(super().purge(connection) or 0)
+
+    discard_all = purge
+
+    def _purge_outbox(self, queues: Collection[str]) -> int:
+        app = self.app
+        if not (tasks := [task for task in _waiting(app) if task.queue in queues]):
+            return 0
+        if any(task.is_scheduled for task in tasks):
+            # With plain Celery, a running worker has taken the scheduled tasks of its queues, so a purge spares them.
+            served = self._served_queues(queues)
+            tasks = [task for task in tasks if not (task.is_scheduled and task.queue in served)]
+        # Another application may have a queue of the same name on another broker.
+        app.loader.import_default_modules()
+        sinks = {task.sink for task in tasks if task.headers["task"] in app.tasks}
+        sinks = {own} if (own := app.conf.get("outbox_sink")) else sinks
+        cancelled = list(self._cancel_at_once([task.headers["id"] for task in tasks if task.sink in sinks]))
+        if left := len({task.headers["id"] for task in tasks}) - len(cancelled):
+            text = "a purge has left %d tasks in the outbox: see `relay messages list`"
+            log.warning(text, left, extra={"code": "task_not_cancelled"})
+        return len(cancelled)
+
+    def _served_queues(self, queues: Collection[str]) -> Collection[str]:
+        """Return the queues that have a worker; or all `queues`, if the workers cannot be asked."""
+        broker = self.app.producer_pool.connections.connection
+        if not self.app.conf.worker_enable_remote_control or broker.transport.driver_type == "sqs":
+            return queues
+        return {queue["name"] for served in (self.inspect().active_queues() or {}).values() for queue in served}
+
+    def _revoke(self, task_ids: list[str]) -> int:
+        """Cancel tasks, in the current transaction if it can. Return the number that will now never be sent."""
         try:
-            conn = transactions.in_transaction(self.app)
-            if tasks := waiting.tasks_of(conn):
-                cancelled = tasks.remove(message_id) or None
-            elif conn is not None:
-                cancelled = _cancel_on(message_id, conn)
-            if cancelled is None:
-                conn, cancelled = None, transactions.at_once(self.app, partial(_cancel_on, message_id))
-        except (ConfigError, transactions.Unreachable) as error:
-            log.warning(
-                "task %s is not cancelled in the outbox: %s", task_id, error, extra={"code": "task_not_cancelled"}
-            )
-            return False
-        if cancelled:
-            getattr(conn, "on_commit", lambda mark: mark())(partial(self._mark, task_id))
-        return bool(cancelled)
+            tasks = transactions.in_transaction(self.app)
+        except ConfigError:
+            tasks = None
+        count, undecided = 0, []
+        for task_id in task_ids:
+            if tasks is None or (cancelled := tasks.cancel(str(message_id_of(task_id)))) is None:
+                undecided.append(task_id)
+            elif cancelled:
+                count += 1
+                getattr(tasks.conn, "on_commit", lambda mark: mark())(partial(self._mark, task_id))
+        for task_id in self._cancel_at_once(undecided):
+            count += 1
+            self._mark(task_id)
+        return count
+
+    def _cancel_at_once(self, task_ids: list[str]) -> Iterator[str]:
+        """Cancel tasks, and yield the ids of those that were waiting."""
+        for start in range(0, len(task_ids), _CANCELS_PER_COMMIT):
+            part = task_ids[start : start + _CANCELS_PER_COMMIT]
+            steps: list[Any] = [partial(cancel_on, message_id=str(message_id_of(one))) for one in part]
+            try:
+                answers = at_once(self.app, transactions.own_database(self.app), steps)
+            except (ConfigError, Unreachable) as error:
+                text = "task %s and %d more are not cancelled in the outbox: %s"
+                log.warning(text, part[0], len(task_ids) - start - 1, error, extra={"code": "task_not_cancelled"})
+                return
+            yield from (one for one, cancelled in zip(part, answers, strict=True) if cancelled)
 
     def _mark(self, task_id: str) -> None:
         """Store the state REVOKED, as a worker would."""
@@ -61,7 +145,59 @@ class Control(control.Control):
             log.warning(text, task_id, type(error).__name__, extra={"code": "task_state_not_stored"})
 
 
-def _cancel_on(message_id: str, conn: Any) -> bool | None:
-    call = Call(statement("celery/cancel_task"), {"message_id": message_id}, returns_rows=True)
-    cancelled: bool | None = run_sync(conn, [call], require_transaction=False)[0][0][0]
-    return cancelled
+def extend_purge_command() -> None:
+    """Make the command `celery purge` cover the outbox. It goes to the broker without `Control.purge`."""
+    if (module := sys.modules.get("celery.bin.purge")) is None:
+        return
+    original = module.purge.callback
+
+    def purge(**options: Any) -> None:
+        original(**options)  # It asks for a confirmation.
+        context = module.click.get_current_context().obj
+        if isinstance(context.app.control, Control):
+            queues = set(options["queues"] or context.app.amqp.queues) - set(options["exclude_queues"] or ())
+            if count := context.app.control._purge_outbox(queues):
+                context.echo(f"Tasks purged from the outbox: {count}.")
+
+    module.purge.callback = purge
+
+
+def _waiting(app: Any, *, only_scheduled: bool = False) -> Iterator[_Waiting]:
+    """Yield the committed tasks in the outbox. They have a payload only with `only_scheduled`."""
+    if not app._uses_outbox():
+        return
+    prefix = app.conf.broker_transport_options.get("global_keyprefix", "")
+    call = Call(statement("celery/waiting_tasks"), {"prefix": prefix, "scheduled": only_scheduled}, returns_rows=True)
+    try:
+        read = partial(run_sync, calls=[call], require_transaction=False)
+        ((rows,),) = at_once(app, transactions.own_database(app), [read])
+    except (ConfigError, Unreachable) as error:
+        text = "the tasks in the outbox are left out: %s. Reading them needs SELECT on relay.outbox"
+        log.warning(text, error, extra={"code": "tasks_not_listed"})
+        return
+    for sink, queue, is_scheduled, headers, payload in rows:
+        yield _Waiting(sink, queue, is_scheduled, loads(headers), payload)
+
+
+def _has_stamp(task: _Waiting, wanted: Mapping[str, Any]) -> bool:
+    stamps = task.headers.get("stamps") or {}
+    return any(one in (maybe_list(stamps.get(name)) or ()) for name in wanted for one in maybe_list(wanted[name]) or ())
+
+
+def _as_scheduled(task: _Waiting) -> dict[str, Any]:
+    """Return a task in the form of a worker's answer. Arguments that are not JSON are shown as text."""
+    headers = task.headers
+    args, kwargs = loads(task.payload)[:2] if task.payload else (headers.get("argsrepr"), headers.get("kwargsrepr"))
+    request = {
+        "id": headers["id"],
+        "name": headers.get("shadow") or headers["task"],
+        "type": headers["task"],
+        "args": args,
+        "kwargs": kwargs,
+        "hostname": NODE,
+        "time_start": None,
+        "acknowledged": False,
+        "delivery_info": {"exchange": "", "routing_key": task.queue, "priority": None, "redelivered": False},
+        "worker_pid": None,
+    }
+    return {"eta": headers.get("eta"), "priority": 6, "request": request}

@@ -2,64 +2,89 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import groupby
 from typing import Any, Final
 
-from kombu.exceptions import OperationalError
-
 from relay.celery import transactions
+from relay.celery.background import background_of
 from relay.celery.rows import rows_of
+from relay.celery.sends import Ending, Send, end
 
-log: Final = logging.getLogger("relay.celery")
+_group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_group", default=None)
+"""The tasks of the group that is being sent, each with its flag `alone`."""
 
 
+@contextmanager
+def one_write(acquiring: Any) -> Iterator[Any]:
+    """Give the producer of the block `acquiring`. Collect the tasks of a group meanwhile, and write them at the end."""
+    if _group.get() is not None:
+        with acquiring as producer:
+            yield producer
+        return
+    collected: list[tuple[Send, bool]] = []
+    token = _group.set(collected)
+    try:
+        try:
+            with acquiring as producer:
+                yield producer
+        finally:
+            _group.reset(token)
+        for (app, alone), alike in groupby(collected, lambda one: (one[0].app, one[1])):
+            transactions.write(app, [send for send, _ in alike], alone=alone)
+    except BaseException:
+        end([send for send, _ in collected], "dropped")
+        raise
+
+
+@dataclass
 class OutboxProducer:
-    """The producer of one task.
+    """The producer of one task."""
 
-    Args:
-        given: the caller's own producer, or None. A group holds one of the pool, which may have no second.
-        fields: the task's outbox options.
-        alone: True if the task joins no transaction.
-    """
+    app: Any
+    given: Any
+    """The caller's own producer, or None. It may be the only one of Celery's pool."""
+    fields: Mapping[str, Any]
+    """The task's outbox options."""
+    alone: bool
+    """True if the task joins no transaction."""
+    in_canvas: bool
+    from_worker: bool
+    on_end: Callable[[Ending], object] | None
+    _written: bool = field(default=False, init=False)
 
-    def __init__(self, app: Any, given: Any, fields: Mapping[str, Any], *, alone: bool) -> None:
-        self._app = app
-        self._given = given
-        self._fields = fields
-        self._alone = alone
-        self._written = False
-        self.connection = app.producer_pool.connections.connection
+    @property
+    def connection(self) -> Any:
         """The pool's model of a connection. It tells the type and the options of the broker, and is never opened."""
+        return self.app.producer_pool.connections.connection
 
     def publish(self, body: Any, **options: Any) -> None:
         """Take the arguments of `kombu.Producer.publish`: first those of the task, then those of its event."""
+        app = self.app
         if self._written:
-            self.if_broker_answers(lambda real: real.publish(body, **{**options, "retry": False}))
+            background_of(app).add(lambda real: real.publish(body, **{**options, "retry": False}))
             return
-        rows = rows_of(self._app, self.connection, body, options, self._fields)
-        try:
-            transactions.write(self._app, rows, alone=self._alone)
-        except transactions.Unreachable as error:
-            # Only the outbox can keep the promises of the options.
-            if self._fields.keys() - {"sink", "priority", "max_attempts"} and not self._app.current_worker_task:
-                raise
-            log.warning(
-                "task %s goes straight to the broker: %s", rows[0].kind, error, extra={"code": "task_sent_directly"}
-            )
-            with self._app.producer_or_acquire(self._given) as real:
-                real.publish(body, **options)
+        rows, encoded = rows_of(app, self.connection, body, options, self.fields)
+        # Only the outbox keeps an order or drops duplicates. But a worker has no caller who could try again.
+        needs_outbox = self.fields.keys() - {"sink", "priority", "max_attempts"} and not self.from_worker
+        to_broker = None if needs_outbox else partial(self._to_broker, {**options, **encoded})
+        send = Send(self.on_end, rows, app, transactions.own_database(app), to_broker, self.from_worker)
+        if self.in_canvas and (collected := _group.get()) is not None:
+            collected.append((send, self.alone))
+        else:
+            transactions.write(app, [send], alone=self.alone)
         self._written = True
 
     def revive(self, connection: object) -> None:
         """Do nothing. Celery calls this before it publishes a callback again."""
 
-    def if_broker_answers(self, work: Callable[[Any], object]) -> None:
-        """Call `work` with one of kombu's producers, unless the first attempt to reach the broker fails."""
-        try:
-            with self._app.producer_or_acquire(self._given) as real:
-                real.connection.ensure_connection(max_retries=0)
-                work(real)
-        except (OperationalError, *self.connection.connection_errors, *self.connection.channel_errors) as error:
-            text = "skipped a task's event or reply queue: the broker is unavailable (%s)"
-            log.warning(text, type(error).__name__, extra={"code": "task_event_skipped"})
+    def _to_broker(self, options: dict[str, Any]) -> None:
+        if self._written:
+            # The call has returned. The caller's producer may be back in the pool, and Celery no longer retries.
+            self.given, options["retry"] = None, options.get("retry") or self.from_worker
+        with self.app.producer_or_acquire(self.given) as real, real.connection._reraise_as_library_errors():
+            real.publish(**options)

@@ -7,40 +7,20 @@ A synchronous session does the same, for another reason. It begins a transaction
 
 from __future__ import annotations
 
-import logging
 import re
-import sys
 from collections.abc import Callable, Sequence
+from itertools import groupby
 from typing import Any, Final
 
+from relay.celery.joined import Tasks, drop, has_failed, try_insert
 from relay.celery.rows import insert
-from relay.write.messages import Row
+from relay.celery.sends import Send, end, log, rows_in, send_alone
+from relay.write.sessions import write_connection
 
-log: Final = logging.getLogger("relay.celery")
-
-WriteAtOnce = Callable[[Sequence[Row]], None]
-
-_ATTRIBUTE: Final = "_outbox_tasks"
-_CHANGE: Final = re.compile(r"\s*(insert|update|delete|merge)\b", re.IGNORECASE)
+CHANGE: Final = re.compile(r"\s*(insert|update|delete|merge)\b", re.IGNORECASE)
 
 
-def tasks_of(conn: Any) -> SessionTasks | ConnectionTasks | None:
-    """Return the waiting tasks of a session or an asynchronous connection of SQLAlchemy; None for anything else."""
-    orm = sys.modules.get("sqlalchemy.orm")
-    owner = getattr(conn, "sync_session", conn)
-    kind: type[SessionTasks | ConnectionTasks]
-    if orm and isinstance(owner, orm.Session):
-        kind = SessionTasks
-    elif (owner := getattr(conn, "sync_connection", None)) is not None:
-        kind = ConnectionTasks
-    else:
-        return None
-    tasks: SessionTasks | ConnectionTasks = vars(owner).get(_ATTRIBUTE) or kind(owner)
-    setattr(owner, _ATTRIBUTE, tasks)
-    return tasks
-
-
-class SessionTasks:
+class SessionTasks(Tasks):
     """The tasks of a `Session`. A commit writes them, and a rollback drops them.
 
     If the session is closed without either, they are dropped with its changes. If it has none, they are written then.
@@ -49,9 +29,9 @@ class SessionTasks:
     def __init__(self, session: Any) -> None:
         from sqlalchemy import event
 
-        self._session = session
-        self._tasks: list[tuple[Row, Any, WriteAtOnce]] = []
-        """Each task's row, its transaction or savepoint, and the function that writes it without a transaction."""
+        super().__init__(session)
+        self._tasks: list[tuple[Send, Any]] = []
+        """Each unwritten task, with its transaction or savepoint."""
         self._changed: bool = session.in_transaction()
         """True if the transaction has changes. One that began before `bind` may have."""
         self._ended = self._committed = False
@@ -70,22 +50,45 @@ class SessionTasks:
 
     def fail(self) -> None:
         """Note an exception that ends the block. Tasks that follow a commit are about what was committed, and stay."""
-        self._changed |= self._session.in_transaction() and not self._committed
+        self._changed |= self.conn.in_transaction() and not self._committed
 
     def is_open(self) -> bool:
         """Return whether a task would join a transaction. The first one of a block may still have to begin."""
-        return self._session.in_transaction() or not self._ended
+        return self.conn.in_transaction() or not (self._ended or getattr(self.conn, "autocommit", False))
 
-    def add(self, rows: Sequence[Row], write_at_once: WriteAtOnce) -> None:
-        session = self._session
-        transaction = session.get_nested_transaction() or session.get_transaction() or session.begin()
+    def add(self, sends: Sequence[Send]) -> None:
+        session = self.conn
+        transaction = session.get_nested_transaction() or session.get_transaction() or self._begin()
         self._changed = self._changed or bool(session.deleted) or any(map(session.is_modified, session.dirty))
-        self._tasks += [(row, transaction, write_at_once) for row in rows]
+        self._tasks += [(send, transaction) for send in sends]
 
-    def remove(self, message_id: str) -> bool:
-        """Drop a task; return False if it does not wait here."""
-        before, self._tasks = self._tasks, [task for task in self._tasks if task[0].message_id != message_id]
-        return len(before) > len(self._tasks)
+    def before_wait(self) -> None:
+        if self._committed and not self._changed:
+            self._release(dropped=False)
+
+    def uncommitted(self) -> set[str | None]:
+        return {send.message_id for send, _ in self._tasks}
+
+    def cancel(self, message_id: str) -> bool | None:
+        return bool(self._take(lambda send, _: send.message_id == message_id)) or None
+
+    def _take(self, matches: Callable[[Send, Any], bool] = lambda *_: True) -> list[Send]:
+        before, self._tasks = self._tasks, [task for task in self._tasks if not matches(*task)]
+        return [task[0] for task in before if matches(*task)]
+
+    def _begin(self) -> Any:
+        """Begin a transaction for a task. The application does not know of it, so its own `begin()` takes it over."""
+        session = self.conn
+        vars(session).pop("begin", None)
+        ours = session.begin()
+
+        def begin(*args: Any, **options: Any) -> Any:
+            del session.begin
+            is_same = session.get_transaction() is ours and not any([*args, *options.values()])
+            return ours if is_same else session.begin(*args, **options)
+
+        session.begin = begin
+        return ours
 
     def _after_begin(self, session: Any, transaction: Any, connection: Any) -> None:
         from sqlalchemy import event
@@ -94,7 +97,7 @@ class SessionTasks:
             event.listen(connection, "before_cursor_execute", self._before_statement)
 
     def _before_statement(self, connection: Any, cursor: Any, sql: str, *_: object) -> None:
-        if not self._changed and self._session.in_transaction() and _CHANGE.match(sql):
+        if not self._changed and self.conn.in_transaction() and CHANGE.match(sql):
             self._changed = True
 
     def _note_change(self, *_: object) -> None:
@@ -106,68 +109,105 @@ class SessionTasks:
         self._committing = savepoint
         if savepoint is None or savepoint is earlier:
             session.flush()  # Its listeners may add tasks.
-            if self._tasks:
-                insert(session, [row for row, _, _ in self._tasks])
-                self._tasks = []
+            if sends := [send for send, _ in self._tasks if send.rows]:
+                conn = write_connection(session, atomic=True)
+                if not try_insert(conn, sends, conn.connection.dbapi_connection):
+                    return
+            self._note(self._take(), 0)
 
     def _after_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
             self._changed, self._committed = False, True
+            self._end("committed")
 
     def _after_rollback(self, session: Any) -> None:
-        ended = session.get_nested_transaction() or session.get_transaction()
-        self._tasks = [task for task in self._tasks if not _is_within(task[1], ended)]
+        savepoint = session.get_nested_transaction()
+        end(self._take(lambda _, transaction: savepoint is None or _is_within(transaction, savepoint)), "dropped")
 
     def _after_transaction_end(self, session: Any, transaction: Any) -> None:
-        if transaction.parent is not None:
-            return
-        tasks, changed = self._tasks, self._changed
-        self._tasks, self._changed, self._ended = [], False, True
-        if tasks and changed:
+        if transaction.parent is None:
+            changed, self._changed, self._ended = self._changed, False, True
+            self._end("dropped")
+            self._release(dropped=changed)
+
+    def _release(self, *, dropped: bool) -> None:
+        """Drop or send the tasks that no commit has written."""
+        sends = self._take()
+        end(sends, "dropped" if dropped else "alone")
+        sends = [send for send in sends if send.rows]
+        if not dropped:
+            for _, alike in groupby(sends, lambda send: send.app):
+                send_alone(list(alike))
+        elif sends:
             text = "a session was closed with uncommitted changes, so its tasks are dropped: %d"
-            log.warning(text, len(tasks), extra={"code": "tasks_dropped"})
-            return
-        for row, _, write_at_once in tasks:
-            write_at_once([row])
+            log.warning(text, len(sends), extra={"code": "tasks_dropped"})
 
 
 def _is_within(transaction: Any, outer: Any) -> bool:
     return transaction is not None and (transaction is outer or _is_within(transaction.parent, outer))
 
 
-class ConnectionTasks:
-    """The tasks of an `AsyncConnection`. A savepoint or a commit writes them first, and a rollback drops them."""
+class ConnectionTasks(Tasks):
+    """The tasks of a `Connection`. Those of an asynchronous one wait for its next savepoint or its commit."""
 
-    def __init__(self, connection: Any) -> None:
+    def __init__(self, conn: Any) -> None:
         from sqlalchemy import event
 
-        self._connection = connection
-        self._rows: list[Row] = []
-        for name in "savepoint", "release_savepoint", "commit":
-            event.listen(connection, name, self._write)
-        for name in "rollback_savepoint", "rollback":
-            event.listen(connection, name, self._drop)
+        super().__init__(conn)
+        self._unwritten: list[Send] = []
+        self._savepoints: list[int] = []
+        """The numbers of the open savepoints."""
+        self._last_savepoint = 0
+        for name in "savepoint", "release_savepoint", "commit", "rollback_savepoint", "rollback":
+            event.listen(conn, name, getattr(self, f"_on_{name}"))
 
     def is_open(self) -> bool:
-        return self._connection.in_transaction() and not self._connection.connection.dbapi_connection.autocommit
+        conn = self.conn
+        return conn.in_transaction() and getattr(conn.connection.dbapi_connection, "autocommit", None) is not True
 
-    def add(self, rows: Sequence[Row], write_at_once: WriteAtOnce) -> None:
-        self._rows += rows
+    def add(self, sends: Sequence[Send]) -> None:
+        if self.conn.dialect.is_async:
+            self._unwritten += sends
+        elif has_failed(self.conn.connection.dbapi_connection):
+            return drop(sends)
+        else:
+            insert(self.conn, rows_in(sends))
+        return self._note(sends, self._last_savepoint)
 
-    def remove(self, message_id: str) -> bool:
-        """Drop a task; return False if it does not wait here."""
-        before, self._rows = self._rows, [row for row in self._rows if row.message_id != message_id]
-        return len(before) > len(self._rows)
+    def cancel(self, message_id: str) -> bool | None:
+        if not self.conn.dialect.is_async:
+            return super().cancel(message_id)
+        before, self._unwritten = self._unwritten, [send for send in self._unwritten if send.message_id != message_id]
+        return len(before) > len(self._unwritten) or None
 
-    def _write(self, connection: Any, *_: object) -> None:
-        rows, self._rows = self._rows, []
+    def _write(self) -> None:
+        sends, self._unwritten = self._unwritten, []
         try:
-            if rows:
-                insert(connection, rows)
+            insert(self.conn, rows_in(sends))
         except BaseException:
             # SQLAlchemy takes the transaction for ended now, and would not roll it back.
-            connection.invalidate()
+            self.conn.invalidate()
+            self._on_rollback()
             raise
 
-    def _drop(self, *_: object) -> None:
-        self._rows = []
+    def _on_savepoint(self, *_: object) -> None:
+        self._write()
+        self._last_savepoint += 1
+        self._savepoints.append(self._last_savepoint)
+
+    def _on_release_savepoint(self, *_: object) -> None:
+        self._write()
+        del self._savepoints[-1:]
+
+    def _on_commit(self, *_: object) -> None:
+        self._write()
+        self._savepoints = []
+        self._end("committed")
+
+    def _on_rollback_savepoint(self, *_: object) -> None:
+        self._unwritten = []
+        self._end("dropped", self._savepoints.pop() if self._savepoints else 0)
+
+    def _on_rollback(self, *_: object) -> None:
+        self._unwritten, self._savepoints = [], []
+        self._end("dropped")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 
 from django.apps import AppConfig
@@ -10,6 +11,7 @@ from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate, pre_migrate
 
 from relay.django import checks, databases_in_tests, schema
+from relay.write import django_threads
 
 
 class RelayConfig(AppConfig):
@@ -24,5 +26,8 @@ class RelayConfig(AppConfig):
         pre_migrate.connect(schema.upgrade_early, sender=self)
         post_migrate.connect(databases_in_tests.prepare, sender=self)
         connection_created.connect(databases_in_tests.extend_flush)
+        django_threads.track_connections()
+        if os.environ.get("OUTBOX_RELAY_REPORT"):
+            import relay.report  # noqa: F401
         if "celery" in sys.modules:  # A worker has imported Celery before it sets Django up.
             from relay.django import celery_worker  # noqa: F401

@@ -23,6 +23,7 @@ _IDLE: Final = 0
 _ACTIVE: Final = 1
 """libpq's transaction status while a statement is under way, inside a transaction or not."""
 _PSYCOPG2_BEGUN: Final = 2
+_NAMED: Final = re.compile(r"%\((\w+)\)s")
 _NOT_BY_SQL: Final = "end the last one with the library's commit() or rollback(), not with SQL"
 
 
@@ -267,7 +268,8 @@ def _django(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
 
 def _sqlalchemy(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
     dialect = conn.dialect
-    if dialect.name != "postgresql" or dialect.paramstyle not in ("pyformat", "numeric_dollar"):
+    numbered = dialect.paramstyle == "numeric_dollar" or dialect.driver == "asyncpg"
+    if dialect.name != "postgresql" or not (numbered or dialect.paramstyle == "pyformat"):
         raise UsageError(
             f"expected SQLAlchemy on PostgreSQL with psycopg, psycopg2 or asyncpg, got {dialect.name}+{dialect.driver}"
         )
@@ -280,8 +282,9 @@ def _sqlalchemy(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
     results: list[Rows] = []
     for call in calls:
         # This bypasses SQLAlchemy's type processing: the driver gets the parameters unchanged.
-        numbered = dialect.paramstyle == "numeric_dollar"
         sql, params = _numbered(call) if numbered else (call.sql, call.params)
+        if params and dialect.paramstyle == "format":  # SQLAlchemy 1.4 numbers the parameters for asyncpg itself.
+            sql, params = _NAMED.sub("%s", call.sql), tuple(call.params[name] for name in _NAMED.findall(call.sql))
         result = conn.exec_driver_sql(sql, params or None, execution_options={"no_parameters": not params})
         results.append([tuple(row) for row in result] if call.returns_rows else [])
     return results
@@ -314,8 +317,8 @@ def _numbered(call: Call) -> tuple[str, tuple[Any, ...]]:
 
 @cache
 def _with_numbers(sql: str) -> tuple[str, tuple[str, ...]]:
-    names = tuple(dict.fromkeys(re.findall(r"%\((\w+)\)s", sql)))
-    return re.sub(r"%\((\w+)\)s", lambda match: f"${names.index(match[1]) + 1}", sql), names
+    names = tuple(dict.fromkeys(_NAMED.findall(sql)))
+    return _NAMED.sub(lambda match: f"${names.index(match[1]) + 1}", sql), names
 
 
 _DRIVERS: Final[dict[tuple[str, str], Driver | str]] = {

@@ -34,7 +34,7 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
     from sqlalchemy import event
     from sqlalchemy.orm import Session
 
-    if not session.binds and getattr(session.get_bind, "__func__", None) is Session.get_bind:
+    if not _binds(session) and getattr(session.get_bind, "__func__", None) is Session.get_bind:
         return session.connection()
     chosen = _chosen(session)
     # Asked for every time, because a connection joins the session's savepoint only when it is asked for.
@@ -59,6 +59,10 @@ def mark_changed(conn: Any) -> None:
     for reference in zope._SESSION_STATE.keyrefs():
         if (session := reference()) is not None and conn in _connections(session):
             zope.mark_changed(session)
+
+
+def _binds(session: Any) -> Any:
+    return session.binds if hasattr(session, "binds") else session._Session__binds  # SQLAlchemy 1.4 hides them.
 
 
 def _chosen(session: Any) -> Any:
@@ -98,7 +102,7 @@ def _default_bind(session: Any) -> Any:
     with suppress(Exception), _as_in_flush(session):
         if (bind := session.get_bind(clause=_outbox_insert())) is not None:
             return bind
-    binds = set(session.binds.values())
+    binds = set(_binds(session).values())
     return binds.pop() if len(binds) == 1 else None
 
 

@@ -38,7 +38,7 @@ def new_app(engine):
 
         def new(app_class=Celery, **settings):
             app = stack.enter_context(app_class(set_as_current=False, fixups=[]))
-            app.conf.update({"broker_url": "memory://", "outbox_database": engine, **settings})
+            app.conf.update({"broker_url": "memory://", "outbox_database": engine, "outbox_timeout": 30, **settings})
             app.add = app.task(add, name="add", shared=False, lazy=False)
             stack.callback(_disconnect, app)
             return app

@@ -22,6 +22,7 @@ from relay.celery import bind
 from relay.dashboard.masks import masked, paths_under
 from tests.harness.orm_writers import django_database
 from tests.integration.celery.conftest import add
+from tests.servers.base import wait_until
 from tests.servers.redis import run_redis
 
 
@@ -112,11 +113,12 @@ def test_a_result_is_subscribed_to_when_it_is_awaited(new_app, redis_url, redis_
     assert late.get(timeout=30, on_interval=lambda: app.backend.mark_as_done(late.id, "late")) == "late"
 
 
-def test_the_event_of_a_task_is_sent_by_the_callers_producer(new_app, written, redis_url, redis_client):
+def test_the_event_of_a_task_needs_no_producer_of_the_pool(new_app, written, redis_url, redis_client):
     app = new_app(broker_url=redis_url, task_send_sent_event=True, broker_pool_limit=1, broker_pool_acquire_timeout=1)
     redis_client.config_resetstat()
     celery.group([app.add.s(1), app.add.s(2)], app=app).delay()  # It holds the pool's only producer.
-    assert (written(), redis_client.info("commandstats")["cmdstat_publish"]["calls"]) == ([1, 2], 2)
+    assert written() == [1, 2]
+    wait_until(lambda: redis_client.info("commandstats").get("cmdstat_publish", {}).get("calls") == 2)
 
 
 def test_on_redis_a_task_that_no_queue_is_bound_for_is_refused(new_app):
@@ -139,7 +141,9 @@ def test_revoking_cancels_what_waits(new_app, engine, written, redis_url, redis_
 def test_what_is_not_cancelled_is_revoked_at_the_workers(new_app, outbox, written, redis_url, monkeypatch):
     app = new_app(broker_url=redis_url, result_backend=redis_url)
     told = []
-    monkeypatch.setattr(app.control, "broadcast", lambda _, arguments, **__: told.append(arguments["task_id"]))
+    monkeypatch.setattr(
+        "celery.app.control.Control.broadcast", lambda _, __, arguments, **___: told.append(arguments["task_id"])
+    )
     in_doubt = app.add.delay("in doubt")
     outbox.sql("update relay.outbox set prior_tokens = array[gen_random_uuid()]")
     member = celery.chord([app.add.s("member")], app.add.s(), app=app).delay().parent[0]

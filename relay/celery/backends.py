@@ -1,0 +1,66 @@
+"""Adapts a result backend to tasks that wait in the outbox."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from celery import exceptions
+from celery._state import task_join_will_block
+from celery.backends.rpc import RPCBackend
+from kombu.common import maybe_declare
+
+from relay.celery import transactions
+from relay.celery.background import background_of
+from relay.celery.producer import OutboxProducer
+from relay.celery.rows import message_id_of
+from relay.errors import UsageError
+
+
+class NotCommitted(UsageError, exceptions.TimeoutError):
+    """A wait for a task that the caller's own transaction holds back. Code that expects a timeout still gets one."""
+
+
+def adapt(backend: Any) -> None:
+    if "on_task_call" in vars(backend):
+        return
+    backend.on_task_call = partial(_on_task_call, backend, backend.on_task_call)
+    for name in "wait_for_pending", "iter_native":
+        if hasattr(backend, name):
+            setattr(backend, name, partial(_wait, backend.app, getattr(backend, name)))
+
+
+def _on_task_call(backend: Any, original: Any, producer: Any, task_id: str) -> Any:
+    """Do without the backend's server when a task is written to the outbox. Redis is often the broker too.
+
+    The Redis backend would subscribe to the result, which `AsyncResult.get` does anyway. The backend `rpc` declares its
+    reply queue, which must exist before a worker answers.
+    """
+    if not (isinstance(producer, OutboxProducer) and backend.is_async):
+        return original(producer, task_id)
+    if isinstance(backend, RPCBackend) and not task_join_will_block():
+        queue, background = backend.binding, background_of(backend.app)
+        background.add(lambda real: maybe_declare(queue(real.channel)))
+        background.wait()
+    return None
+
+
+def _wait(app: Any, original: Any, result: Any, *args: Any, **kwargs: Any) -> Any:
+    if tasks := transactions.in_transaction(app):
+        tasks.before_wait()
+    if tasks and not tasks.uncommitted().isdisjoint(_message_ids(result)) and not result.ready():
+        raise NotCommitted(
+            "this task cannot run before the transaction that sent it commits: "
+            "wait for its result after the commit, or send it with outbox=False"
+        )
+    return original(result, *args, **kwargs)
+
+
+def _message_ids(result: Any) -> Iterator[str]:
+    """Yield the message ids of a result's task, and of the tasks that it depends on."""
+    while result is not None:
+        yield str(message_id_of(str(getattr(result, "id", ""))))
+        for member in getattr(result, "results", None) or ():
+            yield from _message_ids(member)
+        result = getattr(result, "parent", None)

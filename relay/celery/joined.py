@@ -1,0 +1,159 @@
+"""The tasks that have joined the transaction of a connection of Django or psycopg. `waiting.py` has SQLAlchemy's."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final
+
+from relay.celery.databases import is_database_error, sqlstate_of
+from relay.celery.rows import insert
+from relay.celery.sends import Ending, Send, end, log, rows_in, send_alone
+from relay.statements import statement
+from relay.write.connections import Call, run_sync
+
+_IDLE: Final = 0
+_FAILED: Final = 3
+"""libpq's status of a transaction that can only roll back."""
+_READ_ONLY: Final = "25006"
+
+
+class Tasks:
+    """The tasks in the transaction of one connection. This class serves psycopg, which reports no transaction's end."""
+
+    def __init__(self, conn: Any) -> None:
+        self.conn = conn
+        self._joined: list[tuple[int, str | None, Callable[[Ending], object] | None]] = []
+        """For each task: the number of the last savepoint before it, its message id, and its `on_end`."""
+
+    def is_open(self) -> bool:
+        """Return whether a task would join a transaction now."""
+        return not self.conn.autocommit or self.conn.info.transaction_status != _IDLE
+
+    def add(self, sends: Sequence[Send]) -> None:
+        if has_failed(self.conn):
+            drop(sends)
+        else:
+            insert(self.conn, rows_in(sends))
+
+    def before_wait(self) -> None:
+        """Send the tasks that need no commit, because the caller is about to wait for a result."""
+
+    def uncommitted(self) -> set[str | None]:
+        """Return the message ids of the tasks that wait for the commit."""
+        return {message_id for _, message_id, _ in self._joined}
+
+    def cancel(self, message_id: str) -> bool | None:
+        """Cancel a task as a part of the transaction. Return whether it was waiting; None if this cannot tell."""
+        return cancel_on(self.conn, message_id)
+
+    def _note(self, sends: Sequence[Send], savepoint: int) -> None:
+        self._joined += [(savepoint, send.message_id, send.on_end) for send in sends]
+
+    def _end(self, ending: Ending, since_savepoint: int = 0) -> None:
+        ended = []
+        while self._joined and self._joined[-1][0] >= since_savepoint:
+            ended.append(self._joined.pop()[2])
+        for on_end in filter(None, reversed(ended)):
+            on_end(ending)
+
+
+class DjangoTasks(Tasks):
+    """The tasks of one of Django's connections, which are written at the call."""
+
+    def __init__(self, conn: Any) -> None:
+        super().__init__(conn)
+        # Django has no signal for a rollback, and an application's tests count the callbacks of `on_commit`.
+        for name in "commit", "rollback", "savepoint_rollback", "close":
+            setattr(conn, name, partial(self._observe, name, vars(conn).get(name)))
+
+    def is_open(self) -> bool:
+        return is_in_transaction(self.conn)
+
+    def add(self, sends: Sequence[Send]) -> None:
+        conn = self.conn
+        if self._is_doomed():
+            drop(sends)
+        # One task shows whether this transaction can write, and many savepoints would slow the server.
+        elif not conn.in_atomic_block or any(message_id for _, message_id, _ in self._joined):
+            insert(conn, rows_in(sends))
+            self._note(sends, conn.savepoint_state)
+        elif try_insert(conn, sends, conn.connection):
+            self._note(sends, conn.savepoint_state)
+        else:
+            conn.on_commit(lambda: send_alone(sends))
+            self._note([Send(send.on_end) for send in sends], conn.savepoint_state)
+
+    def cancel(self, message_id: str) -> bool | None:
+        return None if self._is_doomed() or _seems_read_only(self.conn.connection) else super().cancel(message_id)
+
+    def _is_doomed(self) -> bool:
+        return self.conn.needs_rollback or has_failed(self.conn.connection)
+
+    def _observe(self, name: str, own: Any, *args: Any, **kwargs: Any) -> None:
+        method = own or partial(getattr(type(self.conn), name), self.conn)
+        commits = name == "commit" and bool(self._joined) and not self._is_doomed()
+        method(*args, **kwargs)
+        # A savepoint's name ends in its number: "s140_x3".
+        number = str(next(iter([*args, *kwargs.values()]), 0)).rpartition("x")[2]
+        if number.isdigit():
+            self._end("committed" if commits else "dropped", int(number))
+
+
+def is_in_transaction(conn: Any) -> bool:
+    """Return whether one of Django's connections is in a transaction, or begins one with its next statement."""
+    return bool(conn.in_atomic_block or not (conn.autocommit if conn.connection else conn.settings_dict["AUTOCOMMIT"]))
+
+
+def has_failed(driver: Any) -> bool:
+    """Return whether a statement has failed in the transaction of a driver's connection."""
+    return getattr(getattr(driver, "info", None), "transaction_status", None) == _FAILED
+
+
+def drop(sends: Sequence[Send]) -> None:
+    """Drop tasks whose transaction can only roll back. Writing them would raise an error."""
+    if rows := rows_in(sends):
+        text = "task %s is dropped, because its transaction will roll back. To send it anyway, give it outbox=False"
+        log.warning(text, rows[0].kind, extra={"code": "tasks_dropped"})
+    end(sends, "dropped")
+
+
+def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
+    """Write tasks in the transaction of `conn`, whose driver's connection is `driver`.
+
+    Return False if they must follow the commit instead. That is so if the transaction is read-only, or if the database
+    refuses a worker's tasks: nobody would repeat the task that fails for it.
+    """
+    from_worker, rows = any(send.from_worker for send in sends), rows_in(sends)
+    if not (rows and (from_worker or _seems_read_only(driver))):
+        insert(conn, rows)
+        return True
+    _run(conn, "celery/savepoint")
+    written = True
+    try:
+        insert(conn, rows)
+    except Exception as error:
+        if not (is_database_error(error) if from_worker else sqlstate_of(error) == _READ_ONLY):
+            raise
+        _run(conn, "celery/rollback_to_savepoint")
+        written = False
+    _run(conn, "celery/release_savepoint")
+    return written
+
+
+def cancel_on(conn: Any, message_id: str) -> bool | None:
+    call = Call(statement("celery/cancel_task"), {"message_id": message_id}, returns_rows=True)
+    cancelled: bool | None = run_sync(conn, [call], require_transaction=False)[0][0][0]
+    return cancelled
+
+
+def _seems_read_only(driver: Any) -> bool:
+    """Return whether the server has announced that it is read-only, as PostgreSQL 14 and later do."""
+    status = getattr(getattr(driver, "info", None), "parameter_status", None)
+    if status is None or driver.closed:
+        return False
+    return "on" in (status("default_transaction_read_only"), status("in_hot_standby"))
+
+
+def _run(conn: Any, name: str) -> None:
+    run_sync(conn, [Call(statement(name), {}, returns_rows=False)])

@@ -1,0 +1,103 @@
+"""A task on its way to the outbox, and its way if no transaction takes it."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Literal
+
+from relay.celery.databases import database_for
+from relay.celery.pool import Skipped, Unreachable, pool_of
+from relay.celery.rows import insert
+from relay.errors import ConfigError
+from relay.write.calls import BATCH_ROWS
+from relay.write.messages import Row, batches
+
+log: Final = logging.getLogger("relay.celery")
+
+Ending = Literal["committed", "dropped", "alone"]
+"""The fate of a task that was sent in a transaction. "alone": it leaves without that transaction."""
+
+
+@dataclass(frozen=True)
+class Send:
+    """One call of a task. The send report makes some without rows, to learn only their ending."""
+
+    on_end: Callable[[Ending], object] | None = None
+    rows: Sequence[Row] = ()
+    app: Any = None
+    database: Any = None
+    """The alias, URL or engine for a write outside a transaction."""
+    to_broker: Callable[[], object] | None = None
+    """The function that sends the task as plain Celery does. None if only the outbox can honor its options."""
+    from_worker: bool = False
+
+    @property
+    def message_id(self) -> str | None:
+        return self.rows[0].message_id if self.rows else None
+
+
+def rows_in(sends: Sequence[Send]) -> list[Row]:
+    return [row for send in sends for row in send.rows]
+
+
+def end(sends: Sequence[Send], ending: Ending) -> None:
+    for send in sends:
+        if send.on_end:
+            send.on_end(ending)
+
+
+def timeout_of(app: Any) -> float:
+    """Return the setting `outbox_timeout` in seconds. Raises `ConfigError` if it is invalid."""
+    given = app.conf.get("outbox_timeout", 3)
+    try:
+        if 0 < (seconds := float(given)) <= 3600:
+            return seconds
+    except (TypeError, ValueError):
+        pass
+    raise ConfigError([f"outbox_timeout: expected a number of seconds above 0 and up to 3600, got {given!r}"])
+
+
+def at_once(app: Any, setting: Any, steps: list[Callable[[Any], Any]], *, insist: bool = True) -> list[Any]:
+    """Run the steps in a transaction of their own, as `Pool.run` does, on the database that `setting` names."""
+    if (database := database_for(setting)) is None:
+        return [step(setting) for step in steps]
+    return pool_of(database).run(database, steps, timeout_of(app), insist=insist)
+
+
+def send_alone(sends: Sequence[Send]) -> None:
+    """Write tasks in a transaction of their own. If that fails, send them straight to the broker.
+
+    Raises:
+        Unreachable: the write failed, and one of the tasks needs the outbox.
+    """
+    if not (sends := [send for send in sends if send.rows]):
+        return
+    direct = [send.to_broker for send in sends if send.to_broker]
+    needs_outbox = len(direct) < len(sends)
+    try:
+        return _write(sends, insist=needs_outbox)
+    except Unreachable as error:
+        if needs_outbox:
+            raise
+        reason, was_skipped = str(error), isinstance(error, Skipped)
+    tasks = sends[0].rows[0].kind + (f" (with {len(sends) - 1} more)" if sends[1:] else "")
+    log.warning("task %s goes straight to the broker: %s", tasks, reason, extra={"code": "task_sent_directly"})
+    for done, to_broker in enumerate(direct):
+        try:
+            to_broker()
+        except Exception as error:
+            if not was_skipped:
+                raise
+            try:
+                return _write(sends[done:], insist=True)  # The database may be back.
+            except Unreachable:
+                raise error from None
+
+
+def _write(sends: Sequence[Send], *, insist: bool) -> None:
+    parts = batches(rows_in(sends), BATCH_ROWS)
+    steps: list[Any] = [partial(insert, rows=part, require_transaction=False) for part in parts]
+    at_once(sends[0].app, sends[0].database, steps, insist=insist)
