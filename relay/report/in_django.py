@@ -1,0 +1,158 @@
+"""The outcome of a send in a Django project."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import wraps
+from typing import Any, Final
+
+from relay.celery.databases import uses_django
+from relay.celery.joined import is_in_transaction
+from relay.celery.sends import Send
+from relay.celery.transactions import awaiting_line, bound, tasks_of
+from relay.report.lines import Sent, harmless
+from relay.report.sites import SENDING, call_site, callers, module_of
+from relay.write.django_threads import orm_thread, track_connections
+
+running_callback: Final[ContextVar[_Callback | None]] = ContextVar("outbox_running_callback", default=None)
+_callers_blocks: Final[ContextVar[Mapping[Any, int] | None]] = ContextVar("outbox_callers_blocks", default=None)
+"""In an eager task: the number of atomic blocks that its caller has open, by connection."""
+
+
+def install() -> None:
+    from asgiref.sync import SyncToAsync
+    from django.db.backends.base.base import BaseDatabaseWrapper
+
+    register, call_in_thread = BaseDatabaseWrapper.on_commit, SyncToAsync.__call__
+
+    @wraps(register)
+    def on_commit(conn: Any, func: Any, *args: Any, **kwargs: Any) -> Any:
+        with harmless():
+            func = _Callback(conn, func) if callable(func) else func
+        return register(conn, func, *args, **kwargs)
+
+    @wraps(call_in_thread)
+    async def call(*args: Any, **kwargs: Any) -> Any:
+        awaiting_line.set(call_site())
+        return await call_in_thread(*args, **kwargs)
+
+    BaseDatabaseWrapper.on_commit = on_commit
+    SyncToAsync.__call__ = call  # type: ignore[method-assign]
+    track_connections()
+
+
+@contextmanager
+def as_in_worker() -> Iterator[None]:
+    blocks = _callers_blocks.set({conn: len(conn.atomic_blocks) for conn in _connections()})
+    callback = running_callback.set(None)
+    try:
+        yield
+    finally:
+        running_callback.reset(callback)
+        _callers_blocks.reset(blocks)
+
+
+def judge(sent: Sent, alias: str) -> None:
+    """Record a send, now or when its transaction ends. `alias` names the database of the outbox."""
+    from django.db import connections
+
+    conn, callback = orm_thread(alias)[1] or connections[alias], running_callback.get()
+    if callback and callback.is_recorded:
+        return
+    if callback and callback.follows_commit:
+        # A transaction inside the callback does not help: a crash can come before it.
+        sent.record("after_commit", "callback", callback.registered_at)
+    elif _has_transaction(conn):
+        _at_end(conn, lambda committed: sent.record("in_transaction" if committed else "rolled_back"))
+    elif any(map(_has_transaction, _connections())):
+        sent.record("no_transaction", "other_database")
+    elif callback:
+        sent.record("no_transaction", "callback_at_once", callback.registered_at)
+    else:
+        sent.record("no_transaction")
+
+
+class _Callback:
+    """A callback of `on_commit` that knows where it was registered. To a test, it looks like the callback itself."""
+
+    def __init__(self, conn: Any, function: Any) -> None:
+        self.__wrapped__ = function
+        outer = running_callback.get()
+        self.site, self.registered_at = call_site() or (outer.site if outer else None), call_site(with_overrides=True)
+        self.follows_commit: bool = _has_transaction(conn) or bool(outer and outer.follows_commit)
+        self.is_recorded = self._has_run = False
+        method = getattr(function, "func", function)
+        task = getattr(method, "__self__", None)
+        self._sent = Sent(str(getattr(task, "name", "unknown")), self.site)
+        if _would_join(task, function) and not (outer and outer.follows_commit):
+            self.is_recorded = True
+            if self.follows_commit:  # After a rollback, plain Celery does not send it either.
+                _at_end(conn, lambda committed: self._sent.record("in_transaction") if committed else None)
+            else:
+                self._sent.record("no_transaction")
+        elif any(block._from_testcase for block in conn.atomic_blocks):
+            names = {getattr(method, "__name__", ""), *getattr(getattr(method, "__code__", None), "co_names", ())}
+            if names & SENDING:
+                _at_end(conn, self._at_end_of_test)
+
+    def __call__(self) -> Any:
+        self._has_run = True
+        token = running_callback.set(self)
+        try:
+            return self.__wrapped__()
+        finally:
+            running_callback.reset(token)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "__wrapped__"), name)
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> Any:
+        return type(self.__wrapped__)
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self.__wrapped__ == other)
+
+    def __hash__(self) -> int:
+        return hash(self.__wrapped__)
+
+    def _at_end_of_test(self, committed: bool) -> None:
+        if committed and not self._has_run:
+            outcome = "after_commit" if self.follows_commit else "no_transaction"
+            self._sent.record(outcome, "callback_not_run", self.registered_at)
+
+
+def _would_join(task: Any, function: Any) -> bool:
+    """Return whether a callback comes from a `delay_on_commit` that the outbox would write in the transaction."""
+    caller = next((one for one in map(module_of, callers()) if not one.startswith(("relay.", "django."))), None)
+    if caller != "celery.contrib.django.task" or task is None or not isinstance(task, task.app.Task):
+        return False
+    opts_out = function.keywords.get("outbox", getattr(task, "outbox", None)) is False
+    return not opts_out and (bound() or task.app.conf.get("outbox_database") or "default") == "default"
+
+
+def _connections() -> list[Any]:
+    if not uses_django():
+        return []
+    from django.db import connections
+
+    return list(connections.all(initialized_only=True))
+
+
+def _foreign_blocks(conn: Any) -> int:
+    """Return the number of outer atomic blocks that production would not have: a test's, or an eager caller's."""
+    of_tests = [depth for depth, block in enumerate(conn.atomic_blocks, 1) if block._from_testcase]
+    return max([(_callers_blocks.get() or {}).get(conn, 0), *of_tests])
+
+
+def _has_transaction(conn: Any) -> bool:
+    return len(conn.atomic_blocks) > foreign if (foreign := _foreign_blocks(conn)) else is_in_transaction(conn)
+
+
+def _at_end(conn: Any, then: Callable[[bool], object]) -> None:
+    """Call `then` with True if the application's transaction commits, and with False if it rolls back."""
+    foreign = _foreign_blocks(conn)
+    # If only the rollback of a foreign block drops the task, the application's own blocks have succeeded.
+    tasks_of(conn).add([Send(lambda ending: then(ending == "committed" or len(conn.atomic_blocks) < foreign))])

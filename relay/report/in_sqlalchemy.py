@@ -1,0 +1,109 @@
+"""The outcome of a send in an application with SQLAlchemy, which may not bind its sessions yet."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from importlib.util import find_spec
+from typing import Any, Final
+
+from celery import signals
+
+from relay.celery.joined import Tasks
+from relay.celery.sends import Send
+from relay.celery.transactions import _binding, bound
+from relay.celery.waiting import CHANGE
+from relay.report.lines import Sent
+
+_last_step: Final[ContextVar[str | None]] = ContextVar("outbox_last_step", default=None)
+"""What this request, task or test has last done to its data: "change", "commit" or nothing."""
+_changes: Final = ContextVar("outbox_changes", default=0)
+"""The number of statements that have changed data."""
+_last_session: Final[ContextVar[weakref.ref[Any] | None]] = ContextVar("outbox_last_session", default=None)
+_callers_binding: Final[ContextVar[object]] = ContextVar("outbox_callers_binding", default=None)
+
+
+def install() -> None:
+    from sqlalchemy import event
+    from sqlalchemy.engine import Engine
+    from sqlalchemy.orm import Session
+
+    event.listen(Engine, "before_cursor_execute", _on_statement)
+    event.listen(Session, "transient_to_pending", lambda *_: _last_step.set("change"))
+    event.listen(Engine, "commit", lambda _: _on_end("commit"))
+    event.listen(Engine, "rollback", lambda _: _on_end(None))
+    # In a test's outer transaction, a session's commit does not reach the engine.
+    event.listen(Session, "after_commit", lambda session: session.in_nested_transaction() or _on_end("commit"))
+    event.listen(Session, "after_transaction_end", lambda _, transaction: transaction.parent or _on_end(None))
+    event.listen(Session, "after_begin", lambda session, *_: _last_session.set(weakref.ref(session)))
+    signals.task_prerun.connect(_on_task)
+    if find_spec("flask") and find_spec("blinker"):
+        from flask import request_started
+
+        request_started.connect(forget)
+
+
+def forget(*_: object, **__: object) -> None:
+    """Note the start of a request, a task or a test, to which earlier commits do not belong."""
+    _last_step.set(None)
+    _last_session.set(None)
+
+
+@contextmanager
+def as_in_worker() -> Iterator[None]:
+    tokens: list[Any] = [_callers_binding.set(_binding.get()), _last_step.set(None), _last_session.set(None)]
+    try:
+        yield
+    finally:
+        for token in tokens:
+            token.var.reset(token)
+
+
+def own_binding() -> Any:
+    """Return what is bound, unless the caller of the running eager task has bound it."""
+    return None if _binding.get() is _callers_binding.get() else bound()
+
+
+def judge(sent: Sent, tasks: Tasks | None) -> None:
+    """Record a send, now or when its transaction ends. `tasks` are those of the bound session or connection."""
+    step = "change" if _has_unflushed_changes() else _last_step.get()
+    alone = "after_commit" if step == "commit" else "no_transaction"
+    if tasks is None:
+        sent.record(alone, "unbound" if step else None)
+    elif not tasks.is_open():
+        sent.record(alone)
+    elif type(tasks) is Tasks:  # psycopg reports no rollback.
+        sent.record("in_transaction")
+    else:
+
+        def on_end(ending: str) -> None:
+            # A commit without changes, as at the end of each request, protects nothing that was committed before.
+            is_empty = step == "commit" and _changes.get() == changes
+            committed = alone if is_empty else "in_transaction"
+            sent.record({"committed": committed, "dropped": "rolled_back"}.get(ending, alone))
+
+        changes = _changes.get()
+        tasks.add([Send(on_end)])
+
+
+def _has_unflushed_changes() -> bool:
+    session = reference() if (reference := _last_session.get()) else None
+    return session is not None and bool(session.deleted or any(map(session.is_modified, session.dirty)))
+
+
+def _on_statement(conn: Any, cursor: Any, sql: str, *_: object) -> None:
+    if CHANGE.match(sql) and "relay.outbox" not in sql:
+        _last_step.set("change")
+        _changes.set(_changes.get() + 1)
+
+
+def _on_end(step: str | None) -> None:
+    if _last_step.get() == "change":
+        _last_step.set(step)
+
+
+def _on_task(task: Any, **_: object) -> None:
+    if not task.request.is_eager:
+        forget()

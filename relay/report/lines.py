@@ -1,0 +1,44 @@
+"""Appends the report's lines. They have no arguments of tasks."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import ClassVar
+
+from relay.celery.sends import log
+from relay.report.sites import Site
+
+
+@contextmanager
+def harmless() -> Iterator[None]:
+    """Log an error of the report instead of raising it into the application."""
+    try:
+        yield
+    except Exception as error:  # noqa: BLE001
+        log.warning("a send is missing from the report (%s)", type(error).__name__, extra={"code": "send_not_reported"})
+
+
+@dataclass(frozen=True)
+class Sent:
+    """A send whose outcome may still be open."""
+
+    path: ClassVar[str]
+    """The report's file."""
+    task: str
+    site: Site | None
+
+    def record(self, outcome: str, reason: str | None = None, callback: Site | None = None) -> None:
+        # One unbuffered append keeps the lines of several processes apart.
+        with harmless(), open(self.path, "ab", buffering=0) as file:
+            line = {
+                "task": self.task,
+                "site": str(self.site or "unknown"),
+                "outcome": outcome,
+                "reason": reason,
+                "callback": str(callback) if callback else None,
+                "accepted": reason == "opted_out" or any(site.is_accepted() for site in (self.site, callback) if site),
+            }
+            file.write(json.dumps(line).encode() + b"\n")

@@ -1,0 +1,84 @@
+"""Observes the sends of every Celery application in this process, whatever its class and its settings are."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import wraps
+from importlib.util import find_spec
+from typing import Any
+
+import celery
+
+from relay.celery import transactions
+from relay.celery.app import Celery
+from relay.celery.databases import is_alias, uses_django
+from relay.celery.joined import DjangoTasks
+from relay.report import in_django, in_sqlalchemy
+from relay.report.lines import Sent, harmless
+from relay.report.sites import call_site, callers, module_of
+
+
+def install(path: str) -> None:
+    Sent.path = path
+    _observe_send_task(celery.Celery)
+    _observe_send_task(Celery)
+    _observe_eager_tasks()
+    if find_spec("django"):
+        in_django.install()
+    if find_spec("sqlalchemy"):
+        in_sqlalchemy.install()
+
+
+def _observe_send_task(cls: Any) -> None:
+    original = cls.send_task
+
+    @wraps(original)
+    def send_task(app: Any, name: str, *args: Any, **options: Any) -> Any:
+        result = original(app, name, *args, **options)
+        if cls is Celery or not isinstance(app, Celery):  # The one calls the other.
+            with harmless():
+                _note(app, name, options)
+        return result
+
+    cls.send_task = send_task
+
+
+def _observe_eager_tasks() -> None:
+    original = celery.Task.apply
+
+    @wraps(original)
+    def apply(task: Any, *args: Any, **options: Any) -> Any:
+        if "apply_async" not in _celery_functions():  # A direct call sends nothing in production either.
+            return original(task, *args, **options)
+        if not options.get("retries"):
+            with harmless():
+                _note(task.app, task.name, options)
+        # In production, a worker runs the task, outside its caller's transaction.
+        with in_django.as_in_worker(), in_sqlalchemy.as_in_worker():
+            return original(task, *args, **options)
+
+    celery.Task.apply = apply
+
+
+def _celery_functions() -> set[str]:
+    return {frame.f_code.co_name for frame in callers() if module_of(frame).startswith("celery.")}
+
+
+def _note(app: Any, name: str, options: Mapping[str, Any]) -> None:
+    site, functions = call_site(), _celery_functions()
+    # Celery itself sends these: retries, beat's tasks, and the next steps of a workflow.
+    if functions & {"retry", "replace", "apply_entry"} or (site is None and "trace_task" in functions):
+        return
+    callback = in_django.running_callback.get()
+    sent = Sent(name, site or (callback.site if callback else None))
+    choice = options.get("outbox", getattr(app._tasks.get(name), "outbox", None))
+    bound, database = in_sqlalchemy.own_binding(), app.conf.get("outbox_database")
+    tasks = None if bound is None else transactions.tasks_of(bound)
+    if choice is False or options.get("connection"):
+        sent.record("no_transaction", "opted_out")
+    elif isinstance(tasks, DjangoTasks):
+        in_django.judge(sent, tasks.conn.alias)
+    elif tasks is None and uses_django() and (database is None or is_alias(database)):
+        in_django.judge(sent, database or "default")
+    else:
+        in_sqlalchemy.judge(sent, tasks)

@@ -1,0 +1,59 @@
+"""Finds the application's line behind a send. The application may itself be installed among its libraries."""
+
+from __future__ import annotations
+
+import linecache
+import os
+import sys
+from collections.abc import Iterator
+from types import FrameType
+from typing import Final, NamedTuple
+
+from relay.celery.transactions import awaiting_line
+
+_LIBRARIES: Final = sys.stdlib_module_names | {
+    "relay", "celery", "kombu", "vine", "billiard", "celery_once", "celery_singleton", "django", "asgiref", "anyio",
+    "sqlalchemy", "ddtrace", "sentry_sdk", "opentelemetry", "newrelic", "wrapt", "pytest_django",
+}  # fmt: skip
+_OWN_STARTS: Final = ("build_tracer.<locals>.trace_task", "_Callback.__call__")
+"""The functions that run a task and a callback."""
+SENDING: Final = frozenset({"delay", "apply_async", "send_task", "delay_on_commit", "apply_async_on_commit"})
+"""The methods that send. An application's override of one is not a call site."""
+
+
+class Site(NamedTuple):
+    path: str
+    line: int
+
+    def __str__(self) -> str:
+        return f"{self.path.rpartition('site-packages' + os.sep)[2].removeprefix(os.getcwd() + os.sep)}:{self.line}"
+
+    def is_accepted(self) -> bool:
+        return "# outbox: ok" in linecache.getline(self.path, self.line)
+
+
+def module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))
+
+
+def callers() -> Iterator[FrameType]:
+    """Yield the frames from here outwards, up to the start of the running task, callback or `sync_to_async` call."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame:
+        yield frame
+        if frame.f_code.co_qualname in (*_OWN_STARTS, "SyncToAsync.thread_handler"):
+            return
+        frame = frame.f_back
+
+
+def call_site(*, with_overrides: bool = False) -> Site | None:
+    """Return the innermost line of the application among `callers`, or else the line that awaits this thread."""
+    frame = None
+    for frame in callers():
+        is_override = not SENDING.isdisjoint(frame.f_code.co_qualname.split(".")) or frame.f_code.co_name == "apply"
+        if module_of(frame).partition(".")[0] not in _LIBRARIES and (with_overrides or not is_override):
+            return Site(frame.f_code.co_filename, frame.f_lineno)
+    awaiting = awaiting_line.get()
+    if awaiting is None or (frame and frame.f_code.co_qualname in _OWN_STARTS):
+        return None
+    return Site(*awaiting)
