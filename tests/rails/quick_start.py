@@ -107,5 +107,5 @@ class Terminal(ExitStack):
         # Without a source Bundler takes the installed gems, and asks no registry.
         gemfile = self.shell.folder / name / "Gemfile"
         gemfile.write_text(
-            "".join(re.findall(r"""^gem ["'](?:rails|pg|puma)["'].*\n""", gemfile.read_text(), re.MULTILINE))
+            "".join(re.findall(r"""^gem ["'](?:rails|pg|sqlite3|puma)["'].*\n""", gemfile.read_text(), re.MULTILINE))
         )

@@ -258,9 +258,9 @@ def test_generator_replaces_sidekiq_and_the_defaults_of_rails_8_and_names_other_
     output = shop.shell("bin/rails generate outbox_relay:install")
     assert "Procfile.dev" in (shop.shell.folder / "bin" / "dev").read_text()
     assert re.findall(r"^\w+", (shop.shell.folder / "Procfile.dev").read_text(), re.M) == ["web", "css", "sidekiq"]
-    assert "config/environments/development.rb sets another queue adapter" in output
+    assert "config/environments/development.rb:" in output
     adapters = {
-        file.stem: re.findall(r"^ *config.active_job.queue_adapter = (.*)", file.read_text(), re.MULTILINE)
+        file.stem: re.findall(r"^ *config.active_job.queue_adapter = (\S+(?: # ours)?)", file.read_text(), re.MULTILINE)
         for file in (shop.shell.folder / "config").rglob("*.rb")
     }
     assert {name: found for name, found in adapters.items() if found} == {
@@ -318,3 +318,22 @@ def test_second_database_gets_its_own_outbox(shop):
     names = ("billing_development", "billing_test", "shop_test", "legacy_development", "legacy_test")
     found = [execute(with_database(shop.database_url, name), has_outbox)[0] for name in names]
     assert found == [True, True, True, False, False]
+
+
+@pytest.mark.long
+def test_the_way_back_keeps_a_scheduled_job_and_its_time(shop):
+    url = {"REDIS_URL": shop.shell.env["REDIS_URL"]}
+    shop.relay("apply", **url)
+    shop.shell("""bin/rails runner '
+        Order.insert({ email: "later@example.com", created_at: Time.now, updated_at: Time.now })
+        OrderMailer.receipt(Order.last).deliver_later(wait_until: Time.at(4_000_000_000))'""")
+    shop.relay("messages", "hand-over", "--sink", "sidekiq", "--yes", **url)
+    shop.relay("run", "--drain", **url)
+    assert execute(shop.database_url, "select count(*) from relay.outbox") == [0]
+    shop.shell("bin/rails destroy outbox_relay:install && sed -i /outbox_relay/d Gemfile && bundle install")
+    assert shop.shell.run("grep -ril 'outbox.\\?relay' app bin config db").stdout == ""
+    shop.shell("bin/rails db:test:prepare")
+    script = 'require "sidekiq/api"; Sidekiq::ScheduledSet.new.each { |job| p job.at.to_i; job.add_to_queue }'
+    assert "4000000000" in shop.shell(f"bin/rails runner '{script}'")
+    with shop.shell.sidekiq("bundle exec sidekiq"):
+        wait_until(lambda: mails(shop) == {"later": 1}, what="the mail")

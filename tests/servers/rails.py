@@ -25,7 +25,7 @@ POSTGRES_VERSIONS = {NEWEST: 18, OLDEST: 15}
 """The newest server that the suite's pg_dump can dump."""
 PACKAGES = (
     "ruby-rails", "ruby-sidekiq", "ruby-pg", "ruby-rspec-rails", "bundler", "postgresql-client", "tzdata", "dash",
-    "coreutils", "sed", "grep", "git", "ruby-foreman", "puma",
+    "coreutils", "sed", "grep", "git", "ruby-foreman", "puma", "ruby-sqlite3",
 )  # fmt: skip
 ONLY_NEWEST = ("rubocop", "ruby-sentry-rails", "ruby-sentry-sidekiq")
 SUITES = [pytest.param(NEWEST, marks=pytest.mark.full), pytest.param(OLDEST, marks=pytest.mark.long)]

@@ -7,12 +7,23 @@ require_relative "outbox_relay/errors"
 require_relative "outbox_relay/jobs"
 require_relative "outbox_relay/message"
 require_relative "outbox_relay/outbox"
+require_relative "outbox_relay/own_pool"
 require_relative "outbox_relay/relay_watch"
+require_relative "outbox_relay/transactions"
 require_relative "outbox_relay/version"
 
 # Writes events and jobs to the table relay.outbox, in the application's own transaction.
 module OutboxRelay
+  @enabled = true
+  @redis_fallback = true
+
   class << self
+    # Whether the gem uses the outbox. With false, every job goes directly to Redis. Default: true.
+    attr_accessor :enabled
+
+    # Whether a job outside a transaction goes directly to Redis if the database fails. Default: true.
+    attr_accessor :redis_fallback
+
     # Names of the Active Record classes whose databases have an outbox. Default (nil): the primary database.
     attr_accessor :databases
 
@@ -32,8 +43,10 @@ module OutboxRelay
     # @param fields [Hash] key, headers, message_id, sink, dedupe_key, on_duplicate, max_wait, max_attempts, run_at,
     #   expires_at, priority
     # @return [String, nil] the message_id; nil if a live message has the same dedupe_key
-    # @raise [InvalidMessage, SchemaMismatch]
+    # @raise [InvalidMessage, SchemaMismatch, UsageError]
     def publish(kind, payload, **fields)
+      raise UsageError, "an event needs the outbox, but OutboxRelay.enabled is false" unless enabled
+
       message = Message.build(kind:, payload:, **fields)
       message[:message_id] if Outbox.write([message]).positive?
     end
@@ -66,3 +79,8 @@ require_relative "outbox_relay/railtie" if defined?(Rails::Railtie)
 
 # Bundler activates all gems before it requires any, so the order of the Gemfile does not matter.
 require_relative "outbox_relay/sidekiq" if defined?(Sidekiq) || Gem.loaded_specs.key?("sidekiq")
+
+unless ENV.fetch("OUTBOX_RELAY_REPORT", "").empty?
+  require_relative "outbox_relay/report"
+  OutboxRelay::Report.start(ENV.fetch("OUTBOX_RELAY_REPORT"), ENV.fetch("OUTBOX_RELAY_REPORT_FAIL", nil))
+end

@@ -18,6 +18,7 @@ module SidekiqUniqueJobs
   LockConfig = Struct.new(:item) { def on_client_conflict = item["on_conflict"] }
 
   module Unlockable
+    def self.unlock(item) = HOLDERS.delete_if { |*lock| lock == item.values_at("lock_digest", "jid") }
     def self.delete!(item) = HOLDERS.delete(item["lock_digest"])
   end
 
@@ -62,6 +63,16 @@ class OtherGemsTest < OutboxTest
 
     assert_empty SidekiqUniqueJobs::HOLDERS
   end
+
+  def test_rollback_releases_only_the_lock_of_its_own_job
+    rolled_back { push("lost", "log") }
+    Order.transaction { push("kept", "log") }
+    rolled_back { push("dropped", "log") }
+
+    assert_equal [['["kept"]'], SidekiqUniqueJobs::HOLDERS.values], [rows.pluck("payload"), written_jids]
+  end
+
+  def teardown = SidekiqUniqueJobs::HOLDERS.clear
 
   private
 

@@ -121,6 +121,18 @@ class SidekiqClientTest < OutboxTest
       sidekiq_options client_class: Sidekiq::TransactionAwareClient
     end
 
+    def test_transactional_push_waits_for_a_database_without_an_outbox
+      wrapper = ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper
+      options = wrapper.get_sidekiq_options.merge("client_class" => Sidekiq::TransactionAwareClient)
+      setting(wrapper, :sidekiq_options_hash, options) do
+        enqueue = proc { ShipJob.queue_adapter.enqueue(ShipJob.new) }
+        rolled_back(LegacyRecord, &enqueue)
+        LegacyRecord.transaction { enqueue.call.then { assert_empty kinds } }
+      end
+
+      assert_equal [["ShipJob"], []], [kinds, in_redis("critical")]
+    end
+
     def test_transactional_push_does_not_defer_the_write
       rolled_back do
         AwareWorker.perform_async

@@ -50,6 +50,13 @@ class OutboxTest < Minitest::Test
     object.public_send(:"#{name}=", previous)
   end
 
+  def with_sidekiqs_adapter
+    ShipJob.queue_adapter = :sidekiq
+    yield
+  ensure
+    ShipJob.queue_adapter = :outbox_relay
+  end
+
   def inserts(&)
     count = 0
     counter = ->(*, statement) { count += 1 if statement[:name] == "OutboxRelay" }

@@ -3,6 +3,9 @@
 module OutboxRelay
   # Chooses the connection that a message is written on.
   module Databases
+    # Not a list of PostgreSQL's adapters, because gems wrap that under many names.
+    OTHER_ADAPTERS = /sqlite|mysql|trilogy|sqlserver|oracle/
+
     class << self
       # The Active Record classes whose databases have an outbox. Names are resolved on each call, for code reloading.
       def all
@@ -41,33 +44,60 @@ module OutboxRelay
       end
 
       # Yields a connection that may write: that of the open transaction, else one to the first database.
-      def with_connection(&)
-        writing do |models|
-          # The transactions of tests and of SkipDuplicates are open but not joinable: the application's own come first.
-          model = models.find { |one| transaction(one)&.joinable? } || models.find { |one| transaction(one)&.open? }
-          (model || models.first).connection_pool.with_connection(&)
+      def with_connection(&block) = with_pool { |pool| pool.with_connection(&block) }
+
+      # Yields the pool of that connection.
+      def with_pool
+        with_pools do |pools|
+          pool = pools.find { Transactions.joinable?(_1) } || pools.find { Transactions.current(_1) } || pools.first
+          require_postgresql([pool.db_config])
+          yield pool
         end
       end
 
+      # Yields the writing pool of each current database. Code that reads from a replica can enqueue to Redis, so it
+      # must be able to enqueue to the outbox.
+      def with_pools
+        pools = current.map { |model| pool_of(model) unless model.current_preventing_writes }
+        return yield pools if pools.all? && pools.none? { |pool| pool.db_config.replica? }
+
+        ActiveRecord::Base.connected_to(role: writing_role, prevent_writes: false) { yield writing_pools }
+      end
+
       # Whether the application has opened a transaction that a message would be written in.
-      def in_transaction?
-        writing { |models| models.any? { |model| transaction(model)&.joinable? } }
+      def in_transaction? = with_pools { |pools| pools.any? { |pool| Transactions.joinable?(pool) } }
+
+      # Whether jobs can be waiting in an outbox. An application may have the gem without using it.
+      def outbox?
+        return false unless OutboxRelay.enabled
+
+        @outbox ||= with_connection { |connection| connection.uncached { Schema.exists?(connection) } }
+      rescue UsageError
+        false
+      rescue ActiveRecord::ActiveRecordError
+        OutboxRelay.job_sink || OutboxRelay.all_sidekiq_jobs ? raise : false
+      end
+
+      # Raises if all of these entries of database.yml are for other systems.
+      def require_postgresql(configs)
+        return if configs.empty? || !configs.map(&:adapter).all?(OTHER_ADAPTERS)
+
+        raise UsageError, "the outbox needs PostgreSQL, but the database's adapter is #{configs.first.adapter}; " \
+                          "set `OutboxRelay.enabled = false` to send jobs directly to Redis"
       end
 
       private
 
-      def transaction(model)
-        pool = model.connection_pool
-        pool.with_connection(&:current_transaction) if pool.active_connection?
-      end
+      def writing_role = (ActiveRecord.respond_to?(:writing_role) ? ActiveRecord : ActiveRecord::Base).writing_role
 
-      # Code that reads from a replica can enqueue to Redis, so it must be able to enqueue to the outbox.
-      def writing
-        models = current
-        return yield models if models.none?(&:current_preventing_writes)
+      def writing_pools = current.map { |model| pool_of(model) || model.connection_pool }
 
-        role = (ActiveRecord.respond_to?(:writing_role) ? ActiveRecord : ActiveRecord::Base).writing_role
-        ActiveRecord::Base.connected_to(role:, prevent_writes: false) { yield models }
+      # `connected_to(shard:)` also applies to the classes that have no such shard.
+      def pool_of(model)
+        name = model.connection_specification_name
+        [model.current_shard, model.default_shard].filter_map do |shard|
+          model.connection_handler.retrieve_connection_pool(name, role: model.current_role, shard:)
+        end.first
       end
     end
   end

@@ -46,7 +46,8 @@ module OutboxRelay
       end
 
       name = ONLY_OURS.find { |one| options[one] }
-      return if name.nil? || (outbox_relay_adapter? && outbox_relay_option("outbox_relay") != false)
+      return if name.nil? || !OutboxRelay.enabled
+      return if outbox_relay_adapter? && outbox_relay_option("outbox_relay") != false
 
       raise UsageError, "#{name}: has no effect, as this #{self.class} does not use the queue adapter :outbox_relay, " \
                         "or has `outbox_relay: false`"

@@ -13,12 +13,14 @@ module OutboxRelay
     class << self
       # Inserts rows of Message.build, and returns how many of them were no duplicates by dedupe_key.
       def write(messages)
-        messages.each_slice(BATCH_SIZE).sum do |batch|
-          RelayWatch.note_write
-          # Active Record logs the size of a binary parameter, not its content.
-          rows = parameter(JSON.generate(batch), ActiveRecord::Type::Binary.new)
-          Databases.with_connection { |connection| run(connection, insert(batch.flat_map(&:keys).uniq), rows).length }
-        end
+        messages.each_slice(BATCH_SIZE).sum { |batch| Databases.with_connection { |one| write_on(one, batch) } }
+      end
+
+      # As `write`, with one statement on this connection.
+      def write_on(connection, batch)
+        # Active Record logs the size of a binary parameter, not its content.
+        rows = parameter(JSON.generate(batch), ActiveRecord::Type::Binary.new)
+        run(connection, insert(batch.flat_map(&:keys).uniq), rows).length.tap { RelayWatch.note_write }
       end
 
       # Records `message_id` for `consumer` in the connection's transaction; true the first time.
@@ -29,6 +31,8 @@ module OutboxRelay
 
       # The rows of a statement from each database that has an outbox.
       def everywhere(sql, *parameters)
+        return [] unless OutboxRelay.enabled
+
         Databases.current.flat_map { |model| Databases.connection_to(model) { |one| run(one, sql, *parameters).rows } }
       end
 

@@ -16,9 +16,19 @@ module OutboxRelay
       end
     end
 
+    # Without a query, because an application must start while its database is down.
+    config.after_initialize do |app|
+      used = OutboxRelay.all_sidekiq_jobs || app.config.try(:active_job)&.queue_adapter.to_s == "outbox_relay"
+      next unless used && OutboxRelay.enabled
+
+      ActiveSupport.on_load(:active_record) do
+        Databases.require_postgresql(configurations.configs_for(env_name: Rails.env))
+      end
+    end
+
     config.after_initialize do |app|
       OtherGems.install if defined?(OtherGems)
-      next if Rails.env.test?
+      next if Rails.env.test? || !OutboxRelay.enabled
 
       app.executor.to_complete { RelayWatch.check }
       at_exit { RelayWatch.check }

@@ -21,9 +21,19 @@ module OutboxRelay
 
         @written = false
         @due_at = now + INTERVAL_S
-        Rails.logger.warn(WARNING) if Outbox.everywhere("select 1 where relay.is_unattended()").any?
-      rescue Error, ActiveRecord::ActiveRecordError => e
+        Rails.logger.warn(WARNING) if Databases.with_pools { |pools| pools.any? { |pool| unattended?(pool) } }
+      rescue Error, ActiveRecord::ActiveRecordError, PG::Error, Timeout::Error => e
         Rails.logger.warn("outbox_relay: cannot tell whether a relay runs: #{e.message}")
+      end
+
+      private
+
+      # A request must not wait for the application's pool because of this question.
+      def unattended?(pool)
+        ask = ->(connection) { Outbox.run(connection, "select 1 where relay.is_unattended()").any? }
+        return pool.with_connection(&ask) if pool.active_connection?
+
+        OwnPool.beside(pool).transaction { |connection| OwnPool.limited { ask.call(connection) } }
       end
     end
   end

@@ -1,6 +1,5 @@
 # frozen_string_literal: true
 
-require "active_record/connection_adapters/postgresql_adapter"
 require "stringio"
 
 module OutboxRelay
@@ -12,6 +11,8 @@ module OutboxRelay
     class << self
       # Creates the schema unless the database has it. `version` is the lowest version that the file may have.
       def create(connection, version: nil)
+        return if connection.pool.db_config.adapter.match?(Databases::OTHER_ADAPTERS)
+
         connection.execute(script(version || 1)) unless exists?(connection)
       end
 
@@ -84,4 +85,9 @@ module OutboxRelay
 end
 
 ActiveRecord::Migration.include(OutboxRelay::Schema::Statements)
-ActiveRecord::ConnectionAdapters::PostgreSQL::SchemaDumper.prepend(OutboxRelay::Schema::Dumper)
+begin
+  require "active_record/connection_adapters/postgresql_adapter"
+  ActiveRecord::ConnectionAdapters::PostgreSQL::SchemaDumper.prepend(OutboxRelay::Schema::Dumper)
+rescue LoadError
+  # Without the gem pg, the application has no PostgreSQL database to dump.
+end

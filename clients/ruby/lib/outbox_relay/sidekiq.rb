@@ -5,6 +5,7 @@ require "sidekiq"
 require_relative "../outbox_relay" unless defined?(OutboxRelay::Outbox)
 require_relative "sidekiq/job_attributes"
 require_relative "sidekiq/job_message"
+require_relative "sidekiq/job_writer"
 require_relative "sidekiq/client"
 require_relative "sidekiq/stored_jobs"
 require_relative "sidekiq/api"
@@ -19,7 +20,7 @@ end
 
 Sidekiq.configure_server do |config|
   config.server_middleware { |chain| chain.add(OutboxRelay::SkipDuplicates) }
-  config.on(:startup) { OutboxRelay::DevelopmentRelay.start if OutboxRelay.development_relay }
+  config.on(:startup) { OutboxRelay::DevelopmentRelay.start if OutboxRelay.enabled && OutboxRelay.development_relay }
 end
 
 ActiveSupport.on_load(:active_job) do

@@ -86,3 +86,16 @@ class ChargeJob < ActiveJob::Base
     Run.note("ChargeJob", amount:)
   end
 end
+
+# Sends further jobs without using the database, and counts its runs in Redis.
+class StepJob < ActiveJob::Base
+  sidekiq_options retry: false
+  retry_on IOError, wait: 0, jitter: 0
+
+  def perform(step)
+    raise IOError if step == "first" && executions == 1
+
+    Sidekiq.redis { |redis| redis.incr(step) }
+    StepJob.set(key: "ordered").perform_later("second") if step == "first"
+  end
+end

@@ -12,7 +12,7 @@ end
 
 class LegacyRecord < ActiveRecord::Base
   self.abstract_class = true
-  connects_to database: { writing: :legacy }
+  connects_to shards: { default: { writing: :legacy, archive: :legacy }, two: { writing: :legacy } }
 end
 
 class Order < ApplicationRecord; end

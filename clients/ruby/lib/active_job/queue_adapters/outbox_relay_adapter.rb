@@ -22,12 +22,14 @@ module ActiveJob
       # Writes one statement for each 1000 jobs, and returns the number of jobs that were neither stopped by a client
       # middleware nor duplicates.
       def enqueue_all(jobs)
+        return @sidekiq.enqueue_all(jobs) if !OutboxRelay.enabled && @sidekiq.respond_to?(:enqueue_all)
+
         OutboxRelay::SidekiqClient.batch { jobs.each { |job| push(job, job.scheduled_at&.to_f) } }
         jobs.count { |job| job.successfully_enqueued = !job.provider_job_id.nil? }
       end
 
-      # Whether `job` or its class has `outbox_relay: false`.
-      def opted_out?(job) = job.outbox_relay_option(OutboxRelay::SidekiqClient::OPTION) == false
+      # Whether `job` or its class has `outbox_relay: false`, or the gem is switched off.
+      def opted_out?(job) = !OutboxRelay.enabled || job.outbox_relay_option(OutboxRelay::SidekiqClient::OPTION) == false
 
       # Rails 7.2 asks only when the job cannot join the transaction, such as one on a database without an outbox.
       def enqueue_after_transaction_commit? = true

@@ -9,6 +9,15 @@ module OutboxRelay
   module SidekiqApi
     NEEDS_READ = "the database role may not read the outbox. Use find_job(jid) or OutboxRelay.cancel(jid), " \
                  "or `grant select on relay.outbox` to the role"
+    WEB_UI = "/sidekiq/web/application.rb"
+
+    # Whether this call of the API includes the outbox. The Web UI reads its lists from Redis, past the API, and its
+    # buttons must not reach more than it lists. The application may load it at any time, so only the stack tells.
+    def self.with_outbox?
+      return false if !OutboxRelay.enabled || Thread.current[:outbox_relay_only_redis]
+
+      caller_locations.none? { |frame| frame.path&.end_with?(WEB_UI) } && Databases.outbox?
+    end
 
     # What the entries of both have in common. `@place` is the set or the queue.
     module Entry
@@ -85,7 +94,7 @@ module OutboxRelay
       private
 
       def find_in_outbox(jid)
-        pending = OutboxRelay.find(jid) if Jobs.jid?(jid)
+        pending = OutboxRelay.find(jid) if Jobs.jid?(jid) && SidekiqApi.with_outbox?
         return unless pending && belongs_here?(pending)
 
         known = { "class" => pending.class_name, "queue" => pending.queue, "jid" => jid }
@@ -111,7 +120,7 @@ module OutboxRelay
       end
 
       def each_in_outbox(&)
-        return if Thread.current[:outbox_relay_only_redis]
+        return unless SidekiqApi.with_outbox?
         return StoredJobs.each(outbox_queue, &) if StoredJobs.readable?
         return if Outbox.everywhere("select 1 where #{outbox_has_jobs}").none?
 

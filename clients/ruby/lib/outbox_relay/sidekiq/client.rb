@@ -10,8 +10,8 @@ module OutboxRelay
       # Sends the block's pushes through the outbox, and writes them together at its end.
       def batch
         previous = Thread.current[:outbox_relay_batch]
-        messages = Thread.current[:outbox_relay_batch] = []
-        yield.tap { Outbox.write(messages) }
+        pushes = Thread.current[:outbox_relay_batch] = []
+        yield.tap { JobWriter.write(pushes) }
       ensure
         Thread.current[:outbox_relay_batch] = previous
       end
@@ -28,13 +28,13 @@ module OutboxRelay
       # `item` with the options of the Active Job that it wraps.
       def with_job_options(item)
         job = Thread.current[:outbox_relay_job]
-        job && item["wrapped"] == job.class ? item.merge(job.outbox_relay_options) : item
+        job && OutboxRelay.enabled && item["wrapped"] == job.class ? item.merge(job.outbox_relay_options) : item
       end
 
       # Whether the job that was pushed as `item` goes through the outbox.
       def outbox?(item)
         # A job in a batch of Sidekiq Pro must be registered with that batch in Redis.
-        return false if moved?(item) || Thread.current[:sidekiq_batch] || faked?
+        return false if !OutboxRelay.enabled || moved?(item) || Thread.current[:sidekiq_batch] || faked?
 
         option = options_of(item)[OPTION]
         option.nil? ? Thread.current[:outbox_relay_batch] || OutboxRelay.all_sidekiq_jobs : option
@@ -49,7 +49,7 @@ module OutboxRelay
 
       # Raises if a job that goes directly to Redis has an option that only the outbox could honour.
       def refuse_outbox_options(item)
-        return if moved?(item) || faked?
+        return if !OutboxRelay.enabled || moved?(item) || faked?
 
         # A class may have a priority for those of its jobs that use the outbox.
         options = options_of(item).slice("dedupe_key").merge(item)
@@ -68,12 +68,12 @@ module OutboxRelay
       # Whether this runs inside Sidekiq::Client.via.
       def via? = Thread.current[:sidekiq_redis_pool] || Thread.current[:sidekiq_via_pool]
 
+      # Whether it has been in Redis: Sidekiq moves a retry or a scheduled job to its queue.
+      def moved?(item) = item.key?("created_at") && item.key?("jid")
+
       private
 
       def default_options = ::Sidekiq.try(:default_job_options) || ::Sidekiq.default_worker_options
-
-      # Whether it has been in Redis: Sidekiq moves a retry or a scheduled job to its queue.
-      def moved?(item) = item.key?("created_at") && item.key?("jid")
 
       def faked?
         defined?(::Sidekiq::Testing) && ::Sidekiq::Testing.enabled? && !Thread.current[:outbox_relay_recording]
@@ -99,23 +99,23 @@ module OutboxRelay
 
       def raw_push(jobs)
         ours, others = jobs.partition { |job| job[OPTION] }
-        write_to_outbox(ours, Thread.current[:outbox_relay_batch])
+        write_to_outbox(ours) { super(ours.map { |job| job.except(OPTION, *JobMessage::OUTBOX_ONLY) }) } if ours.any?
         others.empty? || super(others)
       end
 
-      def write_to_outbox(jobs, batch)
+      def write_to_outbox(jobs, &to_redis)
         own_redis = SidekiqClient.own_pool?(@redis_pool)
         messages = jobs.map { |job| JobMessage.build(job, own_redis:) }
-        return write_singly(jobs.zip(messages), batch) if messages.any? { |message| message[:dedupe_key] }
-
-        batch ? batch.concat(messages) : Outbox.write(messages)
+        push = JobWriter::Push.new(messages, jobs.any? { |job| JobMessage.needs_outbox?(job, own_redis:) }, to_redis)
+        batch = Thread.current[:outbox_relay_batch]
+        batch && messages.pluck(:dedupe_key).none? ? batch << push : write_now(jobs, push, batch)
       end
 
-      # A writer may not read what it has inserted, so only a row count tells which job was a duplicate.
-      # Sidekiq returns the job's jid, which is then nil, as for a job that a middleware has stopped.
-      def write_singly(jobs_and_messages, batch)
-        Outbox.write(batch.shift(batch.size)) if batch
-        jobs_and_messages.each { |job, message| job["jid"] = nil if Outbox.write([message]).zero? }
+      # Sidekiq returns the job's jid. That of a duplicate is nil, as for a job that a middleware has stopped.
+      def write_now(jobs, push, batch)
+        JobWriter.write(batch.shift(batch.size)) if batch
+        duplicates = JobWriter.write([push]).pluck(:message_id)
+        jobs.zip(push.messages) { |job, message| job["jid"] = nil if duplicates.include?(message[:message_id]) }
       end
     end
 
@@ -124,7 +124,10 @@ module OutboxRelay
       def push(item)
         item = SidekiqClient.with_job_options(item)
         if SidekiqClient.outbox?(item)
-          return @redis_client.push(item) if Thread.current[:outbox_relay_batch] || Databases.in_transaction?
+          return @redis_client.push(item) if Databases.in_transaction? || !Transactions.anywhere?
+
+          # The job waits for a database without an outbox, and the adapter's batch has ended by then.
+          item[OPTION] = SidekiqClient.options_of(item).fetch(OPTION, true)
         else
           SidekiqClient.refuse_outbox_options(item)
         end

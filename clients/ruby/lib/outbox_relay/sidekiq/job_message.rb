@@ -23,6 +23,13 @@ module OutboxRelay
         )
       end
 
+      # Whether a push to the client's Redis would ignore the job's uniqueness, order, expiry or sink.
+      def needs_outbox?(job, own_redis:)
+        return true if job.values_at("dedupe_key", "key", "expires_at").any?
+
+        !(own_redis || job["pool"] || SidekiqClient.via?) && sink(job, false).to_s != OutboxRelay.job_sink.to_s
+      end
+
       private
 
       def wrapped(job)

@@ -39,11 +39,34 @@ module OutboxRelay
       private
 
       # The new job takes the old one's jid, and with it the lock. So the lock is right after a rollback, too.
-      def lock(&)
-        if item[SidekiqClient::OPTION] && ::SidekiqUniqueJobs::LockConfig.new(item).on_client_conflict.to_s == "replace"
-          item["jid"] = OtherGems.lock_holders(item["lock_digest"]).find { OutboxRelay.cancel(_1) } || item["jid"]
+      def lock
+        return super unless item[SidekiqClient::OPTION]
+
+        replaced = cancel_lock_holder
+        item["jid"] = replaced if replaced
+        super() do
+          unlock_after_rollback(item) unless replaced
+          yield
         end
-        super
+      end
+
+      def cancel_lock_holder
+        return unless ::SidekiqUniqueJobs::LockConfig.new(item).on_client_conflict.to_s == "replace"
+
+        OtherGems.lock_holders(item["lock_digest"]).find { |jid| OutboxRelay.cancel(jid) }
+      end
+
+      # No job would ever release this lock.
+      def unlock_after_rollback(job)
+        transaction = Databases.with_pool { |pool| Transactions.current(pool) if Transactions.writable?(pool) }
+        return unless transaction
+
+        Transactions.at_end(transaction) do |committed|
+          ::SidekiqUniqueJobs::Unlockable.unlock(job) unless committed
+        rescue StandardError => e
+          # An error here would hide the reason for the rollback.
+          ::Sidekiq.logger.warn("outbox_relay: the lock of the rolled-back job #{job["jid"]} stays (#{e.class})")
+        end
       end
     end
 
@@ -57,7 +80,7 @@ module OutboxRelay
     # The reaper deletes each lock whose job it does not find in Redis.
     module Reaper
       def belongs_to_job?(*, digest)
-        OtherGems.lock_holders(digest).any? { |jid| OutboxRelay.find(jid) } || super
+        (Databases.outbox? && OtherGems.lock_holders(digest).any? { |jid| OutboxRelay.find(jid) }) || super
       end
     end
   end

@@ -21,6 +21,8 @@ module OutboxRelay
     end
 
     def call(instance, job, _queue, &)
+      return yield unless OutboxRelay.enabled
+
       job_class = job["wrapped"]&.to_s&.safe_constantize || instance.class
       return yield unless (option = option_of(job, job_class))
 

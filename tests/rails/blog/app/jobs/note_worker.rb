@@ -1,0 +1,5 @@
+class NoteWorker
+  include Sidekiq::Job
+
+  def perform(*); end
+end

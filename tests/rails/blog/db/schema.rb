@@ -1,0 +1,3 @@
+ActiveRecord::Schema.define(version: 0) do
+  create_table(:posts, force: true) { |table| table.string :title }
+end
