@@ -21,18 +21,17 @@ from relay.statements import statement
 
 def check_settings(**_: Any) -> list[checks.CheckMessage]:
     """Check the databases' engines and Celery's settings. This needs no connection."""
+    if senders.is_switched_off():
+        return []
     # Every command runs this check, and only these two should pay for importing all tasks and for asking the relay.
     is_thorough = sys.argv[1:2] in (["check"], ["runserver"])
     if is_thorough:
         senders.import_tasks()
-    if senders.is_switched_off():
-        return []
     with_outbox = list(filter(project.has_outbox, connections.all()))
     if not with_outbox:
         hint = 'Set ENGINE to "django.db.backends.postgresql", and let your routers migrate the app "relay".'
         return [checks.Warning("No database in DATABASES can have the outbox.", hint=hint, id="relay.W001")]
-    app = senders.celery_app()
-    if problems := app and app.outbox_problems():
+    if problems := senders.celery_problems():
         hint = "Change that, or set Celery's outbox_enabled to False."
         return [checks.Warning(f"Celery cannot send tasks: {one}.", hint=hint, id="relay.W008") for one in problems]
     return [warning for connection in with_outbox for warning in _check_sinks(connection)] if is_thorough else []

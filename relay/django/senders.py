@@ -13,7 +13,7 @@ from django.conf import settings
 from django.db import DEFAULT_DB_ALIAS
 
 from relay.django.task_runner import is_task
-from relay.errors import ConfigError, InvalidMessage
+from relay.errors import InvalidMessage
 
 
 def celery_app() -> Any:
@@ -22,6 +22,14 @@ def celery_app() -> Any:
         return None
     app = sys.modules["celery"].current_app._get_current_object()
     return app if isinstance(app, sys.modules["relay.celery"].Celery) else None
+
+
+def celery_problems() -> list[str]:
+    """Return a sentence for each setting or task of Celery that cannot work with the outbox."""
+    try:
+        return list(app.outbox_problems()) if (app := celery_app()) else []
+    except Exception as error:  # noqa: BLE001 - a build step may have a placeholder for the broker, and must go on
+        return [f"its settings, such as broker_url, raise {type(error).__name__}"]  # The text may quote a password.
 
 
 def is_switched_off() -> bool:
@@ -33,7 +41,7 @@ def is_switched_off() -> bool:
     try:
         # Not `app.tasks`, which would finalize the app in every command.
         return all(app.outbox_options(task) is None for task in (None, *app._tasks.values()))
-    except InvalidMessage:
+    except (InvalidMessage, TypeError):  # `celery_problems` reports a wrong option or setting.
         return False
 
 
@@ -45,18 +53,19 @@ def import_tasks() -> list[ModuleType]:
         with suppress(Exception):
             modules.append(import_module(f"{config.name}.tasks"))
     if app := celery_app():
-        with suppress(ConfigError):  # A check reports `outbox_problems`.
-            app.finalize()
+        # `celery_problems` has our own errors, and the project's hooks may need servers that a check must do without.
+        with suppress(Exception):
+            app.finalize(auto=True)
     return modules
 
 
 def celery_tasks(alias: str) -> dict[Any, str | None]:
     """Return the Celery tasks that are written to this database, each with the sink that it names, if any."""
     app = celery_app()
-    if not app or app.outbox_problems() or (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) != alias:
+    if not app or celery_problems() or (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) != alias:
         return {}
     # Celery's built-in tasks are sent only by some workflows.
-    own = (task for name, task in app.tasks.items() if not name.startswith(("celery.", "relay.")))
+    own = (task for name, task in app._tasks.items() if not name.startswith(("celery.", "relay.")))
     return {task: options.get("sink") for task in own if (options := app.outbox_options(task)) is not None}
 
 
@@ -87,7 +96,7 @@ def missing_keys(task: Any, sinks: list[dict[str, Any]]) -> dict[str, Any]:
 
     def lacks(sink: dict[str, Any]) -> dict[str, Any]:
         keys = {key: value for key, value in needed.items() if sink.get(key, "") != value}
-        if content_type not in ("application/json", *sink.get("content_types", ())):
+        if content_type not in (None, "application/json", *sink.get("content_types", ())):
             keys["content_types"] = [content_type]
         return keys
 

@@ -100,6 +100,7 @@ def test_without_the_relay_only_its_commands_fail(shop, broker, command, code):
         ({"task_annotations": {"note": {"serializer": "pickle"}}}, "W008", "note"),
         ({"task_protocol": 1}, "W008", "task_protocol"),
         ({"broker_url": "filesystem://"}, "W008", "broker_url"),
+        ({"broker_url": "placeholder://"}, "W008", "broker_url"),
         ({"broker_url": "sqs://x:x@127.0.0.1:1"}, "W009", '"sqs"'),
         ({"broker_transport_options": {"global_keyprefix": "shop:"}}, "W009", '"shop:"'),
         ({"outbox_sink": "other"}, "W009", "sinks.other"),
