@@ -30,6 +30,7 @@ nav:
   - Getting started:
       - Installation: start/install.md
       - Concepts: start/concepts.md
+      - An existing application: start/existing-application.md
       - Tasks to Celery: start/tasks-to-celery.md
       - Events to Kafka: start/events-to-kafka.md
       - First relay with alerts: start/first-relay.md
@@ -48,6 +49,7 @@ nav:
       - Other languages: writing/other-languages.md
       - Scheduling and deduplication: writing/scheduling.md
       - Testing: writing/testing.md
+      - Which tasks are protected: writing/send-report.md
   - Sinks:
       - Redis: sinks/redis.md
       - Redis Streams: sinks/redis-streams.md
