@@ -13,6 +13,12 @@ module OutboxRelay
       # The jids that hold a lock of sidekiq-unique-jobs.
       def lock_holders(digest) = ::SidekiqUniqueJobs::Lock.new(digest).locked_jids.select { |jid| Jobs.jid?(jid) }
 
+      # `unlock` would keep a lock of the type until_expired, and `delete!` would take a shared lock from other jobs.
+      def release_lock(job)
+        locks = ::SidekiqUniqueJobs::Unlockable
+        lock_holders(job["lock_digest"]) == [job["jid"]] ? locks.delete!(job) : locks.unlock(job)
+      end
+
       private
 
       # Else a job is never interrupted when Sidekiq stops.
@@ -62,7 +68,7 @@ module OutboxRelay
         return unless transaction
 
         Transactions.at_end(transaction) do |committed|
-          ::SidekiqUniqueJobs::Unlockable.unlock(job) unless committed
+          OtherGems.release_lock(job) unless committed
         rescue StandardError => e
           # An error here would hide the reason for the rollback.
           ::Sidekiq.logger.warn("outbox_relay: the lock of the rolled-back job #{job["jid"]} stays (#{e.class})")
