@@ -206,20 +206,21 @@ def now(options: Globals, /, **given: Any) -> None:
 
 
 @messages.command("hand-over")
-@single_option("--sink", metavar="NAME", required=True, help="A sink for Celery or Sidekiq.")
+@filter_options
 @change_options
 @click.pass_obj
-def hand_over(options: Globals, /, sink: str, **given: Any) -> None:
+def hand_over(options: Globals, /, **given: Any) -> None:
     """Let relays send a sink's scheduled jobs now. Celery or Sidekiq then keeps each job until its time.
 
-    Use it before you remove the outbox. A job that expires before its time stays in the outbox.
+    Use it, with --sink, before you remove the outbox. A job that expires before its time stays in the outbox.
     """
     from relay.admin import messages as work
 
+    sink = given["sink"] or ""
     configured = options.settings(brokers=False).sinks.get(sink)
     if configured is None or not configured.sink_class.takes_hand_over(configured.options):
         raise UsageError(f'--sink: expected a sink for Celery or Sidekiq in the configuration, got "{sink}"')
-    given |= {"sink": sink, "states": ("later",), "expires_later": True, "everything": False}
+    given |= {"states_of": ("later",), "expires_later": True}
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
         _change(database, work.Operation(work.hand_over), ("release", "released"), **given)
 

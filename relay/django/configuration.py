@@ -59,9 +59,9 @@ def sinks(connection: Any) -> dict[str, dict[str, Any]]:
         shown = {one.key: one.value for one in load_effective(None, project.environment(connection, override=True))}
     found: dict[str, dict[str, Any]] = {}
     for path, value in shown.items():
-        match path.split("."):
-            case ["sinks", name, key]:
-                found.setdefault(name, {})[key] = value
+        section, *names = path.split(".")
+        if section == "sinks" and len(names) == 2:
+            found.setdefault(names[0], {})[names[1]] = value
     return found
 
 

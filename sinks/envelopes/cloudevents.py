@@ -53,7 +53,8 @@ Source = Annotated[str | None, AfterValidator(_check_source)]
 """The type of the option `source`. Declare it after the option `envelope`, which its validator reads."""
 
 
-def _check_structured(envelope: object) -> object:
+def check_structured(envelope: object) -> object:
+    """Refuse the envelopes that need a binding to the broker's headers."""
     if envelope in {"cloudevents", "debezium"}:
         raise ValueError('"raw" or "cloudevents-structured", as this broker has no binding for the others')
     return envelope
@@ -65,7 +66,7 @@ class StructuredOptions(SinkOptions):
     Such a sink can send a CloudEvent only in structured mode: as one JSON document in place of the payload.
     """
 
-    envelope: Annotated[Literal["raw", "cloudevents-structured"], BeforeValidator(_check_structured)] = "raw"
+    envelope: Annotated[Literal["raw", "cloudevents-structured"], BeforeValidator(check_structured)] = "raw"
     source: Source = None
 
 

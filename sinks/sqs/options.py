@@ -5,14 +5,15 @@ from __future__ import annotations
 import os
 import re
 import string
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
-from pydantic import ValidationInfo, field_validator, model_validator
+from pydantic import BeforeValidator, ValidationInfo, field_validator, model_validator
 
 from sinks.aws.options import AwsOptions
 from sinks.base import SinkConfig
 from sinks.deprecation import moved
 from sinks.envelopes.celery_client import ContentTypes
+from sinks.envelopes.cloudevents import check_structured
 from sinks.envelopes.kombu import CHOSEN_BY_TASK
 from sinks.template import Template
 
@@ -56,7 +57,7 @@ client's endpoint.
 class SqsOptions(AwsOptions):
     """Configuration keys of `type = "sqs"`."""
 
-    envelope: Literal["raw", "cloudevents-structured", "celery"] = "raw"  # type: ignore[assignment]
+    envelope: Annotated[Literal["raw", "cloudevents-structured", "celery"], BeforeValidator(check_structured)] = "raw"  # type: ignore[assignment]
     queue: Template
     """The template of the queue's name, URL or ARN. A URL or an ARN also gives the default region. A URL gives the
     endpoint too, unless its host is AWS's usual one for the region.

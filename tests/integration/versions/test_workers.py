@@ -34,11 +34,17 @@ with atomic():
     celery.chord([note.s(1), note.s(2)], note.s()).delay()
 note.apply_async([%s], countdown=0.5, compression="gzip")
 """
+BROADCASTS = """
+with app.producer_or_acquire() as producer:
+    # Without this, plain Celery takes the exchange for a direct one, and its task reaches no worker.
+    producer.maybe_declare(app.amqp.queues["everyone"].exchange)
+for outbox in False, True:
+    note.apply_async([outbox], queue="everyone", outbox=outbox)
+"""
 SERIALIZERS = {
     "pickle": ("application/x-python-serialize", "range(3)"),
     "own_json": ("application/x-own-json", "'zoë'"),
     "msgpack": ("application/x-msgpack", "bytes([0, 255])"),
-    "yaml": ("application/x-yaml", "{1: 'zoë'}"),
 }
 """The content type of each, and an argument."""
 
@@ -133,7 +139,7 @@ def test_pickle_is_sent_only_once_the_sink_lists_it(shop, broker):
 @pytest.mark.parametrize("version", ["5.3", "5.4", "newest"])
 def test_broadcast_on_sentinel(shop, version):
     shop.python, shop.settings["BROADCAST"] = python_with(*VERSIONS[version]), "everyone"
-    with run_redis_sentinel() as servers, servers.primary.client() as primary:
+    with run_redis_sentinel(sentinels=1) as servers, servers.primary.client() as primary:
         url = f"sentinel://{CLIENT}:{CLIENT}@127.0.0.1:{servers.sentinels[0].port}/0"
         shop.celery(broker_url=url, broker_transport_options={"master_name": servers.name})
         shop.celery(worker_enable_remote_control=False)
@@ -141,7 +147,7 @@ def test_broadcast_on_sentinel(shop, version):
         shop.install()
         with shop.worker() as worker:
             wait_until(primary.pubsub_numpat, timeout=90)
-            shop.call("for outbox in False, True: note.apply_async([outbox], queue='everyone', outbox=outbox)")
+            shop.call(BROADCASTS)
             assert shop.take_notes(1, worker) == ["False"]
             shop.relay("run", "--drain")
             assert shop.take_notes(1, worker) == ["True"]

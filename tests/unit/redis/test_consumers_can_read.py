@@ -12,7 +12,8 @@ from kombu.utils import json as kombu_json
 
 from sinks.base import SHADOW, Unsendable, read_headers
 from sinks.envelopes.celery_checks import CONTEXT_INTERNALS
-from sinks.redis.celery import CeleryOptions, _task
+from sinks.envelopes.kombu import document_of, text_of
+from sinks.redis.celery import CeleryOptions
 from sinks.redis.sidekiq_job import ACTIVE_JOB_CLASS, JobWriter, attributes
 from sinks.testing.messages import message
 
@@ -20,7 +21,7 @@ from sinks.testing.messages import message
 def celery_refusal(payload="[]", headers=None, own_types=(), **celery):
     one = message(1, payload=payload.encode(), headers={"celery": celery, **(headers or {})})
     try:
-        _task(one, "id", "celery", own_types)
+        text_of(document_of(one, None, "celery", keeps_route=True, json_types=own_types, content_types=()), None)
     except Unsendable as error:
         return str(error)
     return None
