@@ -10,13 +10,18 @@ from collections.abc import Callable, Iterator
 from fnmatch import fnmatchcase
 from importlib.util import find_spec
 from inspect import iscoroutine
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
 from relay.statements import statement
 from relay.write.connections import Call, Rows, run_sync
-from sinks import base
 from sinks.local import Message
+
+try:
+    from sinks.base import read_headers
+except ImportError:  # An application needs no extra.
+    from json import loads as read_headers  # type: ignore[assignment]
 
 
 class Outbox:
@@ -85,9 +90,19 @@ class Outbox:
         """Yield each message of the outbox with its sink and a flag that is True if it is due."""
         rows = self._run(Call(statement("testing/messages"), {}, returns_rows=True))
         for number, sink, kind, key, payload, body, headers, message_id, attempts, created_us, due in rows:
-            payload, body = (None, bytes(body)) if payload is None else (payload.encode(), None)
-            fields = base.read_headers(headers), UUID(message_id), attempts + 1, created_us
-            yield Message(base.Message(number, kind, key, payload, body, *fields)), sink, due
+            body = None if body is None else bytes(body)
+            row: Any = SimpleNamespace(
+                id=number,
+                kind=kind,
+                key=key,
+                body=body,
+                data=body if payload is None else payload.encode(),
+                headers=read_headers(headers),
+                message_id=UUID(message_id),
+                attempts=attempts + 1,
+                created_us=created_us,
+            )
+            yield Message(row), sink, due
 
     def _run(self, call: Call) -> Rows:
         return run_sync(self._conn, [call], require_transaction=False)[0]

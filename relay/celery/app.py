@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping
+from traceback import walk_stack
 from typing import Any, Final
 
 import celery
@@ -79,7 +80,7 @@ class Celery(celery.Celery):
                 self,
                 producer,
                 fields,
-                alone=continues,
+                alone=continues or self._follows_running_task(options),
                 in_canvas=bool(options.get("group_id") or options.get("chain")),
                 from_worker=self._is_worker or self.current_worker_task is not None,
                 on_end=None if continues else locks.release_if_dropped(options.get("task_type"), args, kwargs),
@@ -204,6 +205,13 @@ class Celery(celery.Celery):
             return False
         depth = running.request.get("replaced_task_nesting") or 0
         return bool(task_id == running.request.id or (options.get("replaced_task_nesting") or 0) > depth)
+
+    def _follows_running_task(self, options: Mapping[str, Any]) -> bool:
+        """Return whether the worker sends the next step of a workflow. Nobody commits what a task has left open."""
+        if (running := self.current_worker_task) is None or running.request.is_eager:
+            return False
+        ends_chord = any(frame.f_code.co_name == "on_chord_part_return" for frame, _ in walk_stack(sys._getframe()))
+        return ends_chord or options.get("parent_id", "") == running.request.id
 
 
 def _value(option: Any, args: Any, kwargs: Any) -> Any:

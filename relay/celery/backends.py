@@ -10,10 +10,11 @@ from celery import exceptions
 from celery._state import task_join_will_block
 from celery.backends.rpc import RPCBackend
 from kombu.common import maybe_declare
+from kombu.utils.compat import detect_environment
 
 from relay.celery import transactions
 from relay.celery.background import background_of
-from relay.celery.producer import OutboxProducer
+from relay.celery.producer import OutboxProducer, is_sending_group
 from relay.celery.rows import message_id_of
 from relay.errors import UsageError
 
@@ -26,6 +27,10 @@ def adapt(backend: Any) -> None:
     if "on_task_call" in vars(backend):
         return
     backend.on_task_call = partial(_on_task_call, backend, backend.on_task_call)
+    # With gevent, results are pushed to callbacks although nobody waits, so a group must subscribe at the call.
+    if backend.is_async and not isinstance(backend, RPCBackend) and detect_environment() == "default":
+        backend.add_pending_result = partial(_subscribe_unless_in_group, backend.add_pending_result)
+        backend.iter_native = partial(_subscribe_to_members, backend, backend.iter_native)
     for name in "wait_for_pending", "iter_native":
         if hasattr(backend, name):
             setattr(backend, name, partial(_wait, backend.app, getattr(backend, name)))
@@ -44,6 +49,17 @@ def _on_task_call(backend: Any, original: Any, producer: Any, task_id: str) -> A
         background.add(lambda real: maybe_declare(queue(real.channel)))
         background.wait()
     return None
+
+
+def _subscribe_unless_in_group(original: Any, result: Any, weak: bool = False, **options: Any) -> Any:
+    return result if weak and is_sending_group() else original(result, weak=weak, **options)
+
+
+def _subscribe_to_members(backend: Any, original: Any, group: Any, *args: Any, **kwargs: Any) -> Any:
+    for member in group.results:
+        if not hasattr(member, "results") and not member._cache:
+            backend.add_pending_result(member, weak=True)
+    return original(group, *args, **kwargs)
 
 
 def _wait(app: Any, original: Any, result: Any, *args: Any, **kwargs: Any) -> Any:

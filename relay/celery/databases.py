@@ -6,8 +6,8 @@ import asyncio
 import os
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import cache
 from typing import Any, Final
@@ -77,8 +77,8 @@ class Database(ABC):
     """The number of hosts that the driver may try."""
 
     @abstractmethod
-    def connect(self, timeout_s: float) -> AbstractContextManager[tuple[Any, int]]:
-        """Open a connection in autocommit mode, and give it with the descriptor of its socket."""
+    def connect(self, timeout_s: float, closing: ExitStack) -> tuple[Any, int]:
+        """Open a connection in autocommit mode, which `closing` closes. Return it with its socket's descriptor."""
 
     def host(self, serve: Callable[[], None]) -> None:
         """Run the function that uses the connections of this thread."""
@@ -101,8 +101,7 @@ class _DjangoDatabase(Database):
         self.identity = alias, *(str(model.settings_dict[name]) for name in ("NAME", "HOST", "PORT", "USER"))
         self.hosts = str(model.settings_dict["HOST"]).count(",") + 1
 
-    @contextmanager
-    def connect(self, timeout_s: float) -> Iterator[tuple[Any, int]]:
+    def connect(self, timeout_s: float, closing: ExitStack) -> tuple[Any, int]:
         from django.db import connections
 
         settings, alias = self._model.settings_dict, self._model.alias
@@ -110,11 +109,9 @@ class _DjangoDatabase(Database):
         options.pop("pool", None)
         # Receivers of `connection_created` look the connection up by its alias. The entry is this thread's alone.
         conn = connections[alias] = type(self._model)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
-        try:
-            conn.ensure_connection()
-            yield conn, conn.connection.fileno()
-        finally:
-            conn.close()
+        closing.callback(conn.close)
+        conn.ensure_connection()
+        return conn, conn.connection.fileno()
 
 
 class _SqlAlchemyDatabase(Database):
@@ -145,17 +142,14 @@ class _SqlAlchemyDatabase(Database):
 
         self._new_engine = new_engine
 
-    @contextmanager
-    def connect(self, timeout_s: float) -> Iterator[tuple[Any, int]]:
+    def connect(self, timeout_s: float, closing: ExitStack) -> tuple[Any, int]:
         _connect_timeout_s.set(_for_libpq(timeout_s))
-        with self._new_engine().connect() as conn:
-            try:
-                conn.connection.commit()  # A listener may have set a role, and left its transaction open.
-                driver = conn.connection.driver_connection
-                channel = driver._transport.get_extra_info("socket") if self._is_async else driver
-                yield conn.execution_options(isolation_level="AUTOCOMMIT"), channel.fileno()
-            finally:
-                conn.invalidate()
+        conn = closing.enter_context(self._new_engine().connect())
+        closing.callback(conn.invalidate)
+        conn.connection.commit()  # A listener may have set a role, and left its transaction open.
+        driver = conn.connection.driver_connection
+        channel = driver._transport.get_extra_info("socket") if self._is_async else driver
+        return conn.execution_options(isolation_level="AUTOCOMMIT"), channel.fileno()
 
     def host(self, serve: Callable[[], None]) -> None:
         if not self._is_async:

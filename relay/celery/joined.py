@@ -75,7 +75,7 @@ class DjangoTasks(Tasks):
         if self._is_doomed():
             drop(sends)
         # One task shows whether this transaction can write, and many savepoints would slow the server.
-        elif not conn.in_atomic_block or any(message_id for _, message_id, _ in self._joined):
+        elif not (conn.in_atomic_block and rows_in(sends)) or any(message_id for _, message_id, _ in self._joined):
             insert(conn, rows_in(sends))
             self._note(sends, conn.savepoint_state)
         elif try_insert(conn, sends, conn.connection):

@@ -86,7 +86,7 @@ class _Link:
         if self._conn is None:
             # The time limit of libpq applies to each host in a list.
             job.allow(job.timeout_s * database.hosts)
-            self._conn, descriptor = self._closing.enter_context(database.connect(job.timeout_s))
+            self._conn, descriptor = database.connect(job.timeout_s, self._closing)
             self._socket = self._closing.enter_context(socket.socket(fileno=socket.dup(descriptor)))
         job.allow(job.timeout_s)
         # Without autocommit, a statement that the caller has given up on cannot take effect later.
@@ -121,7 +121,7 @@ class Pool:
         self._links: set[_Link] = set()
         self._busy = 0
         self._failure = ""
-        self._retry_at = 0.0
+        self._retry_at = self._committed_at = 0.0
 
     def run(
         self, database: Database, steps: list[Callable[[Any], Any]], timeout_s: float, *, insist: bool
@@ -129,7 +129,8 @@ class Pool:
         """Call each step with a connection, all in one transaction, and return their results.
 
         Args:
-            insist: try even if the database has failed a moment ago.
+            insist: try even if the database has failed a moment ago. This failure is not remembered either: it may
+                come from a lock or a privilege that plain tasks do not need.
 
         Raises:
             Unreachable: the transaction failed, or the answer to its commit is missing.
@@ -142,11 +143,13 @@ class Pool:
                 self._retry_at = began + timeout_s  # One caller finds out for all.
         job = _Job(database, steps, timeout_s)
         if (error := self._wait_for(job)) is None:
-            self._failure = ""
+            self._failure, self._committed_at = "", monotonic()
             return job.results
         # The error's text may quote the task's arguments.
         state = sqlstate_of(error)
         failure = f"the database is unavailable ({type(error).__name__}{f', SQLSTATE {state}' if state else ''})"
+        if insist:
+            raise Unreachable(failure) from error
         # These classes of SQLSTATE blame the values in one statement.
         if is_database_error(error) and not state.startswith(("22", "23", "54", "P0")):
             now = monotonic()
@@ -165,6 +168,8 @@ class Pool:
                 if not self._links:
                     return RuntimeError("no thread can be started")
             while not job.done.wait(max(0, job.deadline - monotonic())):
+                if job.link is None:  # A queue that moves is no outage.
+                    job.deadline = max(job.deadline, self._committed_at + job.timeout_s)
                 if monotonic() >= job.deadline:
                     return TimeoutError()
             return job.error

@@ -19,10 +19,14 @@ _group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_g
 """The tasks of the group that is being sent, each with its flag `alone`."""
 
 
+def is_sending_group() -> bool:
+    return _group.get() is not None
+
+
 @contextmanager
 def one_write(acquiring: Any) -> Iterator[Any]:
     """Give the producer of the block `acquiring`. Collect the tasks of a group meanwhile, and write them at the end."""
-    if _group.get() is not None:
+    if is_sending_group():
         with acquiring as producer:
             yield producer
         return

@@ -105,8 +105,10 @@ def _arguments(message: Message) -> tuple[list[Any], dict[str, Any]]:
     if _is_django_task(message):
         return message.payload["args"], message.payload["kwargs"]
     if _is_celery_task(message):
-        from kombu.utils.json import loads
+        from kombu.serialization import loads
 
-        args, kwargs, _ = loads(message.data)
-        return args, kwargs
+        header = message.headers["celery"]
+        content_type = header.get("content_type", "application/json")
+        args, kwargs, _ = loads(message.data, content_type, header.get("content_encoding"), accept=[content_type])
+        return list(args), kwargs
     return message.args, {}

@@ -13,7 +13,7 @@ from relay.celery.joined import is_in_transaction
 from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
 from relay.report.lines import Sent, harmless
-from relay.report.sites import SENDING, call_site, callers, module_of
+from relay.report.sites import SENDING, Site, call_site, callers, module_of
 from relay.write.django_threads import orm_thread, track_connections
 
 running_callback: Final[ContextVar[_Callback | None]] = ContextVar("outbox_running_callback", default=None)
@@ -25,7 +25,8 @@ def install() -> None:
     from asgiref.sync import SyncToAsync
     from django.db.backends.base.base import BaseDatabaseWrapper
 
-    register, call_in_thread = BaseDatabaseWrapper.on_commit, SyncToAsync.__call__
+    register = BaseDatabaseWrapper.on_commit
+    call_in_thread: Any = SyncToAsync.__call__
 
     @wraps(register)
     def on_commit(conn: Any, func: Any, *args: Any, **kwargs: Any) -> Any:
@@ -80,7 +81,8 @@ class _Callback:
     def __init__(self, conn: Any, function: Any) -> None:
         self.__wrapped__ = function
         outer = running_callback.get()
-        self.site, self.registered_at = call_site() or (outer.site if outer else None), call_site(with_overrides=True)
+        self.site: Site | None = call_site() or (outer.site if outer else None)
+        self.registered_at = call_site(with_overrides=True)
         self.follows_commit: bool = _has_transaction(conn) or bool(outer and outer.follows_commit)
         self.is_recorded = self._has_run = False
         method = getattr(function, "func", function)

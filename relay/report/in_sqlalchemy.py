@@ -35,8 +35,10 @@ def install() -> None:
     event.listen(Engine, "commit", lambda _: _on_end("commit"))
     event.listen(Engine, "rollback", lambda _: _on_end(None))
     # In a test's outer transaction, a session's commit does not reach the engine.
-    event.listen(Session, "after_commit", lambda session: session.in_nested_transaction() or _on_end("commit"))
-    event.listen(Session, "after_transaction_end", lambda _, transaction: transaction.parent or _on_end(None))
+    event.listen(
+        Session, "after_commit", lambda session: None if session.in_nested_transaction() else _on_end("commit")
+    )
+    event.listen(Session, "after_transaction_end", lambda _, transaction: None if transaction.parent else _on_end(None))
     event.listen(Session, "after_begin", lambda session, *_: _last_session.set(weakref.ref(session)))
     signals.task_prerun.connect(_on_task)
     if find_spec("flask") and find_spec("blinker"):

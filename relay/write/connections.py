@@ -285,7 +285,10 @@ def _sqlalchemy(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
         sql, params = _numbered(call) if numbered else (call.sql, call.params)
         if params and dialect.paramstyle == "format":  # SQLAlchemy 1.4 numbers the parameters for asyncpg itself.
             sql, params = _NAMED.sub("%s", call.sql), tuple(call.params[name] for name in _NAMED.findall(call.sql))
-        result = conn.exec_driver_sql(sql, params or None, execution_options={"no_parameters": not params})
+        # Without the list, SQLAlchemy 1.4 takes a tuple of arrays for many sets of parameters.
+        result = conn.exec_driver_sql(
+            sql, [params] if params else None, execution_options={"no_parameters": not params}
+        )
         results.append([tuple(row) for row in result] if call.returns_rows else [])
     return results
 

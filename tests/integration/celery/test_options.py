@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import subprocess
 import sys
 from contextlib import suppress
@@ -101,7 +102,8 @@ def test_a_call_needs_neither_the_broker_nor_the_result_backend(new_app, written
         request.addfinalizer(lambda signal=signal, receiver=receiver: signal.disconnect(receiver))
     app.add.delay(1)
     (app.add.s(2) | app.add.s()).delay()
-    assert (written(), seen) == ([1, 2], ["t", "t"])
+    celery.group(app.add.s(3), app.add.s(4), app=app).delay()
+    assert (written(), seen) == ([1, 2, 3, 4], ["t"] * 4)
 
 
 def test_a_result_is_subscribed_to_when_it_is_awaited(new_app, redis_url, redis_client):
@@ -111,6 +113,9 @@ def test_a_result_is_subscribed_to_when_it_is_awaited(new_app, redis_url, redis_
     assert redis_client.pubsub_channels() == []
     assert early.get(timeout=30) == "early"
     assert late.get(timeout=30, on_interval=lambda: app.backend.mark_as_done(late.id, "late")) == "late"
+    both = celery.group(app.add.s(), app.add.s(), app=app).delay()
+    app.backend.mark_as_done(both[0].id, 1)
+    assert both.get(timeout=30, on_interval=lambda: app.backend.mark_as_done(both[1].id, 2)) == [1, 2]
 
 
 def test_the_event_of_a_task_needs_no_producer_of_the_pool(new_app, written, redis_url, redis_client):
@@ -185,3 +190,19 @@ def test_the_dashboards_masks_cover_the_arguments_that_the_headers_quote(new_app
     shown = masked(headers.encode(), paths_under("headers", ["payload.**.password"]))
     assert b"s3cret" not in shown
     assert json.loads(shown)["queue"] == "celery"
+
+
+def test_a_listed_serializer_passes(new_app, outbox):
+    app = new_app(task_serializer="pickle", outbox_content_types=["application/x-python-serialize"])
+    app.finalize()
+    app.add.delay({1})
+    ((body, header),) = outbox.sql("select body, headers->'celery' from relay.outbox")
+    assert (pickle.loads(body)[0], header["content_encoding"]) == (({1},), "binary")
+
+
+@pytest.mark.parametrize("setting", [{"outbox_database": "sqlite://"}, {"outbox_timeout": "soon"}])
+def test_a_bad_setting_is_named_at_the_start_and_at_the_call(new_app, setting):
+    app = new_app(**setting)
+    for step in app.finalize, app.add.delay:
+        with pytest.raises(ConfigError, match=next(iter(setting))):
+            step()

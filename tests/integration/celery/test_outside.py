@@ -132,6 +132,7 @@ def test_a_remembered_outage_does_not_stop_a_task_without_another_way(app, new_a
     for task, options in (app.add, {"key": "k"}), (without_broker.add, True):
         proxy.refuse()
         proxy.cut()
+        app.add.delay(0)
         with pytest.raises(DatabaseUnavailable):
             app.add.apply_async([0], outbox={"key": "k"})
         proxy.resume()

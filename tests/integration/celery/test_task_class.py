@@ -2,7 +2,10 @@
 
 import pytest
 
-from tests.harness.installations import ROOT, Installation
+from tests.downloads import CELERY_5_6
+from tests.harness.installations import ROOT
+from tests.servers.packages import run_quietly
+from tests.servers.pythons import python_with
 
 PROGRAM = """
 import celery, relay.celery
@@ -24,9 +27,6 @@ assert Subclass().Task.__base__ is Own
 @pytest.mark.one_case
 @pytest.mark.parametrize("version", ["5.6", "5.4", "5.5", "5.7"])
 def test_tasks_keep_delay_on_commit(tmp_path, version):
-    installation = Installation(tmp_path / "venv")
-    installation.install(f"celery=={version}.*")
-    installation.lend_libraries()
+    python = python_with(None, *(CELERY_5_6 if version == "5.6" else (f"celery=={version}.*", "django")))
     (tmp_path / "settings.py").touch()
-    variables = {"PYTHONPATH": str(ROOT), "DJANGO_SETTINGS_MODULE": "settings"}
-    installation.run("python", ["-c", PROGRAM], cwd=tmp_path, check=True, **variables)
+    run_quietly(python, "-c", PROGRAM, PYTHONPATH=f"{ROOT}:{tmp_path}", DJANGO_SETTINGS_MODULE="settings")

@@ -7,16 +7,20 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
 
+import celery
 import psycopg
 import pytest
 import sqlalchemy as sa
-from django.db import transaction
+from asgiref.sync import async_to_sync, sync_to_async
+from django.db import DataError, connection, transaction
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from relay import DatabaseUnavailable, UsageError
-from relay.celery import Celery, bind
+from relay.celery import Celery, asend, bind
 from tests.harness.orm_writers import django_database
+from tests.servers.base import wait_until
+from tests.servers.proxy import Direction, FaultProxy
 
 
 class Undo(Exception):
@@ -131,7 +135,7 @@ def test_asyncio(new_app, engine, written, kind, driver):
         async with AsyncSession(engine) if kind == "session" else engine.connect() as conn, bind(conn):
             with suppress(Undo):
                 async with conn.begin():
-                    add.delay(number)
+                    add.delay(number) if number < 2 else await asend(add.s(number))
                     await asyncio.sleep(0)
                     savepoint = await conn.begin_nested()
                     add.delay(-1)
@@ -253,3 +257,110 @@ def test_without_the_database_a_task_goes_to_the_broker(new_app, engine, redis_u
     with pytest.raises(DatabaseUnavailable):
         app.add.apply_async([2], outbox={"key": "ordered"})
     assert redis_client.llen("celery") == 1
+
+
+def test_a_coroutine_joins_the_transaction_of_its_queries(django_app, written, monkeypatch):
+    monkeypatch.delenv("DJANGO_ALLOW_ASYNC_UNSAFE")
+
+    @async_to_sync
+    async def send(text):
+        django_app.add.delay(text)
+        await asend(django_app.add.s(text))
+
+    with suppress(Undo), transaction.atomic():
+        send("rolled back")
+        raise Undo
+    with transaction.atomic():
+        send("committed")
+        assert written() == []
+    send("at once")
+    assert written() == ["committed", "committed", "at once", "at once"]
+
+
+def test_a_coroutine_does_not_wait_for_a_thread_that_waits_for_it(django_app, written):
+    django_app.conf.outbox_timeout = 0.1
+
+    async def main():
+        began, sent = asyncio.Event(), asyncio.Event()
+
+        async def inner():
+            began.set()
+            await sent.wait()
+
+        sibling = asyncio.create_task(sync_to_async(lambda: async_to_sync(inner)())())  # noqa: PLW0108
+        await began.wait()
+        django_app.add.delay(1)
+        sent.set()
+        await sibling
+
+    with transaction.atomic():
+        async_to_sync(main)()
+        assert written() == []
+    assert written() == [1]
+
+
+def test_a_transaction_that_can_only_roll_back_drops_a_task_without_an_error(django_app, written, caplog):
+    with transaction.atomic():
+        transaction.set_rollback(True)
+        django_app.add.delay(1)
+    with transaction.atomic():
+        with suppress(DataError):
+            connection.cursor().execute("select 1 / 0")
+        django_app.add.delay(2)
+    assert (written(), [record.code for record in caplog.records]) == ([], ["tasks_dropped"] * 2)
+
+
+def test_the_task_of_a_read_only_transaction_follows_its_commit(django_app, add, engine, written):
+    connection.cursor().execute("set default_transaction_read_only = on")
+    with transaction.atomic():
+        django_app.add.delay(1)
+        assert written() == []
+    replica = sa.create_engine(
+        engine.url, poolclass=sa.NullPool, connect_args={"options": "-c default_transaction_read_only=on"}
+    )
+    with orm.Session(replica) as session, bind(session), session.begin():
+        add.delay(2)
+    assert written() == [1, 2]
+
+
+@pytest.mark.parametrize("backend", ["redis", "cache+memory://"])
+def test_waiting_for_an_uncommitted_task_fails_at_once(django_app, new_app, redis_url, backend):
+    app = new_app(outbox_database=None, result_backend=redis_url if backend == "redis" else backend)
+    one = app.add.s
+    with transaction.atomic():
+        for work in one(), one() | one(), celery.group(one(), one(), app=app), celery.chord([one()], one(), app=app):
+            with pytest.raises(UsageError, match="outbox=False"):
+                work.delay().get(timeout=20)
+        committed = app.add.delay()
+    with transaction.atomic():
+        assert committed.get(timeout=30, on_interval=lambda: app.backend.mark_as_done(committed.id, 1)) == 1
+
+
+def test_a_session_that_only_reads_after_its_commit_can_wait_for_a_task(new_app, add, engine, written):
+    app = new_app(result_backend="cache+memory://")
+    with orm.Session(engine) as session, bind(session):
+        session.add(order := Order())
+        with pytest.raises(UsageError):
+            app.add.delay(0).get(timeout=20)
+        session.commit()
+        result = app.add.delay(order.id)
+        assert result.get(timeout=30, on_interval=lambda: app.backend.mark_as_done(result.id, written())) == [0, 1]
+
+
+def test_a_commit_does_not_wait_for_the_event_of_its_task(django_app, new_app, written, redis_url, redis_client):
+    redis_client.config_resetstat()
+    with FaultProxy.before(redis_url) as proxy:
+        app = new_app(outbox_database=None, broker_url=proxy.url(redis_url), task_send_sent_event=True)
+        proxy.stall(*Direction)
+        with transaction.atomic():
+            app.add.delay(1)
+        assert written() == [1]
+        proxy.resume()
+        wait_until(lambda: "cmdstat_publish" in redis_client.info("commandstats"))
+
+
+def test_delay_on_commit_overtakes_earlier_callbacks(django_app, written):
+    with transaction.atomic():
+        transaction.on_commit(lambda: django_app.add.delay("callback"))
+        django_app.add.delay_on_commit("task")
+    assert written() == ["task", "callback"]

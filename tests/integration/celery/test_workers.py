@@ -8,6 +8,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+from celery import group
 from kombu import Exchange, Queue
 
 from tests.harness.outbox import LONG_LEASE
@@ -33,8 +34,11 @@ def test_retry_replace_canvas_and_beat_in_a_prefork_worker(new_app, outbox, redi
     result = (app.signature("retries") | app.signature("replaces")).delay()
     with outbox.relay(), worker(outbox, redis_url, redis_url, "--concurrency=2", "--beat"):
         assert result.get(timeout=90) == ["retried, a", "retried, b"]
+        note = app.signature("note", ["member"], immutable=True).clone
+        nested = group(note(), note() | note(), note() | group(note(), note(), app=app), app=app)
+        assert nested.delay().get(timeout=60) == ["member", "member", ["member", "member"]]
         wait_until(lambda: len(outbox.sql("select distinct text from ran where text in ('beat', 'attempt 1')")) == 2)
-    ran = sorted(text for (text,) in outbox.sql("select text from ran where text <> 'beat'"))
+    ran = sorted(text for (text,) in outbox.sql("select text from ran where text not in ('beat', 'member')"))
     assert ran == ["['retried, a', 'retried, b']", "attempt 1", "retried, a", "retried, b"]
 
 
