@@ -15,6 +15,7 @@ from relay import DatabaseUnavailable
 from relay.celery import Celery, asend, bind, pool
 from tests.harness.orm_writers import django_database
 from tests.servers.base import wait_until
+from tests.servers.pgbouncer import SUITES, run_pgbouncer
 from tests.servers.proxy import Direction, FaultProxy
 from tests.servers.redis import run_redis
 
@@ -181,3 +182,13 @@ def test_the_event_loop_goes_on_during_asend(app, outbox, written):
         return await sending
 
     assert (asyncio.run(main()).id, written()) == ("chosen", [1])
+
+
+@pytest.mark.long
+def test_a_transaction_pooler_passes_no_setting_on(new_app, outbox, written):
+    with run_pgbouncer(min(SUITES), outbox.url, pool_size=1) as (url, _), django_database(url, "default") as connection:
+        app = new_app(outbox_database=None)
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(app.add.delay, range(40)))
+        assert connection.cursor().execute("show statement_timeout").fetchone() == ("0",)
+    assert sorted(written()) == [*range(40)]
