@@ -1,14 +1,17 @@
 -- Routing of messages that were written before they had a route. Run by `relay apply` and relay/maintenance/rerouting.py.
 
+-- name: has_route
+exists (select from relay.routes r
+         where o.kind like r.kind_like
+           and relay.bucket_of(o.key, o.dedupe_key, o.message_id) >= r.lo
+           and relay.bucket_of(o.key, o.dedupe_key, o.message_id) < r.hi)
+
 -- name: unrouted_ready
 -- The next page of ready, unrouted messages that now match a route.
 select o.ctid::text, o.dedupe_key is not null, o.id
   from relay.outbox o
  where o.sink = 'unrouted' and o.shard = 0 and o.run_at is null and o.id > %(after)s
-   and exists (select from relay.routes r
-                where o.kind like r.kind_like
-                  and relay.bucket_of(o.key, o.dedupe_key, o.message_id) >= r.lo
-                  and relay.bucket_of(o.key, o.dedupe_key, o.message_id) < r.hi)
+   and {rerouting/has_route}
  order by o.id
  limit %(messages)s
 
@@ -18,19 +21,19 @@ select o.ctid::text, o.dedupe_key is not null, o.id
 select o.ctid::text, o.dedupe_key is not null
   from relay.outbox o
  where o.ctid >= %(first)s::tid and o.ctid < %(past)s::tid and o.sink = 'unrouted' and o.run_at is not null
-   and exists (select from relay.routes r
-                where o.kind like r.kind_like
-                  and relay.bucket_of(o.key, o.dedupe_key, o.message_id) >= r.lo
-                  and relay.bucket_of(o.key, o.dedupe_key, o.message_id) < r.hi)
+   and {rerouting/has_route}
  order by o.id
 
 -- name: unrouted_part
--- The next page of ready, unrouted messages, each with whether a route matches now.
-select o.ctid::text, o.id, o.dedupe_key is not null,
-       exists (select from relay.routes r
-                where o.kind like r.kind_like
-                  and relay.bucket_of(o.key, o.dedupe_key, o.message_id) >= r.lo
-                  and relay.bucket_of(o.key, o.dedupe_key, o.message_id) < r.hi)
+-- The next page of ready, unrouted messages, each with whether a route matches now. The last column is the highest id with a route
+-- on the last page, where the messages of a late commit usually are.
+select o.ctid::text, o.id, o.dedupe_key is not null, {rerouting/has_route},
+       (select max(o.id)
+          from (select id, kind, key, dedupe_key, message_id from relay.outbox
+                 where sink = 'unrouted' and shard = 0 and run_at is null
+                 order by id desc
+                 limit %(messages)s) o
+         where {rerouting/has_route})
   from relay.outbox o
  where o.sink = 'unrouted' and o.shard = 0 and o.run_at is null and o.id > %(after)s
  order by o.id

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import structlog
 from psycopg import Connection
@@ -22,8 +22,21 @@ MAX_SEARCH_S = 0.5
 """Seconds that one run may spend on singling out messages that conflict with an open transaction."""
 
 
+class Page(NamedTuple):
+    """The result of `route_page`."""
+
+    routed: int
+    locked: int
+    """The number of messages that have a route, and were skipped because of another transaction."""
+    next_after: int
+    """The id behind which the next page begins; 0 after the last page."""
+    newest: int | None
+    """The highest id that had a route among the newest unrouted messages, on whichever page."""
+
+
 class Rerouting(Job):
-    """Routes the unrouted messages that a route matches by now. Each run reads one page, and starts over at the end."""
+    """Routes the unrouted messages that a route matches by now. Each run reads one page, and starts over at the end.
+    Once it has seen such a message, it reads on to the end without pauses."""
 
     name = "rerouting"
     interval_s = 10.0
@@ -31,16 +44,28 @@ class Rerouting(Job):
     def __init__(self, database: Database) -> None:
         super().__init__(database)
         self._after = 0
+        self._newest: int | None = None
+        self._hurries = False
 
     def run(self) -> Result:
-        page = {"after": self._after, "messages": MAX_MESSAGES}
-        rows = self.database.query(statement("rerouting/unrouted_part"), page)
-        self._after = rows[-1][1] if len(rows) == MAX_MESSAGES else 0
-        routable = [(ctid, has_dedupe_key) for ctid, _, has_dedupe_key, matches in rows if matches]
-        routed = route_again(self.database, routable, seconds=MAX_SEARCH_S)
-        if routed:
-            log.info("messages were routed", code="messages_routed", count=routed)
-        return Result(routed, next_run_s=self.interval_s * random.uniform(0.8, 1.2))
+        page = route_page(self.database, self._after)
+        # A message whose dedupe_key is taken keeps its route and stays, so each id is news only once.
+        has_news = page.routed > 0 or page.newest not in (None, self._newest)
+        self._after, self._newest = page.next_after, page.newest
+        # Locks are usually those of another relay that does the same work.
+        self._hurries = (has_news or (self._hurries and self._after > 0)) and not page.locked
+        return Result(page.routed, next_run_s=0 if self._hurries else self.interval_s * random.uniform(0.8, 1.2))
+
+
+def route_page(database: Database, after: int) -> Page:
+    """Read the ready, unrouted messages behind the id `after`, at most `MAX_MESSAGES`, and route those that match."""
+    rows = database.query(statement("rerouting/unrouted_part"), {"after": after, "messages": MAX_MESSAGES})
+    routable = [(ctid, has_dedupe_key) for ctid, _, has_dedupe_key, matches, _ in rows if matches]
+    routed, tried = _route(database, routable, MAX_SEARCH_S)
+    if routed:
+        log.info("messages were routed", code="messages_routed", count=routed)
+    next_after = rows[-1][1] if len(rows) == MAX_MESSAGES else 0
+    return Page(routed, len(routable) - tried, next_after, rows[0][-1] if rows else None)
 
 
 def route_again(database: Database, rows: Sequence[tuple[Any, ...]], *, seconds: float) -> int:
@@ -53,11 +78,17 @@ def route_again(database: Database, rows: Sequence[tuple[Any, ...]], *, seconds:
         rows: the ctid of each message, and whether it has a `dedupe_key`.
         seconds: the time limit for finding the messages to skip.
     """
+    return _route(database, rows, seconds)[0]
+
+
+def _route(database: Database, rows: Sequence[tuple[Any, ...]], seconds: float) -> tuple[int, int]:
+    """Return the number of routed messages, and the number of those that met no lock."""
     # Those without dedupe_key first: a conflict on another message's key must not delay them.
     parts = [[place for place, deduped in rows if deduped is with_key] for with_key in (False, True)]
-    return sum(count for part in parts for count in in_pieces(database, _write_anew, part, seconds=seconds))
+    pieces = [piece for part in parts for piece in in_pieces(database, _write_anew, part, seconds=seconds)]
+    return sum(routed for routed, _ in pieces), sum(tried for _, tried in pieces)
 
 
-def _write_anew(conn: Connection[Any], ctids: list[str]) -> int:
+def _write_anew(conn: Connection[Any], ctids: list[str]) -> tuple[int, int]:
     row = conn.execute(statement("rerouting/reroute"), {"ctids": ctids}).fetchone()
-    return int(row[0]) if row else 0
+    return int(row[0]) if row else 0, len(ctids)

@@ -14,23 +14,39 @@ from relay.errors import DatabaseUnavailable
 from relay.maintenance import sink_switches
 from relay.maintenance.destinations import MAX_COUNTED
 from relay.maintenance.holds import ended_holds
+from relay.maintenance.rerouting import route_page
 from relay.process.supervisor import known_sinks
 from relay.statements import statement
 
 log = structlog.get_logger("relay")
+
+MOST_ROUTED = 20_000
+"""The most messages that one check routes. Its thread also has to act on signals."""
 
 
 def is_drained(database: Database, sinks: Sequence[str]) -> bool:
     """Return whether no message of these sinks is due, claimed, or parked for a destination. Messages that are
     scheduled or wait for a backoff do not count.
 
-    It also writes: before it returns True, it advances the sink switches, which may release keys.
+    It also writes: it routes the messages that have got a route, and advances the sink switches, which may release
+    keys.
     """
-    if not _is_idle(database, sinks):
+    if not (_is_idle(database, sinks) and _is_routed(database)):
         return False
     # The last delivery may have ended a sink switch, which releases keys.
     sink_switches.advance(database)
     return _is_idle(database, sinks)
+
+
+def _is_routed(database: Database) -> bool:
+    """Route the unrouted messages that have a route by now. Return True if there were none."""
+    page = route_page(database, 0)
+    routed = page.routed
+    # Going on behind locked messages would let later ones of their keys overtake them.
+    while page.next_after and not page.locked and routed < MOST_ROUTED:
+        page = route_page(database, page.next_after)
+        routed += page.routed
+    return not (routed or page.locked)
 
 
 def _is_idle(database: Database, sinks: Sequence[str]) -> bool:
@@ -50,7 +66,7 @@ class Drain:
     ) -> None:
         self._served = {} if served is None else served
         self._database = database
-        self._sinks = sinks
+        self.sinks = sinks
         self._logged: set[str | tuple[str, str]] = set()
 
     def is_done(self) -> bool:
@@ -58,7 +74,7 @@ class Drain:
         and unavailable destination once. Raises `RelayError` for any other database error.
         """
         try:
-            if is_drained(self._database, self._sinks):
+            if is_drained(self._database, self.sinks):
                 return True
             self._log_obstacles()
         except DatabaseUnavailable:
@@ -67,11 +83,11 @@ class Drain:
 
     def _log_obstacles(self) -> None:
         for name, known in known_sinks(self._database).items():
-            if name in self._sinks and known.paused is not None and name not in self._logged:
+            if name in self.sinks and known.paused is not None and name not in self._logged:
                 self._logged.add(name)
                 log.warning("waiting for a paused sink", code="drain_waits_for_sink", sink=name, reason=known.paused)
         for one in count_waiting(self._database, messages=MAX_COUNTED):
-            if one.sink in self._sinks and one.waiting and (one.sink, one.name) not in self._logged:
+            if one.sink in self.sinks and one.waiting and (one.sink, one.name) not in self._logged:
                 self._logged.add((one.sink, one.name))
                 shared = self._served.get(one.sink)
                 log.warning(

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
+from relay.claims.destinations import BY_KEY
 from relay.liveness import stuck_threads
 from relay.process.context import Context
 from relay.process.processes import Child
@@ -92,4 +93,7 @@ class Health:
         if sink.paused is not None:
             return SinkHealth("paused", sink.paused)
         reason = self._context.sinks[sink.name].unavailable
+        if reason is not None and self._supervisor.names_by_key(sink.name):
+            # A broker's error may quote the name in any form.
+            reason = f"relay status shows the reason, which may quote a destination {BY_KEY}"
         return SinkHealth("ok") if reason is None else SinkHealth("unavailable", reason)

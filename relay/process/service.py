@@ -26,7 +26,7 @@ from relay.adopt.adoptions import Adoptions
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
 from relay.database.schema import check_version
-from relay.errors import DatabaseUnavailable, RelayError
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
 from relay.outage_retries import Stopped, retrying
 from relay.process.context import Context
 from relay.process.drain import Drain
@@ -98,6 +98,8 @@ class Service:
         self._listener = Listener(self._context, self._watches, self._supervisor.claims) if listens else None
         self._had_terminal = os.isatty(0)
         self._waiting = self._drained = self._stop_signalled = False
+        self._unfit: list[str] = []
+        """The sinks that the last check of `drain` left out, each with the reason why it cannot be served."""
         self._health = health = Health(self._context, self._supervisor, self._parent.children)
         address, origin = (http, "--http") if http else (settings.http.address, "http.address")
         serves = address and not self._link
@@ -107,8 +109,8 @@ class Service:
         """Deliver messages until a signal comes, or with `drain` until none is left.
 
         Raises:
-            RelayError: the relay could not start; or, with `drain`, a sink or an adoption could not be served; or a
-                child process failed.
+            RelayError: the relay could not start; or, with `drain`, a sink or an adoption could not be served, or a
+                signal came first; or a child process failed.
         """
         for number in (*STOP_SIGNALS, ABORT_SIGNAL) if self._link else STOP_SIGNALS:
             signal.signal(number, self._on_signal)
@@ -131,9 +133,12 @@ class Service:
             if self._http:
                 self._http.close()
         self._parent.refuse_failed()
+        if self._drain and not self._link:  # The parent has the same sinks, and reports for all.
+            if not self._drained:
+                raise ActionRequired("the relay was stopped before the outbox was drained: relay status shows the rest")
+            if self._unfit:
+                raise ActionRequired(f"other sinks are drained, but these were not served: {'; '.join(self._unfit)}")
         if self._drained:
-            if not self._link:  # The parent has the same sinks, and reports them.
-                self._supervisor.refuse_unserved()
             self._adoptions.refuse_failed()
 
     def _registry(self) -> CollectorRegistry:
@@ -215,7 +220,7 @@ class Service:
         collector = StatsCollector(
             database, context.relay_name, exported=self._http is not None, counters=context.metrics.counters.totals
         )
-        context.metrics.registry.register(Gauges(collector.current))
+        context.metrics.registry.register(Gauges(collector.current, supervisor.names_by_key))
         self._stats_thread = self._thread(
             "figures", lambda: collector.run(lambda: self._supervisor.began, context.shutdown.wait_for_abort)
         )
@@ -233,7 +238,11 @@ class Service:
                 and all(worker.idle for worker in self._supervisor.workers)
                 and self._adoptions.idle
             )
-            self._drained = self._drain and idle and self._parent.all_ended() and drain.is_done()
+            if self._drain and idle and self._parent.all_ended():
+                reasons = {sink.name: sink.unfit for sink in self._supervisor.sinks}
+                self._unfit = [f'sink "{name}": {reason}' for name, reason in reasons.items() if reason]
+                drain.sinks = [name for name, reason in reasons.items() if not reason]
+                self._drained = drain.is_done()
         database.close()
 
     def _finish(self) -> None:

@@ -9,15 +9,17 @@ The configuration is reloaded on SIGHUP, and when the sinks in the database have
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import closing
 from typing import Any, NamedTuple
 
 import structlog
 
+from relay.claims.destinations import BY_KEY, Destinations
 from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, ConfigError, UsageError
+from relay.errors import ConfigError, UsageError
 from relay.process.context import Context
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
 from relay.process.worker import Worker
@@ -163,13 +165,19 @@ class Supervisor:
         """Return the number of claims that the running workers have made."""
         return sum(worker.engine.claimed for worker in self.workers)
 
-    def refuse_unserved(self) -> None:
-        """Raise `ActionRequired` if a sink's configuration is broken or does not fit the database. `--drain` calls this
-        at its end.
-        """
-        reasons = [f'sink "{sink.name}": {sink.unfit}' for sink in self.sinks if sink.unfit]
-        if reasons:
-            raise ActionRequired(f"the queue is drained, but not every sink could be served: {'; '.join(reasons)}")
+    def names_by_key(self, name: str) -> bool:
+        """Return whether the names of a sink's destinations may contain keys; True for an unknown sink."""
+        if shared := self._context.sinks.get(name):
+            destinations = shared.destinations
+        else:
+            destinations = Destinations()
+            try:
+                settings = self._settings.sinks[name]
+                with closing(settings.sink_class(settings.config)) as sink:
+                    destinations.bind(sink)
+            except Exception:  # noqa: BLE001 - a plug-in may raise anything
+                return True
+        return destinations.for_log(name, "")["name"] == BY_KEY
 
     def healthy(self) -> bool:
         return all(group.healthy() for group in self._groups())

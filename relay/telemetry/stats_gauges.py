@@ -9,6 +9,7 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from relay.claims.destinations import BY_KEY, POOLS
 from relay.config.settings import UNROUTED
 from relay.telemetry.stats import STATES, UNKNOWN, ServerStats, SinkStats, StoredStats
 
@@ -65,9 +66,13 @@ class Gauges(Collector):
 
     Args:
         current: returns this relay's snapshot, or None if it has none.
+        names_by_key: returns whether the names of a sink's destinations may contain keys. Those share one series.
     """
 
-    def __init__(self, current: Callable[[], StoredStats | None]) -> None:
+    def __init__(
+        self, current: Callable[[], StoredStats | None], names_by_key: Callable[[str], bool] = lambda sink: False
+    ) -> None:
+        self._names_by_key = names_by_key
         self._current = current
 
     def collect(self) -> Iterator[Metric]:
@@ -75,7 +80,7 @@ class Gauges(Collector):
             return
         # Long names are cut, so two may be the same; Prometheus takes each series once.
         values: defaultdict[str, dict[tuple[str, ...], float]] = defaultdict(dict)
-        for name, labels, value in _samples(stats):
+        for name, labels, value in (*_samples(stats), *self._destination_samples(stats)):
             if value is not None:
                 values[name].setdefault(labels, value)
         for name, series in values.items():
@@ -84,6 +89,18 @@ class Gauges(Collector):
             for labels, value in series.items():
                 family.add_metric(labels, value)
             yield family
+
+    def _destination_samples(self, stats: StoredStats) -> Iterator[Sample]:
+        destinations = stats.snapshot.destinations
+        hidden = set(filter(self._names_by_key, {one.sink for one in destinations}))
+        series = defaultdict(list)
+        for one in destinations:
+            series[one.sink, BY_KEY if one.sink in hidden and one.name not in POOLS else one.name].append(one)
+        for labels, members in series.items():
+            waiting = [one.waiting for one in members]
+            yield "relay_destination_waiting_messages", labels, sum(waiting)
+            yield "relay_destination_waiting_capped", labels, max(waiting) >= stats.snapshot.destination_limit
+            yield "relay_destination_unavailable_seconds", labels, max(one.seconds for one in members)
 
 
 def _samples(stats: StoredStats) -> Iterator[Sample]:
@@ -102,10 +119,6 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
     yield "relay_backlog_estimated", (UNROUTED,), unrouted.estimated or None
     for sink in snapshot.sinks:
         yield from _sink_samples(sink, stats.at)
-    for one in snapshot.destinations:
-        yield "relay_destination_waiting_messages", (one.sink, one.name), one.waiting
-        yield "relay_destination_waiting_capped", (one.sink, one.name), one.waiting >= snapshot.destination_limit
-        yield "relay_destination_unavailable_seconds", (one.sink, one.name), one.seconds
     for ramp in snapshot.ramps:
         yield "relay_ramp_state", ramp, 1
     for table in snapshot.tables:

@@ -440,9 +440,23 @@ def test_messages_without_a_route_are_looked_at_part_by_part(relay: Relay, monke
         assert [(event["code"], event["count"]) for event in said] == [("messages_routed", 5), ("messages_routed", 3)]
         relay.insert(1, sink="'unrouted'")
         assert [job.run().freed, job.run().freed] == [1, 0]
-        assert 8 <= job.run().next_run_s <= 12
+        assert [8 <= job.run().next_run_s <= 12 for _ in range(3)] == [True] * 3
     assert relay.count("sink = 'main'") == 9
     assert relay.count("sink = 'unrouted'") == 15
+
+
+def test_late_messages_are_routed_without_pauses_also_behind_others(relay, monkeypatch):
+    monkeypatch.setattr(rerouting, "MAX_MESSAGES", 10)
+    relay.sql("update relay.routes set kind = 'made'")
+    relay.insert(35, kind="'nobody'")
+    relay.insert(1, dedupe_key="'taken'")
+    job = Rerouting(relay.database)
+    assert job.run().next_run_s >= 8
+    relay.insert(50, sink="'unrouted'")
+    relay.insert(1, sink="'unrouted'", dedupe_key="'taken'")
+    assert any(job.run().next_run_s for _ in range(20))
+    assert relay.count("sink = 'main'") == 51
+    assert all(job.run().next_run_s >= 8 for _ in range(10)), "the duplicate that stays causes no further hurry"
 
 
 def test_what_got_a_route_wakes_the_workers(relay: Relay) -> None:
