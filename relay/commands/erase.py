@@ -12,7 +12,7 @@ import click
 from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, applied_sinks, database_of, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, split
-from relay.commands.options import REASON, change_options, content_options, duration
+from relay.commands.options import REASON, ExactText, change_options, content_options, duration
 from relay.commands.output import confirm, print_json, print_notice
 from relay.errors import RelayError, UsageError
 from relay.terminal import counted, progress, shown
@@ -60,6 +60,8 @@ def erase(
     reason = context.meta.get(REASON)
     _refuse_repeated(reason, {"--key": key, "--header": header and str(header[1])})
     name, values = (header[0], header_values(header[1])) if header else (None, None)
+    if header and values and isinstance(header[1], ExactText):
+        values = values[:1]
     wanted = work.Selection(message_ids, key, name, values, sink, kind)
     with (
         database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, settings),

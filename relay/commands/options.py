@@ -146,6 +146,10 @@ class Word(click.Choice[str]):
         return super().convert(self._synonyms.get(word, word), param, ctx)
 
 
+class ExactText(str):
+    """A string that was given as JSON, so that it does not stand for a number or a boolean too."""
+
+
 def header(text: str) -> tuple[str, Any]:
     """Parse `NAME=TEXT` or `NAME:=JSON` into a header's name and value.
 
@@ -166,7 +170,7 @@ def header(text: str) -> tuple[str, Any]:
         raise click.BadParameter(f"expected JSON after {cut(name, 100)}=, got something else: {error}") from error
     if too_deep(document):
         raise too_many
-    return name[:-1], document
+    return name[:-1], ExactText(document) if isinstance(document, str) else document
 
 
 class MessageId(WholeNumber):

@@ -1,6 +1,8 @@
 """The doctor, the configuration and adoptions of a sink with `large_payloads`."""
 
 import json
+from contextlib import closing
+from uuid import uuid4
 
 import pytest
 
@@ -45,12 +47,25 @@ def test_the_doctor_checks_the_bucket_and_finds_no_message_too_large(system, mot
         ({**REDIS, "large_payloads": {**TABLE, "client": {"secret": "hunter2"}}}, "large_payloads"),
         ({**REDIS, "large_payloads": {**TABLE, "client": {"endpoint_url": 9000}}}, "large_payloads"),
         ({**REDIS, "large_payloads": {**TABLE, "client": {"config": {"nothing": 1}}}}, "large_payloads"),
+        *(
+            ({**REDIS, "large_payloads": {**TABLE, "upload": upload}}, "large_payloads.upload")
+            for upload in ({"SSECustomerKey": "hunter2"}, {"SSEKMSKeyId": "a"}, {"ACL": 1}, {"BucketKeyEnabled": "x"})
+        ),
     ],
 )
 def test_job_sinks_and_mistakes_are_refused(keys, place):
     with pytest.raises(ConfigError, match=f"sinks.main.{place}: expected") as raised:
         load(None, environment(**{"large_payloads": TABLE, **keys}))
     assert "hunter2" not in str(raised.value)
+
+
+def test_an_object_gets_the_kms_key_also_from_environment_variables(moto, bucket):
+    upload = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "alias/payloads", "BucketKeyEnabled": True}
+    variables = {f"RELAY_SINKS__MAIN__LARGE_PAYLOADS__UPLOAD__{name.upper()}": str(upload[name]) for name in upload}
+    options = load(None, environment(**REDIS, large_payloads=bucket.table()) | variables).sinks["main"].large_payloads
+    with closing(wrapper.open_storage(options, "main", 60)) as storage:
+        head = moto.s3.head_object(Bucket=bucket.name, Key=storage.put(uuid4(), b"1").key)
+    assert {name: head[name] for name in upload} == upload
 
 
 def test_the_missing_extra_is_named(monkeypatch):
