@@ -3,6 +3,7 @@
 During a cut-over a batch has `Receipts`, and the relay keeps them in its ledger. `relay verify` compares the ledger
 with the broker if the sink is `Readable` or `Counting`. A sink switch can wait for the consumers of a `Consumed` sink.
 A sink with a history always gets `Receipts`, and `relay trace` asks a `Traceable` one about their positions.
+A ramp asks a `Tracked` sink which of the ledger's jobs have finished.
 The methods of these classes are called on an object that was not opened and sends nothing; it is closed afterwards.
 """
 
@@ -12,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from typing import Any, Literal, NamedTuple
+from typing import Any, ClassVar, Literal, NamedTuple
 
 
 def digest(data: bytes | None) -> int:
@@ -135,3 +136,61 @@ class Traceable(ABC):
     def consumers(self, destination: str, position: str) -> Sequence[Consumption]:
         """Return, for each consumer group of `destination`, whether it has consumed the message at `position` (a
         `Receipt.position`). Raises `SinkUnavailable` if the broker does not answer, or refuses."""
+
+
+class SentJob(NamedTuple):
+    """A job that a cut-over has delivered, as its ledger has it."""
+
+    id: int
+    """The `Message.id`."""
+    position: str
+    """The `Receipt.position`."""
+    age_s: float
+    """The seconds since its delivery."""
+
+
+class JobResult(NamedTuple):
+    """The evidence of what consumers did with one job. Only "finished" is final: a failed job may still succeed."""
+
+    state: Literal["finished", "failed", "unknown"]
+    detail: str = ""
+    """A few words for people, such as the class of an error. Never an error's text, which may quote the payload."""
+    is_expected: bool = True
+    """False if nobody should wait for the result, as with a job that the broker has scheduled for later."""
+
+
+FINISHED = JobResult("finished")
+
+
+class Tracker(ABC):
+    """A reader of the results of jobs. Its methods raise `SinkUnavailable` if the broker does not answer, or refuses.
+
+    Their `jobs` are all those of `destination` that were not reported as finished yet, in the order of delivery.
+    """
+
+    loses_jobs: ClassVar[bool] = False
+    """True if a job can leave the broker without having finished. The subclass then overrides `gone`."""
+
+    @abstractmethod
+    def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
+        """Return one result for each job. If the sink has a `sole_destination`, a ramp's first call has no jobs."""
+
+    def gone(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[SentJob]:
+        """Return the jobs that the broker will not give to a consumer again. This is rarely called, and may be slow."""
+        return ()
+
+
+class Tracked(ABC):
+    """A mixin for a sink that can tell a ramp which jobs its consumers have finished."""
+
+    @abstractmethod
+    def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
+        """Return a tracker for one check, without connecting.
+
+        Args:
+            ledger: the `Receipts.ledger` under which the jobs were sent.
+            notes: JSON values that the tracker may change. They are stored with the ramp, for its later checks.
+
+        Raises:
+            BadOption: with this sink's options there is no evidence.
+        """

@@ -1,8 +1,8 @@
 """An optional part of the contract: how much a broker holds that its consumers have not taken yet.
 
 A sink that is `Measured` can have a `window`. About once a second one relay calls `load`, on an object that sends
-nothing and was not opened. After a failure that object is closed, and then asked again. The ramp of a
-cut-over calls `load` too, and asks a sink that `KeepsFailures` which jobs have failed.
+nothing and was not opened. After a failure that object is closed, and then asked again. A ramp
+`--without finished` calls `load` too, and asks a sink that `KeepsFailures` which jobs have failed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads a sink's topics and consumer offsets, for `relay verify`, `relay trace`, sink switches and windows.
+"""Reads a sink's topics and consumer offsets, for `relay verify`, `relay trace`, sink switches, windows and ramps.
 
 It joins no group and commits nothing.
 """
@@ -11,7 +11,14 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from typing import Any, Final
 
-from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    OFFSET_END,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaException,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient
 
 from sinks.base import SinkConfig, SinkUnavailable
@@ -115,10 +122,26 @@ class TopicReader:
                 found.append(Consumption(group, "consumed" if committed > offset else "unread", detail))
         return found
 
+    def committed(self, topic: str) -> dict[str, Offsets]:
+        """Return the committed offsets in a topic: of the sink's `consumer_groups`, or else of each group with any."""
+        named, found = self._config.options.consumer_groups, {}
+        with as_outage():
+            admin = self._admin()
+            for group in named or self._groups():
+                asked = [ConsumerGroupTopicPartitions(group)]
+                answer = admin.list_consumer_group_offsets(asked, request_timeout=self._timeout)[group].result()
+                if (offsets := _offsets([one for one in answer.topic_partitions or () if one.topic == topic])) or named:
+                    found[group] = offsets
+        return found
+
+    def _admin(self) -> AdminClient:
+        admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
+        admin.poll(0)
+        return admin
+
     def _groups(self) -> list[str]:
         with as_outage():
-            admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
-            admin.poll(0)
+            admin = self._admin()
             listed = admin.list_consumer_groups(request_timeout=self._timeout).result()
         if listed.errors:
             raise SinkUnavailable(f"consumer groups cannot be listed: {listed.errors[0]}", unknown=False)

@@ -38,8 +38,9 @@ from sinks.kafka.legacy_claim_log import legacy_topic
 from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
 from sinks.kafka.reader import LagReader, TopicReader
 from sinks.kafka.records import as_binary_event, to_record
+from sinks.kafka.results import KafkaTracker
 from sinks.kafka.transactions import TransactionalSender
-from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, digest
+from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.references import Referring, reference_of
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
@@ -51,7 +52,7 @@ MAX_PRODUCERS_PER_SEND: Final = 4
 """The number of fatal producer errors after which a send without transactions leaves the rest to a later send."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Examined, Referring):
+class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Measured, Examined, Referring):
     """The sink of `type = "kafka"`: one record for each message, at least once or, with `exactly_once`, in
     transactions.
     """
@@ -149,6 +150,12 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Consumed, Measured, Exa
 
     def checkpoint(self) -> Callable[[], bool]:
         return self._reader().checkpoint()
+
+    def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
+        # Otherwise any group, such as an archiver, could stand in for consumers that have never started.
+        if self.sole_destination and not self.config.options.consumer_groups:
+            raise BadOption("consumer_groups", "the groups that run the jobs")
+        return KafkaTracker(self._reader)
 
     def check_window(self, wanted: Wanted) -> None:
         if not self.config.options.consumer_groups:

@@ -18,9 +18,11 @@ from sinks.nats.connection import NatsConnection, Refused
 from sinks.nats.doctor import examine
 from sinks.nats.options import NatsOptions
 from sinks.nats.publications import Publication, PublicationMaker
+from sinks.nats.results import NatsTracker
 from sinks.nats.streams import depth_of, streams_of
 from sinks.pipelined.options import Address
 from sinks.pipelined.sink import PipelinedSink
+from sinks.receipts import Tracked, Tracker
 from sinks.references import Referring
 from sinks.window import Load, Measured, Wanted
 
@@ -28,7 +30,7 @@ LONGEST_DUPLICATE_WINDOW_S: Final = 86_400.0
 """The assumed limit of a stream's duplicate window, which the sink's options do not tell."""
 
 
-class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured, Examined, Referring):
+class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured, Tracked, Examined, Referring):
     """The sink of `type = "nats"`. Its destinations are subjects, and the `queues` of its window are streams."""
 
     Options = NatsOptions
@@ -70,6 +72,9 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
 
     def load(self, wanted: Wanted) -> Load:
         return Load(self.call(partial(self._depth, wanted)))
+
+    def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
+        return NatsTracker(self.call)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         yield from self.call(partial(examine, pattern=self._maker.subjects.pattern, backlog=backlog))

@@ -1,4 +1,4 @@
-"""Reads streams and their consumers by the JetStream API, for the window and the doctor."""
+"""Reads streams and their consumers by the JetStream API, for the window, the ramp and the doctor."""
 
 from __future__ import annotations
 
@@ -21,15 +21,25 @@ async def stream_info(connection: NatsConnection, stream: str) -> Mapping[str, A
     return await connection.request(f"{connection.api}.STREAM.INFO.{stream}", {})
 
 
+async def consumers_of(connection: NatsConnection, stream: str) -> list[Any]:
+    """Return the configuration and the state of each consumer of a stream."""
+    return await _all_pages(connection, f"{connection.api}.CONSUMER.LIST.{stream}", "consumers")
+
+
+def filters_of(consumer: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the subjects that a consumer gets, with wildcards. An empty text stands for all."""
+    config = consumer["config"]
+    return tuple(sorted(config.get("filter_subjects") or [config.get("filter_subject", "")]))
+
+
 async def depth_of(connection: NatsConnection, stream: str) -> int:
     """Return the number of a stream's messages that a consumer has yet to get; without consumers, all of them.
 
     Consumers with the same filter get the same messages, so the slowest counts. Those with different filters add up.
     """
     slowest: dict[tuple[str, ...], int] = {}
-    for consumer in await _all_pages(connection, f"{connection.api}.CONSUMER.LIST.{stream}", "consumers"):
-        config = consumer["config"]
-        subjects = tuple(sorted(config.get("filter_subjects") or [config.get("filter_subject", "")]))
+    for consumer in await consumers_of(connection, stream):
+        subjects = filters_of(consumer)
         slowest[subjects] = max(slowest.get(subjects, 0), consumer["num_pending"])
     stored: int = (await stream_info(connection, stream))["state"]["messages"]
     return min(sum(slowest.values()), stored) if slowest else stored

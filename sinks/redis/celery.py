@@ -15,9 +15,11 @@ from sinks.deprecation import moved
 from sinks.envelopes.celery import task_id_of
 from sinks.envelopes.celery_client import ClientHeader, ContentTypes, client_header
 from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
+from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
+from sinks.redis.results import CeleryTracker
 from sinks.redis.stream import is_stream_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
@@ -65,11 +67,12 @@ class CeleryOptions(RedisOptions):
         return queue
 
 
-class CelerySink(JobSink[CeleryOptions]):
+class CelerySink(JobSink[CeleryOptions], Tracked):
     """A sink that pushes each message as a Celery task to a queue in Redis. The kind is the task's name."""
 
     Options = CeleryOptions
     measures = frozenset({"depth", "memory", "queues", "unacked"})
+    tag_path = ("celery", "headers")
     cluster_refusal = "a node of a Redis Cluster: a sink for Celery needs one server, or Sentinel"
 
     def __init__(self, config: SinkConfig[CeleryOptions]) -> None:
@@ -113,6 +116,9 @@ class CelerySink(JobSink[CeleryOptions]):
 
     def job_id(self, message: Message) -> str:
         return task_id_of(message)
+
+    def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
+        return CeleryTracker(self._primary, ledger, self.config.options.prefix)
 
     def check_window(self, wanted: Wanted) -> None:
         if wanted.depth and not (wanted.queues or self.config.options.queue.constant):

@@ -24,9 +24,10 @@ from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, Sink
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.events import Events
 from sinks.receipts import Counting, Receipt, digest
-from sinks.redis.connection import Argument, request
+from sinks.redis.connection import Argument, RedisConnection, request
 from sinks.redis.doctor import examine_server
 from sinks.redis.plan import Plan, Push
+from sinks.redis.results import tag_of, with_tag
 from sinks.redis.sentinels import SentinelFence
 from sinks.redis.server import ServerFence
 from sinks.redis.slots import ClusterServers, SlotFence
@@ -96,11 +97,19 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
     def waiting(self, wanted: Wanted) -> Load:
         """Ask Redis how many messages wait for consumers, and since when. Return a `Load` without its `memory`."""
 
-    def load(self, wanted: Wanted) -> Load:
+    def _pusher(self, batch: Batch) -> Callable[[Message], Push]:
+        return self.pusher(batch)
+
+    def _reading(self) -> ServerFence | SlotFence:
+        """Return the fence, connected to the current primary."""
         if not self._open:
             self.open()
         elif isinstance(self.fence, ServerFence):
             self.fence.find()
+        return self.fence
+
+    def load(self, wanted: Wanted) -> Load:
+        self._reading()
         load = self.waiting(wanted) if wanted.depth or wanted.age else Load()
         return load._replace(memory=memory_used(self.fence, self.sole_destination or "")) if wanted.memory else load
 
@@ -130,7 +139,7 @@ class RedisSink(Sink[RedisOptionsT_co], Measured, Examined):
         if not batch.messages:
             return []
         ledger = "" if batch.receipts is None else self.ledger_argument(batch.receipts.ledger)
-        plan = Plan(batch, self.pusher(batch), ordered=self.config.ordered, ledger=ledger)
+        plan = Plan(batch, self._pusher(batch), ordered=self.config.ordered, ledger=ledger)
         outcomes = self.fence.push(batch, plan)
         if batch.receipts is not None:
             delivered = (one for one in batch.messages if isinstance(outcomes.get(one.id, DELIVERED), Delivered))
@@ -144,8 +153,26 @@ class JobSink(RedisSink[RedisOptionsT_co], Counting):
     """The base class of the Sidekiq and Celery sinks.
 
     Their consumers delete the jobs that they run, so during a cut-over Redis counts each message's pushes, for `relay
-    verify`.
+    verify`. Each moved job also gets the tag under which a worker records its result; see `results.py`.
     """
+
+    tag_path: ClassVar[tuple[str, ...]] = ()
+    """The path in a message's headers to the object whose fields reach the worker."""
+
+    def _pusher(self, batch: Batch) -> Callable[[Message], Push]:
+        push = self.pusher(batch)
+        if batch.receipts is None or not (ledger := batch.receipts.ledger):
+            return push
+
+        def tagged(message: Message) -> Push:
+            if "adopted_from" not in message.headers:
+                return push(message)
+            return push(message._replace(headers=with_tag(message.headers, self.tag_path, tag_of(ledger, message.id))))
+
+        return tagged
+
+    def _primary(self) -> RedisConnection:
+        return self._reading().primaries(None)[0]
 
     def job_id(self, message: Message) -> str:
         """Return the id by which consumers know this job."""

@@ -11,18 +11,20 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from sinks.base import SHADOW, Batch, Message, SinkConfig, SinkUnavailable
+from sinks.base import SHADOW, Batch, Message, SinkConfig
+from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
+from sinks.redis.results import SidekiqTracker
 from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import FailedJob, KeepsFailures, Load, Wanted
 from sinks.wire import DUE_AT, destination_of, due_at, replay_of
 
-FAILED_PAGE, MAX_FAILED = 500, 10_000
-"""The number of failed jobs that one request reads, and the most that are read from one set."""
+FAILED_PAGE = 500
+"""The number of failed jobs that one request reads."""
 
 
 def _check_queue(queue: Template) -> Template:
@@ -58,11 +60,12 @@ class SidekiqOptions(RedisOptions):
     it."""
 
 
-class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures):
+class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
     """A sink that pushes each message as a Sidekiq job to Redis. The kind is the job's class."""
 
     Options = SidekiqOptions
     measures = frozenset({"depth", "age", "memory", "queues"})
+    tag_path = ("sidekiq",)
     cluster_refusal = "a node of a Redis Cluster, and Sidekiq does not work on one: it needs one server, or Sentinel"
 
     def __init__(self, config: SinkConfig[SidekiqOptions]) -> None:
@@ -123,6 +126,9 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures):
             overdue += scaled([*map(is_measured, sample or ())], total or 0)
         return overdue
 
+    def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
+        return SidekiqTracker(self._primary, ledger, self._key(""))
+
     def keeps_failures(self) -> bool:
         return self.config.options.retry is not False
 
@@ -132,13 +138,11 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures):
         # A score is the time of the next try, or of the death. Neither is before the first failure.
         for key in map(self._key, ("retry", "dead")):
             total = self._read("ZCOUNT", key, repr(since), "+inf")
-            for offset in range(0, min(total, MAX_FAILED), FAILED_PAGE):
+            for offset in range(0, total, FAILED_PAGE):
                 for job in self._read("ZRANGEBYSCORE", key, repr(since), "+inf", "LIMIT", offset, FAILED_PAGE):
                     if (_time(job, "failed_at") or 0) >= since:
                         kind = _field(job, "wrapped") or _field(job, "class")
                         yield FailedJob(str(kind), str(_field(job, "error_class"))[:100])
-            if total > MAX_FAILED:
-                raise SinkUnavailable(f"Sidekiq's set {key} has more than {MAX_FAILED:,} jobs to read", unknown=False)
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options

@@ -10,10 +10,11 @@ from pydantic import Field, field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, Unsendable
 from sinks.envelopes.cloudevents import StructuredOptions, structured
-from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, digest
+from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import MAX_PER_COMMAND, Command, Plan, Push, check_size
+from sinks.redis.stream_results import StreamTracker
 from sinks.redis.url import RedisOptions
 from sinks.references import Referring
 from sinks.template import Template
@@ -68,7 +69,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
         return stream
 
 
-class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consumed, Referring):
+class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracked, Consumed, Referring):
     """A sink that adds each message as an entry to a Redis stream."""
 
     Options = RedisStreamOptions
@@ -158,6 +159,9 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Consum
             holder = consumer.decode(errors="replace")
             return Consumption(name, "pending", f"delivery {times} to {holder}, {idle_ms / 1000:.1f} s ago")
         return Consumption(name, "consumed", detail)
+
+    def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
+        return StreamTracker(lambda key, packed: self._reading().read(key, packed), self.config.options.consumer_groups)
 
     def _last_id(self, stream: str) -> bytes:
         entries = self._read("XREVRANGE", stream, "+", "-", "COUNT", 1)

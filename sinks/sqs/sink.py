@@ -13,18 +13,20 @@ from sinks.aws.errors import AwsError
 from sinks.aws.sink import AwsSink
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
+from sinks.receipts import Tracked, Tracker
 from sinks.sqs.celery import TaskMaker
 from sinks.sqs.client import SqsClient
 from sinks.sqs.doctor import examine_queue
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
 from sinks.sqs.options import SqsOptions, check_queue, queue_for_celery
+from sinks.sqs.results import SqsTracker
 from sinks.window import Load, Measured, Wanted
 
 DEDUPLICATION_S = 300.0
 """Seconds for which a FIFO queue remembers a `MessageDeduplicationId`."""
 
 
-class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Examined):
+class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined):
     """The sink of `type = "sqs"`."""
 
     Options = SqsOptions
@@ -76,6 +78,11 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Examined):
         schedules = self.config.options.schedule == "sqs"
         delayed = sum(one.delayed for one in counts if one.delay_s or not schedules)
         return Load(sum(one.visible + one.in_flight * wanted.unacked for one in counts) + delayed)
+
+    def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
+        if str(self.config.options.envelope) == "celery":
+            raise BadOption("envelope", 'another than "celery", whose workers also delete the tasks that fail')
+        return SqsTracker(self._open, notes)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         if not backlog.destinations:

@@ -28,11 +28,12 @@ from sinks.base import (
 )
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
-from sinks.receipts import Receipt, digest
+from sinks.receipts import Receipt, Tracked, Tracker, digest
 from sinks.redis.bullmq.cluster import ClusterQueues
 from sinks.redis.bullmq.doctor import examine_version
 from sinks.redis.bullmq.jobs import SCRIPT, SHA, EncodedJob, JobMaker
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, is_queue_name
+from sinks.redis.bullmq.results import BullMqTracker
 from sinks.redis.connection import Argument, request
 from sinks.redis.doctor import examine_server
 from sinks.redis.errors import BEFORE, outcome_of
@@ -48,7 +49,7 @@ from sinks.wire import json_text
 _CLUSTER_REFUSAL = "a node of a Redis Cluster: its URL begins with redis+cluster://"
 
 
-class BullMqSink(Sink[BullMqOptions], Measured, Examined):
+class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined):
     """The sink of `type = "bullmq"`. It adds each batch in one call of a script, or on a cluster in one for each queue.
     The kind is the job's name.
     """
@@ -174,10 +175,18 @@ class BullMqSink(Sink[BullMqOptions], Measured, Examined):
         if not all(map(is_queue_name, wanted.queues)):
             raise BadOption("window.queues", QUEUE_NAMES)
 
-    def load(self, wanted: Wanted) -> Load:
+    def _reading(self) -> ServerFence | ClusterQueues:
+        """Return the server, connected to the current primary."""
         if not self._open:
             self.open()
         self._server.find()
+        return self._server
+
+    def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
+        return BullMqTracker(lambda key, packed: self._reading().read(key, packed), self._maker.key)
+
+    def load(self, wanted: Wanted) -> Load:
+        self._reading()
         queues = {*wanted.queues} or {self.sole_destination or ""}
         depth = sum(map(self._depth, queues)) if wanted.depth else None
         # On a cluster, the fullest of the queues' nodes counts.

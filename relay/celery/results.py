@@ -1,0 +1,60 @@
+"""Records in Redis how the tasks of a cut-over end, for `relay cutover ramp`. Other tasks are left alone.
+
+The import connects Celery's signals, for any application class. `sinks/redis/results.py` describes the records.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+from celery import signals, states
+
+_HEADER: Final = "relay_result"
+_TAG: Final = re.compile(r"([\w-]{1,64}:\d{1,16}):(\d{1,4})", re.ASCII)
+_STARTED, _FAILED, _FINISHED = range(3)
+
+# Kombu puts its `global_keyprefix` before the keys of some commands, but not before those of EVAL.
+_SCRIPT: Final = """
+redis.call('SETBIT', KEYS[1], ARGV[1], 1)
+redis.call('EXPIRE', KEYS[1], 90 * 86400)
+if ARGV[2] ~= '' then redis.call('SET', KEYS[2], ARGV[2], 'EX', 86400) end
+"""
+
+
+def _record(app: Any, tag: object, bit: int, error: str = "") -> None:
+    if not isinstance(tag, str) or not (found := _TAG.fullmatch(tag)):
+        return
+    key, index = f"outbox-relay:pushes:{found[1]}:results", int(found[2])
+    # Celery logs the error of a signal's receiver, and runs the task all the same.
+    with app.pool.acquire(block=True, timeout=5) as connection:
+        connection.default_channel.client.eval(_SCRIPT, 2, key, f"{key}:{index}", 4 * index + bit, error)
+
+
+def _on_start(task: Any, **_: Any) -> None:
+    _record(task.app, task.request.get(_HEADER), _STARTED)
+
+
+def _on_end(task: Any, state: str | None, retval: Any, **_: Any) -> None:
+    tag = task.request.get(_HEADER)
+    # A task that replaces itself ends as ignored.
+    if state in (states.SUCCESS, states.IGNORED):
+        _record(task.app, tag, _FINISHED)
+    # A retry without an error only waits for something.
+    elif (error := getattr(retval, "exc", None) if state == states.RETRY else retval) is not None:
+        _record(task.app, tag, _FAILED, type(error).__name__)
+
+
+def _on_unknown(sender: Any, message: Any, **_: Any) -> None:
+    _record(sender.app, (message.headers or {}).get(_HEADER), _FAILED, "NotRegistered")
+
+
+def _on_revoked(sender: Any, request: Any, expired: bool, **_: Any) -> None:
+    # A task that somebody has revoked must not be sent again.
+    _record(sender.app, getattr(request, _HEADER, None), _FAILED if expired else _FINISHED, "expiry" * bool(expired))
+
+
+signals.task_prerun.connect(_on_start)
+signals.task_postrun.connect(_on_end)
+signals.task_unknown.connect(_on_unknown)
+signals.task_revoked.connect(_on_revoked)

@@ -1,0 +1,69 @@
+"""The results of a cut-over's jobs in BullMQ: from the job itself, or from the queue's events if it was removed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
+
+from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
+from sinks.redis.connection import pairs, request
+
+PAGE: Final = 500
+"""The number of jobs that one request reads."""
+MAX_EVENTS: Final = 20_000
+"""The number of a queue's newest events that are read. BullMQ keeps about 10,000 by default."""
+
+_STATES: Final = """
+local states = {}
+for at = 2, #ARGV do
+  local job = ARGV[1] .. ARGV[at]
+  states[at - 1] = redis.call('EXISTS', job) == 0 and 'removed'
+    or redis.call('ZSCORE', KEYS[1], ARGV[at]) and 'completed'
+    or redis.call('HEXISTS', job, 'finishedOn') == 1 and 'failed'
+    or redis.call('HEXISTS', job, 'failedReason') == 1 and 'retrying'
+    or 'waiting'
+end
+return states
+"""
+_RESULTS: Final = {
+    b"completed": FINISHED,
+    b"failed": JobResult("failed", "no attempt left"),
+    b"retrying": JobResult("failed", "attempts left"),
+    b"waiting": JobResult("unknown", "waiting or active"),
+    b"removed": JobResult("unknown", "removed, and not among the queue's events: set removeOnComplete to an age"),
+}
+
+
+class BullMqTracker(Tracker):
+    """The tracker of the BullMQ sink.
+
+    Args:
+        read: takes a key and a packed request about it, and returns the reply.
+        key: takes a queue and the name of one of its parts, and returns the Redis key.
+    """
+
+    loses_jobs = True
+
+    def __init__(self, read: Callable[[str, bytes], Any], key: Callable[[str, str], str]) -> None:
+        self._read, self._key = read, key
+
+    def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
+        return [_RESULTS[state] for state in self._states(destination, jobs)]
+
+    def gone(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[SentJob]:
+        # A job that was removed without a trace has most likely completed, and must not run again.
+        return [job for job, state in zip(jobs, self._states(destination, jobs), strict=True) if state == b"failed"]
+
+    def _states(self, queue: str, jobs: Sequence[SentJob]) -> Iterator[bytes]:
+        key, ids, states = self._key(queue, "completed"), [job.position.encode() for job in jobs], []
+        for at in range(0, len(ids), PAGE):
+            states += self._read(key, request("EVAL", _STATES, 1, key, self._key(queue, ""), *ids[at : at + PAGE]))
+        ended = self._ended(queue) if b"removed" in states else {}
+        return (ended.get(job, state) if state == b"removed" else state for job, state in zip(ids, states, strict=True))
+
+    def _ended(self, queue: str) -> dict[bytes, bytes]:
+        """Return the last event "completed" or "failed" of each job, by its id."""
+        key = self._key(queue, "events")
+        newest = self._read(key, request("XREVRANGE", key, "+", "-", "COUNT", MAX_EVENTS))
+        events = (pairs(fields) for _, fields in reversed(newest))
+        return {one[b"jobId"]: one[b"event"] for one in events if one.get(b"event") in (b"completed", b"failed")}
