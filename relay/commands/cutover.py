@@ -11,7 +11,8 @@ from relay.commands.adoptions import adoption_of, skipped_line, utc
 from relay.commands.connection import database_of
 from relay.commands.options import Percent, reason
 from relay.commands.output import age, confirm, print_json, print_notice, print_result
-from relay.commands.ramp import ramp
+from relay.commands.ramp import print_tallies, ramp
+from relay.commands.resend import resend
 from relay.errors import CheckFailed, RelayError, UsageError
 from relay.terminal import counted, one_line, print_table, progress
 
@@ -26,6 +27,7 @@ def cutover() -> None:
 
 
 cutover.add_command(ramp)
+cutover.add_command(resend)
 
 
 @cutover.command()
@@ -307,6 +309,7 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
         click.echo(one_line(f"warning: {warning}"))
     if current.ramp:
         click.echo(one_line(f"{current.ramp.summary()} (plan: {current.ramp.progress.plan.text()})"))
+        print_tallies(current.ramp)
         if current.ramp.state != "overridden":
             checks = [(check.result, check.name, check.found) for check in current.ramp.progress.checks]
             print_table(("", "CHECK", "FOUND"), checks)

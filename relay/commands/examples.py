@@ -58,6 +58,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "cutover shadow": ["relay cutover shadow jobs", "relay cutover shadow jobs --off"],
     "cutover set": ["relay cutover set jobs 10"],
     "cutover ramp": ["relay cutover ramp jobs 1,10,50,100 --time 30m", "relay cutover ramp jobs --restart"],
+    "cutover resend": ["relay cutover resend jobs --dry-run", "relay cutover resend jobs --from 2h"],
     "cutover pause": ["relay cutover pause jobs --reason 'new workers are too slow'"],
     "cutover rollback": ["relay cutover rollback jobs"],
     "cutover leaks": ["relay cutover leaks jobs"],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from contextlib import closing
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -12,11 +13,26 @@ from relay.commands import Globals
 from relay.commands.adoptions import adoption_of, sink_settings
 from relay.commands.options import Percent, Word, duration, reason, single_option
 from relay.commands.output import print_notice, print_result
-from relay.errors import ActionRequired, CheckFailed, UsageError
-from relay.terminal import cut, one_line
+from relay.commands.resend import print_jobs
+from relay.errors import ActionRequired, CheckFailed, RelayError, UsageError
+from relay.terminal import counted, cut, one_line, print_table, timestamp
 
 if TYPE_CHECKING:
+    from relay.adopt.cutover.ramp.jobs import MovedJob
     from relay.adopt.cutover.ramp.state import Plan, Ramp, Step
+    from relay.database.connection import Database
+
+OPTIONAL_CHECKS = ["finished", "consumers", "failures", "verified", "command"]
+LISTED_JOBS = 20
+"""The number of unfinished jobs that are printed as text after a step back."""
+_COMMANDS = "relay.ramp.commands"
+
+
+def _keep_commands(context: click.Context, _: click.Parameter, commands: tuple[str, ...]) -> None:
+    """Keep the values of `--check` apart from the parameters, which go to the audit log."""
+    if not all(command.strip() for command in commands):
+        raise click.BadParameter("expected a command, got an empty text")
+    context.meta[_COMMANDS] = commands
 
 
 def _positive(text: str) -> float:
@@ -37,19 +53,25 @@ def _percentage(text: str) -> float:
 @single_option(
     "--time", type=duration, metavar="TIME", help="Healthy time at each step that has none of its own (10m)."
 )
-@single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Jobs that each step must deliver (20).")
-@single_option("--max-age", type=_positive, metavar="TIME", help="Longest wait in the outbox, and in the broker (1m).")
+@single_option("--min-jobs", type=click.IntRange(1), metavar="N", help="Jobs that each step must finish (20).")
+@single_option("--max-age", type=_positive, metavar="TIME", help="Longest wait in the outbox, and for a result (1m).")
 @single_option(
     "--max-depth",
     type=click.IntRange(1),
     metavar="N",
-    help="Most messages in the broker (the window's depth, or 1000).",
+    help="Most delivered jobs without a result (no limit).",
 )
-@single_option("--max-failed", type=_percentage, metavar="PERCENT", help="Jobs of a step that may fail in Sidekiq (0).")
-@click.option("--queue", "queues", multiple=True, metavar="NAME", help="A queue to measure. Default: as for a window.")
+@single_option("--max-failed", type=_percentage, metavar="PERCENT", help="Jobs of a step that may fail (0).")
+@click.option("--queue", "queues", multiple=True, metavar="NAME", help="A queue to measure, for --without finished.")
 @click.option(
-    "--without", multiple=True, type=Word(["consumers", "failures", "verified"]), help="Leave this check out."
+    "--check",
+    multiple=True,
+    expose_value=False,
+    callback=_keep_commands,
+    metavar="COMMAND",
+    help="A shell command that must exit with 0 at every check.",
 )
+@click.option("--without", multiple=True, type=Word(OPTIONAL_CHECKS), help="Leave this check out.")
 @single_option("--interval", type=_positive, metavar="TIME", help="The time between two checks (10s).")
 @click.option("--restart", is_flag=True, help="Begin a new ramp from the current share, in place of the last one.")
 @reason()
@@ -65,7 +87,7 @@ def ramp(
     as_json: bool,
     **limits: Any,
 ) -> None:
-    """Raise the share by STEPS while the new side is healthy, and otherwise step back to the last good share.
+    """Raise the share by STEPS while the moved jobs finish. Otherwise step back to the last good share, or to 0.
 
     STEPS are shares, each with an optional time: 1,10,50,100 (the default), or 1:10m,10:1h,100:2h. If the command is
     killed, run it again: it goes on. It never finishes the cut-over.
@@ -75,21 +97,24 @@ def ramp(
     from relay.adopt.cutover.ramp.driver import Driver
     from relay.adopt.cutover.ramp.state import Plan, read_ramp
 
+    commands = click.get_current_context().meta[_COMMANDS]
     with adoption_of(options, name) as (database, adoption, sink):
         found = read_ramp(database, name)
         last = Plan() if found is None or (restart and steps) else found.progress.plan
-        plan = make_plan(last, " ".join(steps), time, limits)
+        plan = make_plan(last, " ".join(steps), time, {**limits, "commands": len(commands) or None})
         if found and not restart and plan != found.progress.plan:
             raise UsageError(f"expected the last plan and limits, or --restart, as {one_line(found.summary())}")
         if found is None or restart or found.is_active:
             options.start_logging(options.base().log)
-            with closing(Driver(database, adoption, sink_settings(options, sink), plan, print_notice)) as driver:
+            settings = sink_settings(options, sink)
+            with closing(Driver(database, adoption, settings, plan, print_notice, commands)) as driver:
                 if found is None or restart:
                     driver.begin()
                 else:
                     driver.give_head_start()
                 found = driver.follow()
-    _report(found, as_json)
+        jobs, advice = _unfinished(options, database, found, sink) if found.state == "stepped_back" else (None, "")
+    _report(found, jobs, advice, as_json)
 
 
 def make_plan(last: Plan, steps: str, seconds: float | None, limits: dict[str, Any]) -> Plan:
@@ -121,12 +146,46 @@ def _parse_steps(text: str, seconds: float | None) -> list[Step]:
     return steps
 
 
-def _report(ended: Ramp, as_json: bool) -> None:
+def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) -> tuple[list[MovedJob] | None, str]:
+    """Return the ramp's jobs that are not known to have finished (None if nobody can tell), and the remedy."""
+    from relay.history.resend import find_unfinished
+
+    progress = ended.progress
+    if not (progress.plan.needs_results and progress.tallies):
+        since = timestamp(datetime.fromtimestamp(progress.started_at, UTC))
+        return None, f"To resend everything since the ramp began, run: relay replay --sink {sink} --from {since}"
+    advice = f"After the repair, send the lost jobs again: {ended.resend_command()}"
+    try:
+        settings = sink_settings(options, sink)
+        jobs, _ = find_unfinished(database, ended.adoption, settings, progress.tallies[0].since, progress.notes, None)
+    except RelayError as error:
+        print_notice(f"warning: the unfinished jobs cannot be listed: {error}")
+        return None, advice
+    return jobs, advice if jobs else ""
+
+
+def print_tallies(found: Ramp) -> None:
+    """Print the numbers of jobs in each step as a table."""
+    if rows := [[f"{number:,}" for number in tally.document().values()] for tally in found.progress.tallies]:
+        print_table(("SHARE", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
+
+
+def _report(ended: Ramp, jobs: list[MovedJob] | None, advice: str, as_json: bool) -> None:
     name, summary = ended.adoption, one_line(ended.summary())
+    if not as_json:
+        print_tallies(ended)
+        if jobs:
+            click.echo(f"\n{counted(len(jobs), 'job')} not known to have finished:")
+            print_jobs(jobs[:LISTED_JOBS])
+            if len(jobs) > LISTED_JOBS:
+                click.echo(f"To list them all, run: {ended.resend_command()} --dry-run")
     if as_json or ended.state == "done":
         unchecked = ended.progress.findings("off")
         text = summary + (f". Not checked: {unchecked}" if unchecked else "") + f". Next: relay cutover status {name}"
-        print_result(text, {"adoption": name, **ended.document()}, as_json=as_json)
+        listed = None if jobs is None else [job.document() for job in jobs]
+        print_result(text, {"adoption": name, **ended.document(), "unfinished": listed}, as_json=as_json)
+    if advice:
+        print_notice(advice)
     if ended.state != "done":
         error = CheckFailed if ended.state == "stepped_back" else ActionRequired
         raise error(f"{summary}. To ramp again, run: relay cutover ramp {name} --restart")

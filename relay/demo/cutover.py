@@ -83,7 +83,7 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
         click.echo(f"rolled back: {counted(back, 'job')} went back into the table, for the native workers")
         paused.clear()
         wait_for(lambda: len(ran) + stream.xlen(SINK) >= 2 * JOBS, "running the other jobs")
-        click.echo("\nThird act: a ramp raises the share by itself, while the stream's consumer keeps up.")
+        click.echo("\nThird act: a ramp raises the share by itself, while the stream's consumer finishes the jobs.")
         jobs = _ramp(database, settings, stream, lambda: len(ran) + stream.xlen(SINK))
         wait_for(lambda: len(ran) + stream.xlen(SINK) >= jobs, "running the last jobs")
     wait_for(lambda: not waiting(), "settling the last jobs")
@@ -103,6 +103,10 @@ def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[]
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The demo tells the steps in its own words.
     stream.xgroup_create(SINK, "consumer", id="$")
 
+    def consume() -> None:
+        for _, entries in stream.xreadgroup("consumer", "one", {SINK: ">"}):
+            stream.xack(SINK, "consumer", *(entry for entry, _ in entries))
+
     def take_round(driver: Driver, stop_at: int | None) -> bool:
         nonlocal jobs, state
         # So few jobs are under way that only a stopped consumer lets the stream reach its limit, on any machine.
@@ -110,19 +114,23 @@ def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[]
             database.run(statement("demo/add_jobs"), {"first": jobs + 1, "last": jobs + RAMP_JOBS})
             jobs += RAMP_JOBS
         if (share := steps.running_state(database, SINK).share) != stop_at:
-            stream.xreadgroup("consumer", "one", {SINK: ">"}, noack=True)
+            consume()
         ramp = driver.round()
         if not ramp.is_active:
             state = ramp.state
             click.echo(ramp.summary())
-        elif (new := ramp.progress.current.share) != share:
+            rows = [[f"{number:,}" for number in tally.document().values()] for tally in ramp.progress.tallies]
+            print_table(("SHARE", "MOVED", "FINISHED", "FAILED", "UNKNOWN"), rows)
+        elif (new := ramp.progress.share) < share:
+            click.echo(f"the jobs of {share} % do not finish, so back to {new} %; now the consumer runs again")
+        elif new > share:
             click.echo(f"{share} % was healthy, so on to {new} %" + "; now the consumer is stopped" * (new == stop_at))
         return not ramp.is_active
 
     for shares, stop_at, expected in (((10, 50, 100), 50, "stepped_back"), ((50, 100), None, "done")):
         ahead = [Step(share=share, seconds=0.5) for share in shares]
         plan = Plan(steps=ahead, min_jobs=10, max_depth=3 * RAMP_JOBS, max_age=600)
-        stream.xreadgroup("consumer", "one", {SINK: ">"}, noack=True)
+        consume()
         click.echo(f"the consumer runs: relay cutover ramp {SINK} {plan.text()}" + " --restart" * (stop_at is None))
         with closing(Driver(database, settings.adopt[SINK], settings.sinks[SINK], plan, click.echo)) as driver:
             driver.begin()

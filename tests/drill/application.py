@@ -98,7 +98,8 @@ def program_of(library: str) -> Iterator[list[str]]:
     match name := NATIVES[library].program:
         case "delayed_job.rb":
             root = debian_root("sid", *delayed_job.PACKAGES)
-            with _inside(root, *delayed_job.RUBY.glob("*.rb"), PROGRAMS / name) as folder:
+            recorder = PROGRAMS.parents[2] / "clients/ruby/lib/outbox_relay/sidekiq/results.rb"
+            with _inside(root, *delayed_job.RUBY.glob("*.rb"), PROGRAMS / name, recorder) as folder:
                 yield chrooted(root, "ruby", f"/{folder.relative_to(root)}/{name}")
         case "node.js":
             # The workers of Graphile Worker and pg-boss need Node 22 or later.

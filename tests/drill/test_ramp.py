@@ -128,7 +128,7 @@ def test_it_steps_back_when_sidekiq_is_stopped(shop):
     # Sidekiq loses the jobs that it runs when it is killed, so it is stopped as in a deployment.
     os.kill(shop.sidekiq.pid, signal.SIGTERM)
     assert ending(process) == (3, ["consumers"])
-    assert (shop.share(), shop.steps()) == (1, [("ramp", 1), ("ramp", 10), ("step back", 1)])
+    assert (shop.share(), shop.steps()) == (0, [("ramp", 1), ("ramp", 10), ("step back", 1), ("step back", 0)])
     shop.start_sidekiq()
     shop.assert_each_job_ran_once()
 
@@ -138,9 +138,9 @@ def test_it_steps_back_when_a_job_class_raises_in_sidekiq(shop, proxied_redis):
     process = shop.ramp(*ENDLESS_10)
     shop.reach(10)
     client.set("broken", 1)
-    shop.broken += ["Fragile"] * 10
+    shop.broken += ["Fragile"] * 10_000
     assert ending(process) == (3, ["failures"])
-    assert (shop.share(), shop.steps()) == (1, [("ramp", 1), ("ramp", 10), ("step back", 1)])
+    assert (shop.share(), shop.steps()) == (0, [("ramp", 1), ("ramp", 10), ("step back", 1), ("step back", 0)])
     assert shop.outbox.sql("select from relay.audit where reason like '%Fragile with KeyError%'")
     client.delete("broken")
     shop.assert_each_job_ran_once()

@@ -18,7 +18,7 @@ from psycopg.conninfo import make_conninfo
 
 from relay.admin.apply import apply
 from relay.adopt.cutover import steps
-from relay.adopt.cutover.ramp.state import Check, Plan, Progress
+from relay.adopt.cutover.ramp.state import Check, Plan, Progress, Tally
 from relay.config.load import load, load_usable
 from relay.dashboard.server import Server
 from relay.database.connection import Database
@@ -256,7 +256,8 @@ def store_ramp(stage: Stage, state: str) -> None:
     ]
     times = dict.fromkeys(("started_at", "step_at", "checked_at", "verified_at", "caught_up_at"), time.time())
     now = {"step": 2, "good_share": 10, "healthy_seconds": 250, "jobs": 5120, "reason": f"failures: {failures}"}
-    progress = Progress(plan=Plan(), state=state, checks=checks, **now, **times)
+    tallies = [Tally(share=50, since=time.time(), moved=5200, finished=5120, failed=3)]
+    progress = Progress(plan=Plan(), tallies=tallies, state=state, checks=checks, **now, **times)
     with closing(Database(stage.url, brief=True)) as database, steps.running(database, "jobs") as (conn, before):
         step = "step back" if failed else "ramp"
         steps.write_share(conn, "jobs", before, 10 if failed else 50, step, {"ramp": progress.model_dump()})

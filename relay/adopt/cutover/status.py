@@ -119,7 +119,7 @@ class CutoverStatus:
         if self.state.finished_at is not None:
             return None
         if self.ramp and self.ramp.is_active:
-            return f"relay cutover ramp {name}" if self.ramp.state == "unattended" else None
+            return f"relay cutover ramp {name}" if self.ramp.state != "running" else None
         if self.state.shadow:
             return f"relay verify {name}, then relay cutover shadow {name} --off"
         if self.state.share < 100:

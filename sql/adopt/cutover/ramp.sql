@@ -28,20 +28,63 @@ select c.adoption, r.id,
  where c.finished_at is null and c.adoption = coalesce(%(adoption)s::text, c.adoption)
  order by c.adoption
 
+-- name: ledger
+select coalesce((select c.ledger::text from relay.cutovers c where c.adoption = %(adoption)s), '')
+
 -- name: delivered
--- The number of jobs delivered in a period, and their kinds. A settle commits after the time that it records, so the kinds are
--- read from a little earlier. A job that the number misses only makes the step longer.
-select count(*) filter (where l.at > to_timestamp(%(since)s)), coalesce(array_agg(distinct l.kind), '{}')
+-- A page of the ledger, in the order of delivery.
+select extract(epoch from l.at)::float8, l.id, l.message_id, l.kind, l.destination, l.position
   from relay.ledger l
- where l.adoption = %(adoption)s and l.at > to_timestamp(%(since)s - 10) and l.at <= to_timestamp(%(until)s)
+ where l.adoption = %(adoption)s and (l.at, l.id) > (to_timestamp(%(at)s), %(after)s::bigint)
+   and l.at between to_timestamp(%(at)s) and to_timestamp(%(until)s) and l.sink = %(sink)s
+ order by l.at, l.id
+ limit %(jobs)s
+
+-- name: dead
+-- The numbers of the adoption's dead messages, by the index of the step in which they died. `steps` has the steps' beginnings.
+select width_bucket(date_part('epoch', d.died_at), %(steps)s::float8[]) - 1, count(*)
+  from relay.dead d
+ where d.sink = %(sink)s and d.headers ->> 'adopted_from' = %(adoption)s
+ group by 1
+
+-- name: relays
+-- Whether a relay runs the adoption, and reports no reason why its jobs cannot move.
+select exists (select from relay.live_relays r where r.adoptions ? %(adoption)s and r.adoptions -> %(adoption)s ->> 'waits' is null)
+
+-- name: copies
+-- The id of the newest copy of each of these jobs: pending, dead or delivered.
+select c.message_id, max(c.id)
+  from (select o.message_id, o.id from relay.outbox o where o.sink = %(sink)s
+         union all
+        select d.message_id, d.id from relay.dead d where d.sink = %(sink)s
+         union all
+        select l.message_id, l.id from relay.ledger l
+         where l.adoption = %(adoption)s and l.at >= to_timestamp(%(since)s) and l.sink = %(sink)s) c
+ where c.message_id in (select unnest(%(message_ids)s::uuid[]))
+ group by c.message_id
+
+-- name: retried
+-- The ids of the moved jobs whose retry a worker has written to the outbox. sinks/redis/results.py describes their tag.
+select tag[1]::bigint * 10000 + tag[2]::int
+  from relay.outbox o
+ cross join regexp_match(o.headers::text, 'relay_result[^0-9a-f]{3,6}[0-9a-f-]{36}:([0-9]{1,14}):([0-9]{1,4})') as tag
+ where tag is not null
+
+-- name: in_history
+-- The places of these messages in the sink's history. A settle writes the history after the ledger.
+select b.batch, m.id
+  from relay.history_batches b
+ cross join unnest(b.ids) as m (id)
+ where b.sink = %(sink)s and b.delivered_at >= to_timestamp(%(since)s) and m.id in (select unnest(%(ids)s::bigint[]))
+ order by b.batch, m.id
 
 -- name: oldest
--- Seconds for which the adoption's oldest pending message has been due, and its last error. As in `relay verify`, one
--- that has failed counts from its creation.
-select date_part('epoch', now() - d.due), left(o.last_error, 200)
+-- The number of the adoption's messages that were due at `now`, and the oldest one's due time and last error. As in `relay verify`,
+-- one that has failed counts from its creation.
+select count(*) over (), date_part('epoch', d.due), left(o.last_error, 200)
   from relay.outbox o
  cross join lateral (select case when o.last_error is null then coalesce(nullif(o.run_at, 'infinity'), o.due_at, o.created_at)
                                  else o.created_at end) d (due)
- where o.sink = %(sink)s and o.headers ->> 'adopted_from' = %(adoption)s and d.due <= now()
+ where o.sink = %(sink)s and o.headers ->> 'adopted_from' = %(adoption)s and d.due <= to_timestamp(%(now)s)
  order by d.due
  limit 1

@@ -2,6 +2,7 @@
 
 require "socket"
 require_relative(defined?(Sidekiq) ? "workers" : "delayed")
+require_relative "results" if defined?(Sidekiq)
 
 class Report < ActiveJob::Base
   def perform(name)

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
 from relay.admin import audit
 from relay.adopt.cutover import head_start, steps
 from relay.adopt.cutover.ramp.health import Health
-from relay.adopt.cutover.ramp.state import Plan, Progress, Ramp, read_ramp
+from relay.adopt.cutover.ramp.jobs import database_now
+from relay.adopt.cutover.ramp.state import Plan, Progress, Ramp, Recheck, Tally, read_ramp
 from relay.adopt.cutover.status import log_counts
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
@@ -20,13 +21,13 @@ from relay.database.connection import Database
 from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, RelayError, UsageError
 from relay.statements import statement
 from relay.timers import Interval
+from sinks.quantities import format_duration
 
 log = structlog.get_logger("relay")
 
 WATCHED_INTERVALS: Final = 3
 WATCHED_S: Final = 30.0
 """The time between two checks counts as healthy only if it is at most this, or `WATCHED_INTERVALS` intervals."""
-MAX_KINDS: Final = 1000
 PROGRESS_LOG_INTERVAL_S: Final = 60.0
 
 
@@ -34,7 +35,8 @@ class Driver:
     """Drives the ramp of one cut-over by `plan`. Raises as `Health` does.
 
     Args:
-        on_notice: called with warnings about the head start and the relays.
+        on_notice: called with warnings about the history, the head start and the relays.
+        commands: the operator's own checks, as many as `plan.commands`.
     """
 
     def __init__(
@@ -44,10 +46,13 @@ class Driver:
         sink: SinkSettings,
         plan: Plan,
         on_notice: Callable[[str], None],
+        commands: Sequence[str] = (),
     ) -> None:
         self._database, self._adoption, self._plan, self._on_notice = database, adoption, plan, on_notice
         self._name = adoption.name
-        self._health = Health(database, adoption, sink, plan)
+        self._health = Health(database, adoption, sink, plan, commands)
+        self._check_s = 0.0
+        """The seconds that the last check took. A slow check is no gap in the watch."""
         self._progress_log = Interval(PROGRESS_LOG_INTERVAL_S)
 
     def close(self) -> None:
@@ -65,13 +70,19 @@ class Driver:
         ahead = [index for index, step in enumerate(self._plan.steps) if step.share >= before.share]
         if not ahead:
             raise UsageError(f"expected a step of at least the current {before.share} %, got {self._plan.text()}")
-        now = self._now()
+        now = database_now(self._database)
         times = dict.fromkeys(("started_at", "step_at", "checked_at", "verified_at", "caught_up_at"), now)
         place = {"step": ahead[0], "first_step": ahead[0], "good_share": before.share}
         progress = Progress.model_validate({"plan": self._plan, **place, **times})
+        progress.tallies = [Tally(share=progress.share, since=now)]
         progress.checks = self._health.check(progress, now)
         if problems := progress.findings("fails", "unknown"):
             raise CheckFailed(f'the ramp of "{self._name}" has not begun: {problems}')
+        if self._health.lacks_history():
+            self._on_notice(
+                f'warning: sink "{self._adoption.sink}" keeps no history, so a job that its consumers lose cannot be '
+                'sent again. Give it a key such as history = "7d", and run relay apply'
+            )
         if not self._change(last, progress):
             raise ActionRequired(f"somebody changed the cut-over meanwhile; see: relay cutover status {self._name}")
 
@@ -95,30 +106,37 @@ class Driver:
             return ramp
         progress = self._checked(ramp.progress)
         unknown_s = progress.checked_at - (progress.unknown_since or progress.checked_at)
-        if reason := progress.findings("fails", *["unknown"] * (unknown_s > self._plan.max_age)):
-            self._change(ramp.line, progress.model_copy(update={"state": "stepped_back", "reason": reason}))
-        elif _is_proven(progress):
-            self._change(ramp.line, _next(progress))
-        else:
+        reason = progress.findings("fails", *["unknown"] * (unknown_s > self._plan.max_age))
+        if reason := reason or _recheck_timeout(progress):
+            self._change(ramp.line, _back(progress, reason))
+        elif not _is_proven(progress):
             self._stay(ramp, progress)
+        elif progress.recheck:
+            progress.recheck.state = "passed"
+            self._stay(ramp, progress)
+        else:
+            self._change(ramp.line, _next(progress))
         return self._read()
 
     def _checked(self, before: Progress) -> Progress:
         """Return the progress after one more check."""
-        progress, now = before.model_copy(deep=True), self._now()
-        asked = {"adoption": self._name, "since": before.checked_at, "until": now}
-        ((jobs, kinds),) = self._database.query(statement("adopt/cutover/ramp/delivered"), asked)
-        progress.jobs += jobs
-        progress.kinds = list(dict.fromkeys([*kinds, *before.kinds]))[:MAX_KINDS]
-        was_watched = now - before.checked_at <= max(WATCHED_S, WATCHED_INTERVALS * self._plan.interval)
+        progress, now = before.model_copy(deep=True), database_now(self._database)
+        if not progress.tallies:  # An earlier release began this ramp.
+            progress.tallies, progress.complete_at = [Tally(share=progress.share, since=now)], None
+        was_watched = now - before.checked_at <= max(WATCHED_S, WATCHED_INTERVALS * self._plan.interval) + self._check_s
         if not was_watched:
-            progress.depth = progress.unknown_since = progress.complete_at = None
-        progress.checks, progress.checked_at = self._health.check(progress, now), now
+            progress.depth = progress.unknown_since = progress.complete_at = progress.sent_at = progress.relay_at = None
+        began = time.monotonic()
+        (progress.recheck or progress).checks, progress.checked_at = self._health.check(progress, now), now
+        self._check_s = time.monotonic() - began
         progress.unknown_since = (progress.unknown_since or now) if progress.findings("unknown") else None
         if was_watched and not (before.unknown_since or progress.unknown_since):
             progress.healthy_seconds += now - before.checked_at
-        if progress.healthy_seconds >= progress.current.seconds and progress.jobs >= self._plan.min_jobs:
+        seconds = min(progress.current.seconds, self._plan.max_age) if progress.recheck else progress.current.seconds
+        if progress.healthy_seconds >= seconds and progress.proven_jobs >= self._plan.min_jobs:
             progress.complete_at = progress.complete_at or now
+            if progress.sent_upto >= progress.complete_at:
+                progress.sent_at = progress.sent_at or now
         return progress
 
     def _stay(self, ramp: Ramp, progress: Progress) -> None:
@@ -127,26 +145,31 @@ class Driver:
             reason = progress.findings("unknown")
             log.warning("a check cannot be measured", code="ramp_check_unknown", adoption=self._name, reason=reason)
         if self._progress_log.fire():
-            state = ramp._replace(state="running", progress=progress).summary()
+            state = ramp._replace(state=progress.state, progress=progress).summary()
             log.info("the ramp stays at its step", code="ramp_waiting", adoption=self._name, state=state)
 
     def _change(self, last: int, progress: Progress) -> bool:
         """Set the share of `progress`, and log it. Does nothing and returns False if `last` is no longer the log row of
         the newest change of share: an operator has taken a step, or another process has taken this one."""
         failed = progress.state == "stepped_back"
-        share = progress.good_share if failed else progress.current.share
+        share, reason = progress.share, (progress.recheck and progress.recheck.reason) or progress.reason
         step = {"running": "ramp", "done": "ramp done", "stepped_back": "step back"}[progress.state]
-        chosen = {"name": self._name, "from": progress.current.share, "share": share}
+        chosen = {"name": self._name, "from": progress.tallies[-2 if failed and share else -1].share, "share": share}
         with (
-            audit.acting("relay cutover ramp", chosen, f"stepped back: {progress.reason}") if failed else nullcontext(),
+            audit.acting("relay cutover ramp", chosen, f"stepped back: {reason}") if failed else nullcontext(),
             steps.running(self._database, self._name) as (conn, state),
         ):
             if self._last_change() != last:
                 return False
             line = steps.write_share(conn, self._name, state, share, step, {"ramp": progress.model_dump()})
-        fields = {"adoption": self._name, "share": share, "not_checked": progress.findings("off") or None}
+        fields: dict[str, Any] = {
+            "adoption": self._name,
+            "share": share,
+            "not_checked": progress.findings("off") or None,
+        }
+        fields["steps"] = [tally.document() for tally in progress.tallies if tally.moved]
         if failed:
-            log.error("the ramp stepped back", code="ramp_stepped_back", reason=progress.reason, **fields)
+            log.error("the ramp stepped back", code="ramp_stepped_back", reason=reason, **fields)
         elif progress.state == "done":
             log.info("the ramp is done", code="ramp_done", **fields)
         else:
@@ -173,15 +196,21 @@ class Driver:
     def _last_change(self) -> int:
         return int(self._database.query(statement("adopt/cutover/ramp/last_change"), {"adoption": self._name})[0][0])
 
-    def _now(self) -> float:
-        return float(self._database.query(statement("adopt/cutover/ramp/now"))[0][0])
-
 
 def _is_proven(progress: Progress) -> bool:
-    """Return whether the step is complete, and a later check has found that all its jobs were taken without trouble."""
-    if progress.complete_at in (None, progress.checked_at) or progress.unknown_since:
+    """Return whether the step is complete, and a later check has found a relay at work and all its jobs' results."""
+    if progress.sent_at is None or progress.sent_at == progress.checked_at or progress.unknown_since:
         return False
-    return "consumers" in progress.plan.without or progress.caught_up_at >= (progress.complete_at or 0)
+    has_caught_up = "consumers" in progress.plan.without or progress.caught_up_at >= progress.sent_at
+    return has_caught_up and (progress.relay_at or 0) > progress.sent_at
+
+
+def _recheck_timeout(progress: Progress) -> str:
+    """Return the reason to give up a lower share that stays unproven, as without jobs; else an empty text."""
+    limit = progress.current.seconds + 3 * (progress.plan.max_age + progress.plan.interval)
+    if progress.recheck and progress.healthy_seconds > limit and not _is_proven(progress):
+        return f"no proof within {format_duration(limit)}, with {progress.proven_jobs:,} jobs"
+    return ""
 
 
 def _next(progress: Progress) -> Progress:
@@ -189,5 +218,21 @@ def _next(progress: Progress) -> Progress:
     proven = progress.model_copy(update={"good_share": progress.current.share})
     if progress.step + 1 == len(progress.plan.steps):
         return proven.model_copy(update={"state": "done"})
-    fresh = {"step_at": progress.checked_at, "healthy_seconds": 0.0, "jobs": 0, "complete_at": None}
-    return proven.model_copy(update={"step": progress.step + 1, **fresh})
+    return _fresh(proven.model_copy(update={"step": progress.step + 1}))
+
+
+def _back(progress: Progress, reason: str) -> Progress:
+    """Return the progress after a step back: to the last good share, or to 0 if that share is the one that failed."""
+    if progress.recheck:
+        failed = progress.recheck.model_copy(update={"state": "failed", "reason": reason})
+        return progress.model_copy(update={"good_share": 0, "recheck": failed})
+    share = progress.good_share if progress.good_share < progress.current.share else 0
+    back = progress.model_copy(update={"state": "stepped_back", "reason": reason, "good_share": share})
+    return _fresh(back.model_copy(update={"recheck": Recheck(share=share)})) if share else back
+
+
+def _fresh(progress: Progress) -> Progress:
+    """Return the progress with nothing proven yet for its share."""
+    tallies = [*progress.tallies, Tally(share=progress.share, since=progress.checked_at)]
+    fresh = {"step_at": progress.checked_at, "healthy_seconds": 0.0, "jobs": 0, "complete_at": None, "sent_at": None}
+    return progress.model_copy(update={**fresh, "tallies": tallies})

@@ -1,14 +1,17 @@
-"""The checks by which a ramp judges the new side: the relay's backlog, `verify`, and the broker's consumers."""
+"""The checks by which a ramp judges the new side: the relays, their backlog, the consumers, and `verify`."""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final
 
 from relay.adopt.cutover.gates import sink_gates
+from relay.adopt.cutover.ramp.consumers import WAIVER, Queues, failed_jobs, overdue_jobs
+from relay.adopt.cutover.ramp.jobs import MovedJobs, ledger_name
+from relay.adopt.cutover.ramp.own_check import run_commands
 from relay.adopt.cutover.ramp.state import Check, Plan, Progress
 from relay.adopt.cutover.verify import PROBLEMS, verify
 from relay.claims.outcomes import describe_error
@@ -17,13 +20,10 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
 from relay.statements import statement
-from relay.terminal import counted, cut, one_line
-from sinks.base import BadOption, Sink
-from sinks.quantities import format_duration
-from sinks.window import KeepsFailures, Load, Measured, Wanted
+from sinks.base import BadOption
+from sinks.receipts import Tracked, Tracker
+from sinks.window import Measured
 
-MAX_DEPTH: Final = 1000
-"""The most messages that may wait in the broker, if neither the plan nor the sink's window has a limit."""
 VERIFY_INTERVAL_S: Final = 300.0
 """Seconds between runs of `verify` within a step. Each run reads the broker back, and is logged."""
 VERIFY_OVERLAP_S: Final = 60.0
@@ -31,28 +31,27 @@ VERIFY_OVERLAP_S: Final = 60.0
 
 
 class Health:
-    """Checks one cut-over's new side against the limits of `plan`.
+    """Checks one cut-over's new side against the limits of `plan`. `commands` are the operator's own checks.
 
     Raises:
-        UsageError: the sink can never be measured as a check needs, and the plan does not leave that check out.
+        UsageError: a check can never be measured, and the plan does not leave it out.
     """
 
-    def __init__(self, database: Database, adoption: AdoptionSettings, sink: SinkSettings, plan: Plan) -> None:
+    def __init__(
+        self, database: Database, adoption: AdoptionSettings, sink: SinkSettings, plan: Plan, commands: Sequence[str]
+    ) -> None:
         self._database, self._adoption, self._sink, self._plan = database, adoption, sink, plan
-        self._max_depth = plan.max_depth or sink.window.depth or MAX_DEPTH
-        self._off = dict.fromkeys(plan.without, "left out by --without")
-        # One object for all checks: Kafka's tells transaction markers from a lag by comparing two measurements.
-        self._broker = broker = sink.sink_class(sink.config)
-        has_age = isinstance(broker, Measured) and "age" in broker.measures
-        queues = tuple(plan.queues) or sink.window.queues
-        self._wanted = Wanted(self._max_depth + 1, has_age, queues=queues, unacked=sink.window.unacked)
-        if not isinstance(broker, KeepsFailures):
-            self._off["failures"] = "this sink type has no record of the consumers' failures"
-        for name, problem in self._unmeasurable(broker):
-            if name not in self._off:
+        self._commands, self._ledger = commands, ledger_name(database, adoption.name)
+        self._asked = {"adoption": adoption.name, "sink": sink.name}
+        self._broker = sink.sink_class(sink.config)
+        self._queues = Queues(self._broker, sink, plan)
+        self._jobs: dict[float, MovedJobs] = {}
+        """The jobs of the current ramp, by the time at which it began."""
+        for name, problem in self._unmeasurable():
+            if name not in plan.without:
                 self.close()
                 raise UsageError(
-                    f'the check "{name}" cannot be measured in sink "{sink.name}": {problem}. '
+                    f'the check "{name}" cannot be measured for sink "{sink.name}": {problem}. '
                     f"To ramp without it, pass --without {name}"
                 )
 
@@ -60,92 +59,140 @@ class Health:
         with suppress(Exception):
             self._broker.close()
 
-    def _unmeasurable(self, broker: Sink) -> Iterator[tuple[str, str]]:
-        if isinstance(broker, KeepsFailures) and not broker.keeps_failures():
-            yield "failures", "its consumers drop failed jobs without a trace"
-        if not isinstance(broker, Measured):
-            yield "consumers", "its type cannot tell what consumers have taken"
-        elif self._wanted.queues and "queues" not in broker.measures:
-            yield "consumers", "its type takes no --queue"
-        else:
-            try:
-                broker.check_window(self._wanted)
-            except BadOption as error:
-                yield "consumers", f"{error.name.replace('window.queues', '--queue')}: expected {error.expected}"
+    def _unmeasurable(self) -> Iterator[tuple[str, str]]:
+        if self._plan.commands and not self._commands:
+            yield "command", "the ramp began with --check, whose text is not stored, so pass it again"
+        try:
+            if self._tracker({}):
+                return
+        except BadOption as error:
+            yield "finished", f"{error.name}: expected {error.expected}"
+        if self._plan.needs_results and isinstance(self._broker, Measured):
+            yield "finished", "its type cannot tell which jobs have finished; --check can add a check of your own"
+        yield from self._queues.unmeasurable()
+
+    def _tracker(self, notes: dict[str, Any]) -> Tracker | None:
+        if self._plan.needs_results and isinstance(self._broker, Tracked):
+            return self._broker.tracker(self._ledger, notes)
+        return None
+
+    def lacks_history(self) -> bool:
+        """Return whether consumers could lose a job, which only the sink's missing history could bring back."""
+        tracker = self._tracker({})
+        kept = self._database.query(statement("replay/sink"), self._asked)
+        return (tracker is None or tracker.loses_jobs) and kept != [(True,)]
 
     def check(self, progress: Progress, now: float) -> list[Check]:
         """Run the checks, and note in `progress` what the next ones compare with. Raises as `Database.query` does."""
-        gates = sink_gates(self._database, self._adoption)
-        return [
-            *(_result(gate.name, gate.holds, gate.found) for gate in gates),
-            self._backlog(),
-            self._ask("consumers", lambda broker: self._consumers(broker, progress, now)),
-            self._ask("failures", lambda broker: self._failures(broker, progress)),
-            self._verified(progress, now),
+        # Before the ledger: a delivery that is not committed yet still has its message in the outbox.
+        waiting, due, error = (self._query("oldest", now=now) or [(0, now, None)])[0]
+        progress.sent_upto, age = due, now - max(due, progress.judged_since)
+        backlog = f"the oldest due message has waited in the outbox for {self._plan.age_text(age)}"
+        jobs = self._jobs_of(progress)
+        consumers = self._consumers(jobs, progress, now)
+        dead = Counter(dict(self._query("dead", steps=[tally.since for tally in progress.tallies])))
+        _count(progress, jobs, dead, waiting)
+        gates = {gate.name: Check.of(*gate) for gate in sink_gates(self._database, self._adoption)}
+        if progress.recheck and not dead[len(progress.tallies) - 1]:
+            del gates["dead"]
+        checks = [
+            *gates.values(),
+            self._relays(jobs, progress, now),
+            Check.of("backlog", age <= self._plan.max_age, backlog + (f": {error}" if error else "")),
+            *(self._ask(name, check) for name, check in consumers.items()),
+            self._ask("verified", lambda: self._verified(progress, now)),
         ]
+        if not self._plan.needs_results:
+            checks.append(_off("finished"))
+        if self._plan.commands:
+            own = (self._commands, self._adoption.name, progress.share, self._plan.max_age)
+            checks.append(self._ask("command", lambda: run_commands(*own)))
+        return checks
 
-    def _backlog(self) -> Check:
-        asked = {"adoption": self._adoption.name, "sink": self._sink.name}
-        ((age, error),) = self._database.query(statement("adopt/cutover/ramp/oldest"), asked) or [(0.0, None)]
-        found = f"the oldest due message has waited in the outbox for {self._of_limit(age)}"
-        return _result("backlog", age <= self._plan.max_age, found + (f": {error}" if error else ""))
+    def _query(self, name: str, **more: Any) -> list[Any]:
+        return self._database.query(statement(f"adopt/cutover/ramp/{name}"), self._asked | more)
 
-    def _ask(self, name: str, check: Callable[[Sink], Check]) -> Check:
-        if name in self._off:
-            return Check(name=name, result="off", found=self._off[name])
+    def _jobs_of(self, progress: Progress) -> MovedJobs:
+        if progress.started_at not in self._jobs:
+            # A resumed ramp does not ask again about steps whose jobs have all finished.
+            first = next((one for one in progress.tallies if one.finished < one.moved), progress.tallies[-1])
+            jobs = MovedJobs(self._database, self._adoption.name, self._sink.name, first.since)
+            self._jobs = {progress.started_at: jobs}
+        return self._jobs[progress.started_at]
+
+    def _consumers(self, jobs: MovedJobs, progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
+        """Bring `jobs` up to date, and return the checks of the consumers by their names."""
+        tracker = self._tracker(progress.notes)
         try:
-            return check(self._broker)
+            if tracker and now == progress.started_at:
+                self._broker.ask()
+                if self._broker.sole_destination:
+                    tracker.results(self._broker.sole_destination, [])
+            jobs.read(tracker, now, progress.sent_upto, [tally.since for tally in progress.tallies])
+        except RelayError:
+            raise
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
-            return Check(name=name, result="unknown", found=describe_error(error))
+            unknown = Check(name="consumers", result="unknown", found=f"{describe_error(error)}. {WAIVER}")
+            return {"consumers": lambda: unknown}
+        if tracker is None:
+            return {
+                "consumers": lambda: self._queues.consumers(progress, now),
+                "failures": lambda: self._queues.failures(progress, jobs.kinds),
+            }
+        judged = [job for job in jobs.unfinished.values() if job.at > progress.judged_since]
+        return {
+            "consumers": lambda: overdue_jobs(judged, progress, now),
+            "failures": lambda: failed_jobs(judged, progress),
+        }
 
-    def _consumers(self, broker: Sink, progress: Progress, now: float) -> Check:
-        depth, oldest, _ = broker.load(self._wanted) if isinstance(broker, Measured) else Load()
-        if depth is None:
-            return Check(name="consumers", result="unknown", found="the sink reports no depth")
-        if self._wanted.age:
-            progress.caught_up_at = oldest or now
-        # A broker without ages shows that its consumers work only by a depth that falls.
-        elif not depth or progress.depth is None or depth < progress.depth:
-            progress.caught_up_at = now
-        progress.depth, age = depth, now - progress.caught_up_at
-        since = "the oldest has waited for" if self._wanted.age else "their number has not fallen for"
-        found = f"messages in the broker: {depth:,} (limit {self._max_depth:,}); {since} {self._of_limit(age)}"
-        return _result("consumers", depth <= self._max_depth and age <= self._plan.max_age, found)
+    def _ask(self, name: str, check: Callable[[], Check]) -> Check:
+        if name in self._plan.without:
+            return _off(name)
+        try:
+            return check()
+        except Exception as error:  # noqa: BLE001 - a sink may raise anything
+            self.close()
+            found = str(error) if isinstance(error, RelayError) else describe_error(error)
+            return Check(name=name, result="unknown", found=found)
 
-    def _failures(self, broker: Sink, progress: Progress) -> Check:
-        kinds = set(progress.kinds)
-        jobs = broker.failed_jobs(progress.step_at) if isinstance(broker, KeepsFailures) else ()
-        failed = Counter(job for job in jobs if job.kind in kinds)
-        allowed = int(progress.jobs * self._plan.max_failed / 100)
-        found = f"{counted(failed.total(), 'job')} failed in the consumers in this step (limit {allowed:,})"
-        causes = "".join(f"; {jobs:,} of {job.kind} with {job.error}" for job, jobs in failed.most_common(3))
-        return _result("failures", failed.total() <= allowed, found + causes)
+    def _relays(self, jobs: MovedJobs, progress: Progress, now: float) -> Check:
+        """Check that jobs can still move. Without a relay they stay in their table, where no other check looks."""
+        ((is_running,),) = self._query("relays")
+        progress.relay_at = now if is_running else max(progress.relay_at or now, jobs.last_at)
+        age = now - progress.relay_at
+        found = "a relay moves the jobs" if is_running else f"no relay has moved jobs for {self._plan.age_text(age)}"
+        return Check.of("relays", age <= self._plan.max_age, found)
 
     def _verified(self, progress: Progress, now: float) -> Check:
         """Run `verify` once the step is complete, and every few minutes before. In between, repeat its last result."""
-        if "verified" in self._off:
-            return Check(name="verified", result="off", found=self._off["verified"])
-        last = next((check for check in progress.checks if check.name == "verified"), None)
+        last = next((check for check in progress.last_checks if check.name == "verified"), None)
         is_due = now - progress.verified_at >= VERIFY_INTERVAL_S or (progress.complete_at or 0) > progress.verified_at
         if last and last.result == "passes" and not is_due:
             return last
-        since = datetime.fromtimestamp(max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at), UTC)
-        name, max_age = self._adoption.name, self._plan.max_age
-        try:
-            report = verify(self._database, name, self._sink, since=since.isoformat(), max_age=max_age, limit=0)
-        except RelayError as error:
-            return Check(name="verified", result="unknown", found=str(error))
+        start = max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at, progress.judged_since)
+        name, since = self._adoption.name, datetime.fromtimestamp(start, UTC).isoformat()
+        report = verify(self._database, name, self._sink, since=since, max_age=self._plan.max_age, limit=0)
         progress.verified_at = report.until.timestamp()
-        problems = ", ".join(f"{report.counts[one]:,} {one}" for one in PROBLEMS if report.counts[one])
+        # Jobs that were never sent count whatever their age, so they say nothing about a lower share.
+        judged = [one for one in PROBLEMS if not (progress.recheck and one == "never_sent")]
+        problems = ", ".join(f"{report.counts[one]:,} {one}" for one in judged if report.counts[one])
         unchecked = ", ".join(one for one in PROBLEMS if report.counts[one] is None)
         found = f"{problems}; see: relay verify {name}" if problems else f"clean, by {report.method}"
         found += f"; this sink cannot show: {unchecked}" if unchecked and not problems else ""
-        return _result("verified", report.clean, found)
-
-    def _of_limit(self, seconds: float) -> str:
-        return f"{max(seconds, 0):,.1f} s (limit {format_duration(self._plan.max_age)})"
+        return Check.of("verified", not problems, found)
 
 
-def _result(name: str, holds: bool, found: str) -> Check:
-    return Check(name=name, result="passes" if holds else "fails", found=one_line(cut(found, 500)))
+def _off(name: str) -> Check:
+    return Check(name=name, result="off", found="left out by --without")
+
+
+def _count(progress: Progress, jobs: MovedJobs, dead: Counter[int], waiting: int) -> None:
+    """Update the tallies. `dead` has the dead messages of each, and `waiting` counts the due ones in the outbox."""
+    failed = dead + Counter(job.step for job in jobs.unfinished.values() if job.result.state == "failed")
+    last = len(progress.tallies) - 1
+    for step, tally in enumerate(progress.tallies):
+        if tally.since >= jobs.since:
+            tally.moved = jobs.delivered[step] + dead[step] + waiting * (step == last)
+            tally.finished, tally.failed = jobs.finished[step], failed[step]
+    progress.jobs = jobs.delivered[last]

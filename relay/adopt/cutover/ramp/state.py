@@ -6,12 +6,14 @@ the newest such row is its own. Times are seconds since 1970 by the database's c
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Any, Literal, NamedTuple
 
 from pydantic import BaseModel
 
 from relay.database.connection import Database
 from relay.statements import statement
+from relay.terminal import cut, one_line
 from sinks.quantities import format_duration
 
 
@@ -33,6 +35,17 @@ class Plan(BaseModel):
     queues: list[str] = []
     without: list[str] = []
     interval: float = 10.0
+    commands: int = 0
+    """The number of the operator's own checks."""
+
+    @property
+    def needs_results(self) -> bool:
+        """True unless the operator has waived the proof that jobs finish."""
+        return not {"finished", "consumers"} & {*self.without}
+
+    def age_text(self, seconds: float) -> str:
+        """Return an age beside its limit."""
+        return f"{max(seconds, 0):,.1f} s (limit {format_duration(self.max_age)})"
 
     def text(self) -> str:
         """Return the steps as the command takes them: `1:10m,10:1h`."""
@@ -46,6 +59,36 @@ class Check(BaseModel):
     result: Literal["passes", "fails", "unknown", "off"]
     found: str
 
+    @classmethod
+    def of(cls, name: str, holds: bool, found: str) -> Check:
+        return cls(name=name, result="passes" if holds else "fails", found=one_line(cut(found, 500)))
+
+
+class Tally(BaseModel):
+    """The numbers of jobs in one step. A job belongs to the step in which it left the outbox, or else to the last."""
+
+    share: int
+    since: float
+    moved: int = 0
+    finished: int = 0
+    failed: int = 0
+
+    @property
+    def unknown(self) -> int:
+        return self.moved - self.finished - self.failed
+
+    def document(self) -> dict[str, int]:
+        return {**self.model_dump(exclude={"since"}), "unknown": self.unknown}
+
+
+class Recheck(BaseModel):
+    """The check of the lower share after a step back."""
+
+    share: int
+    state: Literal["running", "passed", "failed"] = "running"
+    checks: list[Check] = []
+    reason: str | None = None
+
 
 class Progress(BaseModel):
     """The state of a ramp as of its last check."""
@@ -57,28 +100,56 @@ class Progress(BaseModel):
     first_step: int = 0
     """The index of the step at which the ramp began. Earlier ones were below the share of that time."""
     good_share: int
-    """The share of the last step that was completed, or else the share before the ramp."""
+    """The share of the last step that was completed, or else the share before the ramp; 0 if its recheck failed."""
     started_at: float
     step_at: float
     checked_at: float
     verified_at: float
     """The end of the period that clean runs of `verify` cover."""
     caught_up_at: float
-    """The time before which the consumers have taken every message, as far as the broker shows."""
+    """The time before which the consumers have dealt with every delivered job, as far as the broker shows."""
+    sent_upto: float = 0.0
+    """The time before which every due job has left the outbox."""
+    relay_at: float | None = None
+    """The last time at which a relay was seen to work."""
     depth: int | None = None
     """The broker's depth at the last check that measured it."""
     unknown_since: float | None = None
     """The time since which some check could not be measured; None if all could."""
-    kinds: list[str] = []
-    """The job classes that the ramp has seen delivered. Their failures count."""
+    tallies: list[Tally] = []
+    """One for each step that was taken, and for the recheck."""
+    notes: dict[str, Any] = {}
+    """The values that the sink's `Tracker` keeps between checks."""
     healthy_seconds: float = 0.0
     jobs: int = 0
     """The number of jobs delivered in the current step."""
     complete_at: float | None = None
-    """When the current step had its time and its jobs. It ends once the consumers have caught up with that time."""
+    """When the current step had its time and its jobs."""
+    sent_at: float | None = None
+    """When those jobs had all left the outbox. The step ends once the consumers have caught up with that time."""
     checks: list[Check] = []
     reason: str | None = None
     """Why the ramp stepped back."""
+    recheck: Recheck | None = None
+
+    @property
+    def share(self) -> int:
+        """The share that the ramp has set."""
+        return self.good_share if self.state == "stepped_back" else self.current.share
+
+    @property
+    def judged_since(self) -> float:
+        """The time before which trouble does not count: a lower share is not to blame for the higher one's."""
+        return self.step_at if self.recheck else 0.0
+
+    @property
+    def proven_jobs(self) -> int:
+        """The number of the current step's jobs that count towards `min_jobs`."""
+        return self.tallies[-1].finished if self.tallies and self.plan.needs_results else self.jobs
+
+    @property
+    def last_checks(self) -> list[Check]:
+        return (self.recheck or self).checks
 
     @property
     def current(self) -> Step:
@@ -86,7 +157,7 @@ class Progress(BaseModel):
 
     def findings(self, *results: str) -> str:
         """Return the checks with one of these results as one line; empty if there are none."""
-        return "; ".join(f"{check.name}: {check.found}" for check in self.checks if check.result in results)
+        return "; ".join(f"{check.name}: {check.found}" for check in self.last_checks if check.result in results)
 
 
 class Ramp(NamedTuple):
@@ -100,13 +171,30 @@ class Ramp(NamedTuple):
 
     @property
     def is_active(self) -> bool:
+        """True if the ramp may still change the share."""
+        if self.state == "stepped_back":
+            return self.progress.recheck is not None and self.progress.recheck.state == "running"
         return self.state in ("running", "unattended")
+
+    def resend_command(self) -> str:
+        """Return the command that sends this ramp's lost jobs again, also after a later ramp has begun."""
+        since = self.progress.tallies[0].since if self.progress.tallies else self.progress.started_at
+        return f"relay cutover resend {self.adoption} --from {datetime.fromtimestamp(since, UTC):%FT%T.%fZ}"
 
     def summary(self) -> str:
         """Return the state as a sentence."""
         progress, step = self.progress, self.progress.current
         if self.state == "done":
             return f"the ramp has reached {step.share} %"
+        if self.state == "stepped_back" and (recheck := progress.recheck):
+            then = {
+                "running": "It checks that share now",
+                "passed": "That share has passed the checks",
+                "failed": f"It then went to 0 %, because of {recheck.reason}",
+            }[recheck.state]
+            return (
+                f"the ramp stepped back from {step.share} % to {recheck.share} %, because of {progress.reason}. {then}"
+            )
         if self.state == "stepped_back":
             return f"the ramp stepped back from {step.share} % to {progress.good_share} %, because of {progress.reason}"
         if self.state == "overridden":
@@ -114,12 +202,13 @@ class Ramp(NamedTuple):
         return (
             f"the ramp is at {step.share} %, step {progress.step + 1} of {len(progress.plan.steps)}: healthy for "
             f"{int(progress.healthy_seconds):,} s of {format_duration(step.seconds)}, "
-            f"with {progress.jobs:,} jobs of at least {progress.plan.min_jobs:,}"
+            f"with {progress.proven_jobs:,} jobs of at least {progress.plan.min_jobs:,}"
         ) + ("; its command no longer runs" if self.state == "unattended" else "")
 
     def document(self) -> dict[str, Any]:
-        shown = {"plan", "step", "good_share", "healthy_seconds", "jobs", "checks", "reason"}
-        return {"state": self.state, **self.progress.model_dump(include=shown)}
+        shown = {"plan", "step", "good_share", "healthy_seconds", "jobs", "checks", "reason", "recheck"}
+        steps = [tally.document() for tally in self.progress.tallies]
+        return {"state": self.state, **self.progress.model_dump(include=shown), "steps": steps}
 
 
 def read_ramps(database: Database, adoption: str | None = None) -> list[Ramp]:

@@ -1,15 +1,17 @@
-"""The rules of a ramp, round by round, with a real Redis. tests/drill/test_ramp.py has real workers."""
+"""The rules of a ramp, round by round, with a real Redis. test_ramp_consumers.py has real workers."""
 
 from __future__ import annotations
 
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from relay.adopt.cutover import steps
+from relay.adopt.cutover.ramp import jobs as moved_jobs
 from relay.adopt.cutover.ramp.driver import Driver
 from relay.adopt.cutover.ramp.state import Plan, Step, read_ramp
 from relay.config.load import load
@@ -28,6 +30,8 @@ pytestmark = pytest.mark.full
 
 TIMES = ("started_at", "step_at", "checked_at", "verified_at", "caught_up_at", "unknown_since", "complete_at")
 HOUR = 3600
+STARTED, FAILED, FINISHED = range(3)
+WAIVED = ["finished"]
 
 
 class Ramping:
@@ -39,14 +43,29 @@ class Ramping:
         settings = load(None, outbox.environment)
         ahead = [Step(share=share, seconds=seconds) for share in (50, 100)]
         self.plan = Plan(**{"steps": ahead, "min_jobs": 5, "max_age": HOUR, "interval": HOUR, **limits})
-        self.driver = Driver(self.database, settings.adopt["jobs"], settings.sinks["main"], self.plan, print)
-        stack.callback(self.driver.close)
+        self.notices = []
+        given = (self.database, settings.adopt["jobs"], settings.sinks["main"], self.plan, self.notices.append)
+        self.new_driver = lambda: stack.enter_context(closing(Driver(*given)))
+        self.driver = self.new_driver()
+        # Jobs move only in `deliver`, so this row stands for the relay in between.
+        outbox.sql(
+            "insert into relay.relays (worker, seen_at, adoptions) values ('idle', now() + '1 h', %s)", '{"jobs": {}}'
+        )
 
     def deliver(self, jobs=30, *, consume=True):
         self.cutover.add(jobs)
         self.cutover.drain()
         if consume:
-            self.redis.delete("queue:default")
+            self.work()
+
+    def work(self, bit=FINISHED, jobs=10_000):
+        """Fetch jobs, and record their results as a worker does."""
+        for job in self.redis.rpop("queue:default", jobs) or ():
+            group, index = json.loads(job)["relay_result"].rsplit(":", 1)
+            self.redis.setbit(f"outbox-relay:pushes:{group}:results", 4 * int(index) + bit, 1)
+
+    def steps(self):
+        return [tuple(step.values()) for step in self.ramp.document()["steps"]]
 
     def rounds(self, count=2):
         """The state and the share after so many rounds. A step ends in the round after the one that completes it."""
@@ -55,7 +74,11 @@ class Ramping:
         return self.ramp.state, steps.read_state(self.database, "jobs").share
 
     def results(self):
-        return {check.name: check.result for check in self.ramp.progress.checks if check.result != "passes"}
+        return {
+            check.name: check.result
+            for check in self.ramp.progress.checks
+            if check.result != "passes" and check.name != "finished"
+        }
 
     def age(self, seconds, *names):
         """Move the stored times into the past."""
@@ -98,7 +121,9 @@ def test_a_step_needs_its_jobs_its_watched_time_and_consumers_that_have_caught_u
     assert ramp.rounds() == ("running", 50), "no job has moved"
     ramp.deliver(consume=False)
     assert ramp.rounds(3) == ("running", 50), "the jobs still wait in Redis"
-    ramp.redis.delete("queue:default")
+    ramp.work(jobs=5)
+    assert ramp.rounds(3) == ("running", 50), "some still do"
+    ramp.work()
     assert ramp.rounds(1) == ("running", 100)
     ramp.deliver()
     assert ramp.rounds() == ("running", 100), "its time has not passed"
@@ -113,13 +138,19 @@ def test_a_step_needs_its_jobs_its_watched_time_and_consumers_that_have_caught_u
 
 
 def test_it_steps_back_to_the_last_good_share_and_says_why(ramping):
-    ramp = ramping(interval=0.01)
+    ramp = ramping(interval=0.01, without=WAIVED)
     ramp.deliver()
+    old = (json.dumps({"class": "Other", "failed_at": 1.0, "jid": n}) for n in range(10_001))
+    ramp.redis.zadd("retry", dict.fromkeys(old, time.time() + HOUR))
     ramp.fail("retry", "OfAnotherApplication")
     ramp.fail("retry", ago=60)
     assert ramp.rounds() == ("running", 100)
     ramp.fail("dead")
-    done = ramp.outbox.run_relay("cutover", "ramp", "jobs", "--json")
+    with ThreadPoolExecutor() as pool:
+        command = pool.submit(ramp.outbox.run_relay, "cutover", "ramp", "jobs", "--json")
+        wait_until(lambda: steps.read_state(ramp.database, "jobs").share == 50)
+        ramp.deliver(60)
+    done = command.result()
     assert (done.returncode, json.loads(done.stdout)["state"]) == (3, "stepped_back")
     (event,) = [json.loads(line) for line in done.stderr.splitlines() if "ramp_stepped_back" in line]
     assert (event["share"], event["reason"]) == (50, Facts("failures ... Send ... KeyError"))
@@ -135,8 +166,123 @@ def test_it_steps_back_to_the_last_good_share_and_says_why(ramping):
     assert ramp.rounds(1) == ("running", 50)
 
 
+def test_fetched_jobs_prove_nothing_and_the_waiver_is_named(ramping, monkeypatch):
+    ramp = ramping()
+    assert ramp.notices[0] == Facts("main ... history")
+    ramp.deliver(consume=False)
+    ramp.work(STARTED, 3)
+    ramp.redis.delete("queue:default")
+    assert ramp.rounds(3) == ("running", 50)
+    monkeypatch.setattr("relay.adopt.cutover.ramp.driver.database_now", lambda _: time.time() + 2 * HOUR)
+    assert (ramp.rounds(1), ramp.results()) == (("stepped_back", 0), {"consumers": "fails"})
+    moved = [str(one) for (one,) in ramp.outbox.sql("select message_id from relay.ledger order by at, id")]
+    assert ramp.steps() == [(50, len(moved), 0, 0, len(moved))]
+    output = ramp.cutover("ramp", code=3).replace("\n", " ")
+    assert output == Facts(f"{moved[0]} ... relay cutover resend jobs ... --without finished")
+
+
+@pytest.mark.parametrize(("then", "share"), [(FINISHED, 50), (FAILED, 0), (None, 0)], ids=["good", "bad", "no jobs"])
+def test_the_lower_share_is_checked_too(ramping, then, share):
+    ramp = ramping({"history": "1d"})
+    ramp.deliver()
+    ramp.fail("retry")  # This job is not one of the ramp's.
+    assert ramp.rounds() == ("running", 100)
+    assert "history" not in str(ramp.notices)
+    ramp.deliver(consume=False)
+    ramp.work(FAILED)
+    assert (ramp.rounds(3), ramp.ramp.is_active) == (("stepped_back", 50), True)
+    before, ramp.driver = ramp.steps(), ramp.new_driver()
+    if then:
+        ramp.deliver(consume=False)
+        ramp.work(then)
+    for _ in range(3):
+        ramp.age(0 if then else 2.5 * HOUR, "checked_at")
+        ramp.rounds(1)
+    assert (ramp.rounds(1), ramp.ramp.is_active) == (("stepped_back", share), False)
+    assert ramp.steps()[:2] == before[:2]
+    assert ramp.gauge() == [{"adoption": "jobs", "state": "stepped_back", "checks": "failures"}]
+
+
+def test_the_last_step_needs_a_relay(ramping):
+    ramp = ramping(steps=[Step(share=100, seconds=0)])
+    ramp.deliver()
+    ramp.outbox.sql("delete from relay.relays")
+    assert ramp.rounds(4) == ("running", 100)
+    ramp.outbox.sql("delete from relay.ledger")
+    ramp.driver = ramp.new_driver()
+    ramp.age(2 * HOUR, "relay_at")
+    assert (ramp.rounds(1), ramp.results()) == (("stepped_back", 0), {"relays": "fails"})
+
+
+def test_a_job_in_the_outbox_holds_the_step_and_its_late_commit_is_seen(ramping, monkeypatch):
+    monkeypatch.setattr(moved_jobs, "PAGE_JOBS", 7)
+    ramp = ramping(steps=[Step(share=100, seconds=0)], without=["verified"])
+    ramp.deliver()
+    ramp.outbox.insert(
+        headers='{"adopted_from": "jobs"}', created_at=ramp.outbox.sql("select min(at) from relay.ledger")[0][0]
+    )
+    assert (ramp.rounds(3), ramp.steps()) == (("running", 100), [(100, 31, 30, 0, 1)])
+    ramp.outbox.sql(
+        "with sent as (delete from relay.outbox returning *) insert into relay.ledger"
+        " select created_at, id, created_at, 0, 0, message_id, 'jobs', sink, kind, 'queue:default', 'jid' from sent"
+    )
+    assert (ramp.rounds(3), ramp.steps()) == (("running", 100), [(100, 31, 30, 0, 1)])
+
+
+def test_a_ramp_of_the_last_release_goes_on(ramping):
+    ramp = ramping()
+    stored = read_ramp(ramp.database, "jobs")
+    old = stored.progress.model_dump(include={"plan", "state", "step", "good_share", *TIMES})
+    steps.add_details(ramp.database, stored.line, {"ramp": {**old, "jobs": 99, "kinds": ["Send"]}})
+    assert ramp.rounds(3) == ("running", 50)
+    ramp.deliver()
+    assert ramp.rounds() == ("running", 100)
+
+
+def test_an_own_check_counts_and_is_never_stored(ramping):
+    ramp = ramping(interval=0.01)
+    passes_once = 'test "$RAMP_ADOPTION $RAMP_SHARE" = "jobs 50" && mkdir s3cret 2>/dev/null || exit 7'
+    assert ramp.cutover("ramp", "--restart", "--check", passes_once, code=3) == Facts("50 % ... 0 % ... --check ... 7")
+    assert "s3cret" not in str([ramp.outbox.sql(f"table relay.{name}") for name in ("audit", "cutover_log")])
+    assert ramp.cutover("ramp", "--restart", code=2) == Facts("--check ... --without command")
+    assert "--check" in ramp.cutover("ramp", "--restart", "--check", " ", code=2)
+    assert "100ms" in ramp.cutover("ramp", "--restart", "--check", "sleep 900; true", "--max-age", "100ms", code=3)
+
+
+def test_sqs_messages_in_flight_are_unknown_and_new_dead_letters_have_failed(ramping, elasticmq, monkeypatch):
+    monkeypatch.setattr("sinks.sqs.results.COUNT_LAG_S", 0)
+    boto, dead = elasticmq.boto(), elasticmq.new_queue()
+    boto.send_message(QueueUrl=dead, MessageBody="from last week")
+    arn = boto.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+    queue = elasticmq.new_queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1}))
+    sink = {"type": "sqs", "url": None, "queue": queue, "client": elasticmq.client}
+    ramp = ramping(sink, steps=[Step(share=100, seconds=0)])
+    ramp.deliver(10)
+    first, *others = boto.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, VisibilityTimeout=HOUR)["Messages"]
+    assert (ramp.rounds(3), ramp.steps()) == (("running", 100), [(100, 10, 0, 0, 10)])
+    for one in others:
+        boto.delete_message(QueueUrl=queue, ReceiptHandle=one["ReceiptHandle"])
+    boto.change_message_visibility(QueueUrl=queue, ReceiptHandle=first["ReceiptHandle"], VisibilityTimeout=0)
+    ramp.driver = ramp.new_driver()
+    wait_until(lambda: boto.receive_message(QueueUrl=queue) and ramp.rounds(1)[0] != "running")
+    assert (ramp.rounds(1), ramp.steps()) == (("stepped_back", 0), [(100, 10, 9, 1, 0)])
+
+
+@pytest.mark.parametrize(
+    "sink",
+    [
+        {"type": "rabbitmq", "url": "amqp://127.0.0.1:1", "routing_key": "jobs"},
+        {"type": "kafka", "url": None, "topic": "jobs", "client": {"bootstrap.servers": "127.0.0.1:1"}},
+    ],
+    ids=["rabbitmq", "kafka without groups"],
+)
+def test_a_sink_without_evidence_is_refused_before_it_connects(ramping, sink):
+    with pytest.raises(UsageError, match="--without finished"):
+        ramping(sink)
+
+
 def test_each_check_can_fail(ramping):
-    ramp = ramping(max_depth=100, max_failed=50)
+    ramp = ramping(max_depth=100, max_failed=50, without=WAIVED)
     ramp.deliver()
     ramp.fail("retry")
     assert (ramp.rounds(1), ramp.results()) == (("running", 50), {})
@@ -157,7 +303,7 @@ def test_each_check_can_fail(ramping):
 
 
 def test_a_broker_without_ages_is_judged_by_its_depth(ramping):
-    ramp = ramping({"type": "celery"}, queues=["celery"], max_depth=10)
+    ramp = ramping({"type": "celery"}, queues=["celery"], max_depth=10, without=WAIVED)
     ramp.redis.lpush("celery", *range(5))
     ramp.age(HOUR / 2, "caught_up_at")
     assert (ramp.rounds(1), ramp.results()) == (("running", 50), {"failures": "off"})
@@ -172,16 +318,20 @@ def test_a_broker_without_ages_is_judged_by_its_depth(ramping):
 
 
 @pytest.mark.long
-def test_kafka_s_lag_counts_and_its_transaction_markers_do_not(ramping, kafka):
+@pytest.mark.parametrize("named", [True, False], ids=["one topic", "a topic for each kind"])
+def test_neither_a_late_commit_nor_a_transaction_marker_in_kafka_is_trouble(ramping, kafka, named):
     topic, group = kafka.new_topic(), new_name()
-    sink = {"type": "kafka", "client": kafka.client, "topic": topic, "consumer_groups": [group]}
-    ramp = ramping({**sink, "exactly_once": True, "claims_topic": new_name(), "url": None})
-    ramp.deliver()
-    assert ramp.rounds(4) == ("running", 50), "the group has read nothing"
+    place = {"topic": topic, "consumer_groups": [group]} if named else {"topic": "{kind}"}
+    sink = {"type": "kafka", "client": kafka.client, "exactly_once": True, "claims_topic": new_name(), "url": None}
+    ramp = ramping({**sink, **place})
+    ramp.cutover.add(5000, topic)
+    ramp.cutover.drain()
+    assert (ramp.rounds(4), ramp.results()) == (("running", 50), {}), "the group has committed nothing"
+    ((last,),) = ramp.outbox.sql("select max(split_part(position, ':', 2)::int) from relay.ledger")
     with closing(Consumer({**kafka.client, "group.id": group})) as consumer:
-        consumer.commit(offsets=[TopicPartition(topic, 0, len(kafka.read(topic)))], asynchronous=False)
-    wait_until(lambda: ramp.rounds(1) == ("running", 100), interval=0.2, what="the next step")
-    assert ramp.results() == {"failures": "off"}
+        for offset, share in (last, 50), (last + 1, 100):
+            consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
+            assert (ramp.rounds(3), ramp.results()) == (("running", share), {})
 
 
 def test_a_check_that_is_not_measured_stops_the_clock_and_then_steps_back(ramping, redis_url):
@@ -200,9 +350,9 @@ def test_a_check_that_is_not_measured_stops_the_clock_and_then_steps_back(rampin
 )
 def test_a_check_that_can_never_be_measured_must_be_left_out_by_name(ramping, outbox, sink, check):
     with pytest.raises(UsageError, match=f"--without {check}"):
-        ramping(sink)
+        ramping(sink, without=WAIVED)
     outbox.sql("delete from relay.cutovers")
-    ramp = ramping(sink, without=[check])
+    ramp = ramping(sink, without=[*WAIVED, check])
     assert (ramp.rounds(1), ramp.results()[check]) == (("running", 50), "off")
 
 

@@ -1,0 +1,94 @@
+"""The checks `consumers` and `failures`: by the results of the moved jobs, or else by the broker's queues."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator
+from typing import Final
+
+from relay.adopt.cutover.ramp.jobs import MovedJob
+from relay.adopt.cutover.ramp.state import Check, Plan, Progress
+from relay.config.settings import SinkSettings
+from relay.terminal import counted
+from sinks.base import BadOption, Sink
+from sinks.window import KeepsFailures, Load, Measured, Wanted
+
+MAX_DEPTH: Final = 1000
+"""The most messages that may wait in the broker, if neither the plan nor the sink's window has a limit."""
+WAIVER: Final = "To ramp without proof that jobs finish, pass --without finished"
+
+
+def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> Check:
+    """Return the check `consumers` for the unfinished `jobs`, and note up to when all jobs have a result."""
+    plan = progress.plan
+    awaited = [job for job in jobs if job.result.state == "unknown" and job.result.is_expected]
+    oldest = min(awaited, key=lambda job: job.at, default=None)
+    progress.caught_up_at = oldest.at if oldest else now
+    found = f"jobs without a result: {len(awaited):,}" + (f" (limit {plan.max_depth:,})" if plan.max_depth else "")
+    is_late = now - progress.caught_up_at > plan.max_age
+    if oldest:
+        found += f"; the oldest for {plan.age_text(now - oldest.at)}: {oldest.result.detail}"
+    found += f". For slow jobs, raise --max-age. {WAIVER}" * is_late
+    return Check.of("consumers", not is_late and len(awaited) <= (plan.max_depth or len(awaited)), found)
+
+
+def failed_jobs(jobs: Collection[MovedJob], progress: Progress) -> Check:
+    """Return the check `failures` for the unfinished `jobs`. The last jobs of a step may fail during the next one."""
+    failed, checks = [job for job in jobs if job.result.state == "failed"], []
+    for step, tally in enumerate(progress.tallies):
+        causes = Counter((job.kind, job.result.detail) for job in failed if job.step == step)
+        checks.append(_failures(causes, tally.moved, tally.share, progress.plan))
+    return next((check for check in checks if check.result == "fails"), checks[-1])
+
+
+def _failures(failed: Counter[tuple[str, str]], jobs: int, share: int, plan: Plan) -> Check:
+    allowed = int(max(jobs, plan.min_jobs) * plan.max_failed / 100)
+    found = f"{counted(failed.total(), 'job')} failed in the consumers at {share} % (limit {allowed:,})"
+    causes = "".join(f"; {number:,} of {kind} with {error}" for (kind, error), number in failed.most_common(3))
+    return Check.of("failures", failed.total() <= allowed, found + causes)
+
+
+class Queues:
+    """The checks of a ramp `--without finished`. They show signs of trouble in the broker, and prove no success."""
+
+    def __init__(self, broker: Sink, sink: SinkSettings, plan: Plan) -> None:
+        self._broker, self._plan = broker, plan
+        self._max_depth = plan.max_depth or sink.window.depth or MAX_DEPTH
+        measures = broker.measures if isinstance(broker, Measured) else frozenset()
+        queues = tuple(plan.queues) or sink.window.queues
+        self._wanted = Wanted(self._max_depth + 1, "age" in measures, queues=queues, unacked="unacked" in measures)
+
+    def unmeasurable(self) -> Iterator[tuple[str, str]]:
+        """Yield the name of each check that can never be measured, with the reason."""
+        broker = self._broker
+        if isinstance(broker, KeepsFailures) and not broker.keeps_failures():
+            yield "failures", "its consumers drop failed jobs without a trace"
+        if not isinstance(broker, Measured):
+            yield "consumers", "its type cannot tell what consumers have taken"
+        elif self._wanted.queues and "queues" not in broker.measures:
+            yield "consumers", "its type takes no --queue"
+        else:
+            try:
+                broker.check_window(self._wanted)
+            except BadOption as error:
+                yield "consumers", f"{error.name.replace('window.queues', '--queue')}: expected {error.expected}"
+
+    def consumers(self, progress: Progress, now: float) -> Check:
+        depth, oldest, _ = self._broker.load(self._wanted) if isinstance(self._broker, Measured) else Load()
+        if depth is None:
+            return Check(name="consumers", result="unknown", found="the sink reports no depth")
+        if self._wanted.age:
+            progress.caught_up_at = oldest or now
+        # A broker without ages shows that its consumers work only by a depth that falls.
+        elif not depth or progress.depth is None or depth < progress.depth:
+            progress.caught_up_at = now
+        progress.depth, age = depth, now - max(progress.caught_up_at, progress.judged_since)
+        since = "the oldest has waited for" if self._wanted.age else "their number has not fallen for"
+        found = f"messages in the broker: {depth:,} (limit {self._max_depth:,}); {since} {self._plan.age_text(age)}"
+        return Check.of("consumers", depth <= self._max_depth and age <= self._plan.max_age, found)
+
+    def failures(self, progress: Progress, kinds: Collection[str]) -> Check:
+        if not isinstance(self._broker, KeepsFailures):
+            return Check(name="failures", result="off", found="the broker has no list of failed jobs")
+        failed = Counter((kind, error) for kind, error in self._broker.failed_jobs(progress.step_at) if kind in kinds)
+        return _failures(failed, progress.tallies[-1].moved, progress.share, self._plan)

@@ -1,0 +1,123 @@
+"""Follows the jobs in a cut-over's ledger until the sink's `Tracker` reports them as finished."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+from uuid import UUID
+
+from relay.database.connection import Database
+from relay.statements import statement
+from sinks.receipts import JobResult, SentJob, Tracker
+
+PAGE_JOBS: Final = 20_000
+"""The number of the ledger's rows that one statement reads."""
+NOT_ASKED: Final = JobResult("unknown", "the broker has not answered")
+NO_RECEIPT: Final = JobResult("unknown", "the broker's receipt was lost", is_expected=False)
+
+
+@dataclass(slots=True)
+class MovedJob:
+    """A delivered job. `at` is the time of the delivery in seconds since 1970, and `step` the index of its period."""
+
+    at: float
+    id: int
+    message_id: UUID
+    kind: str
+    destination: str | None
+    position: str | None
+    step: int
+    result: JobResult
+
+    def document(self) -> dict[str, Any]:
+        names = {"id": self.id, "message_id": str(self.message_id), "kind": self.kind}
+        return {**names, "destination": self.destination, "state": self.result.state, "detail": self.result.detail}
+
+
+class MovedJobs:
+    """The jobs that were delivered after `since`. Only the unfinished ones are kept in memory.
+
+    Nothing here is stored: a new object learns the same from the ledger and the broker. Times are seconds since 1970.
+    """
+
+    def __init__(self, database: Database, adoption: str, sink: str, since: float) -> None:
+        self._database, self._asked = database, {"adoption": adoption, "sink": sink, "jobs": PAGE_JOBS}
+        self.since = self._read_upto = since
+        self._seen: set[tuple[float, int]] = set()
+        self.unfinished: dict[UUID, MovedJob] = {}
+        self.delivered: Counter[int] = Counter()
+        """The number of jobs by `MovedJob.step`."""
+        self.finished: Counter[int] = Counter()
+        self.kinds: set[str] = set()
+        self.last_at = 0.0
+        """The time of the newest delivery."""
+
+    def read(self, tracker: Tracker | None, now: float, settled: float, steps: Sequence[float] = ()) -> None:
+        """Read the new deliveries, and ask for the results of all unfinished jobs. Without a tracker, only count.
+
+        Raises as `Database.query` and `Tracker.results` do.
+
+        Args:
+            settled: the time before which no more deliveries can appear in the ledger, whose rows commit out of order.
+            steps: the times at which the periods begin by which jobs are counted.
+        """
+        at, after, is_last = self._read_upto, 0, False
+        while not is_last:
+            asked = {**self._asked, "at": at, "after": after, "until": now}
+            page = self._database.query(statement("adopt/cutover/ramp/delivered"), asked)
+            for at, after, message_id, kind, destination, position in page:
+                if (at, after) not in self._seen:
+                    self._seen.add((at, after))
+                    step, result = max(bisect_left(steps, at) - 1, 0), NOT_ASKED if position else NO_RECEIPT
+                    self._add(MovedJob(at, after, message_id, kind, destination, position, step, result))
+            is_last = len(page) < PAGE_JOBS
+            self._read_upto = max(self._read_upto, min(settled, at))
+            self._seen = {row for row in self._seen if row[0] >= self._read_upto}
+            if tracker:
+                self.ask(tracker, now)
+            else:
+                self.unfinished.clear()
+
+    def _add(self, job: MovedJob) -> None:
+        # A copy that was sent again takes the place of the job.
+        if earlier := self.unfinished.pop(job.message_id, None):
+            job.step = earlier.step
+        else:
+            self.delivered[job.step] += 1
+        self.unfinished[job.message_id] = job
+        self.kinds.add(job.kind)
+        self.last_at = max(self.last_at, job.at)
+
+    def ask(self, tracker: Tracker, now: float) -> None:
+        """Update the results of the unfinished jobs."""
+        for destination, jobs, sent in self._by_destination(now):
+            for job, result in zip(jobs, tracker.results(destination, sent), strict=True):
+                job.result = result
+                if result.state == "finished":
+                    self.finished[job.step] += 1
+                    del self.unfinished[job.message_id]
+
+    def gone(self, tracker: Tracker, now: float) -> set[int]:
+        """Return the ids of the unfinished jobs that the broker will not give to a consumer again."""
+        return {job.id for name, _, sent in self._by_destination(now) for job in tracker.gone(name, sent)}
+
+    def _by_destination(self, now: float) -> Iterator[tuple[str, list[MovedJob], list[SentJob]]]:
+        groups = defaultdict(list)
+        for job in self.unfinished.values():
+            if job.position:
+                groups[job.destination or ""].append(job)
+        for destination, jobs in groups.items():
+            yield destination, jobs, [SentJob(job.id, job.position or "", now - job.at) for job in jobs]
+
+
+def database_now(database: Database) -> float:
+    """Return the database's time, in seconds since 1970."""
+    return float(database.query(statement("adopt/cutover/ramp/now"))[0][0])
+
+
+def ledger_name(database: Database, adoption: str) -> str:
+    """Return the `Receipts.ledger` of a cut-over; an empty text if it was never started."""
+    return str(database.query(statement("adopt/cutover/ramp/ledger"), {"adoption": adoption})[0][0])

@@ -1,0 +1,34 @@
+"""The check `command`: a shell command of the operator's own, whose exit code counts.
+
+Its text is never stored. It may hold a secret, and whoever can write to the database must not choose what runs here.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+from collections.abc import Sequence
+
+from relay.adopt.cutover.ramp.state import Check
+from sinks.quantities import format_duration
+
+
+def run_commands(commands: Sequence[str], adoption: str, share: int, timeout_s: float) -> Check:
+    """Run the commands in turn until one fails. Their standard error is this process's, and their output is dropped."""
+    env = {**os.environ, "RAMP_ADOPTION": adoption, "RAMP_SHARE": str(share)}
+    for number, command in enumerate(commands, 1):
+        name = f"--check number {number}" if len(commands) > 1 else "--check"
+        with subprocess.Popen(  # noqa: S602 - the operator has typed it
+            command, shell=True, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, start_new_session=True
+        ) as process:
+            try:
+                if code := process.wait(timeout_s):
+                    return Check(name="command", result="fails", found=f"{name} exited with {code}")
+            except subprocess.TimeoutExpired:
+                found = f"{name} did not end within {format_duration(timeout_s)}"
+                return Check(name="command", result="unknown", found=found)
+            finally:
+                if process.returncode is None:
+                    os.killpg(process.pid, signal.SIGKILL)
+    return Check(name="command", result="passes", found="--check exited with 0")

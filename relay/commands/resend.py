@@ -1,0 +1,82 @@
+"""`relay cutover resend`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+import click
+
+from relay.commands import Globals
+from relay.commands.adoptions import adoption_of, sink_settings
+from relay.commands.connection import warn_if_paused
+from relay.commands.options import duration, moment, reason, single_option
+from relay.commands.output import confirm, print_result
+from relay.errors import RelayError, UsageError
+from relay.terminal import counted, print_table
+
+if TYPE_CHECKING:
+    from relay.adopt.cutover.ramp.jobs import MovedJob
+
+
+@click.command()
+@click.argument("name")
+@single_option("--from", "since", type=moment, metavar="TIME", help="Delivered since. Default: the last ramp's start.")
+@click.option("--wait", type=duration, default="10s", metavar="TIME", help="Time for running jobs to end (10s).")
+@reason()
+@click.option("--dry-run", is_flag=True, help="List the unfinished jobs and change nothing.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def resend(
+    options: Globals,
+    name: str,
+    since: timedelta | datetime | None,
+    wait: float,
+    dry_run: bool,
+    yes: bool,
+    as_json: bool,
+) -> None:
+    """Send the moved jobs again that have not finished, and that the broker no longer has.
+
+    They come from the sink's history. A job that runs for longer than --wait looks lost, and then runs twice.
+    """
+    from relay.adopt.cutover.ramp.jobs import database_now
+    from relay.adopt.cutover.ramp.state import read_ramp
+    from relay.adopt.cutover.steps import running_state
+    from relay.history import resend as work
+
+    with adoption_of(options, name) as (database, _, sink):
+        running_state(database, name)
+        ramp = read_ramp(database, name)
+        if since is not None:
+            start = since.timestamp() if isinstance(since, datetime) else database_now(database) - since.total_seconds()
+        elif ramp and ramp.progress.tallies and ramp.progress.plan.needs_results:
+            start = ramp.progress.tallies[0].since
+        else:
+            raise UsageError(f'expected --from, as no ramp has followed the results of the jobs of "{name}"')
+        notes = ramp.progress.notes if ramp else {}
+        jobs, lost = work.find_unfinished(database, name, sink_settings(options, sink), start, notes, wait)
+        sent = missing = 0
+        if lost and not dry_run:
+            if not yes:
+                unknown = sum(job.result.state == "unknown" for job in lost)
+                risk = f" Those without a result ({unknown:,}) may have run already." * bool(unknown)
+                confirm(f"Send {counted(len(lost), 'job')} again?{risk}")
+            sent, missing = work.resend(database, name, sink, lost)
+            warn_if_paused(database, sink)
+    if dry_run and jobs and not as_json:
+        print_jobs(jobs)
+    text = f"would send {counted(len(lost), 'job')} again" if dry_run else f"{counted(sent, 'job')} will be sent again"
+    text += f"; unfinished jobs that are left to the broker: {len(jobs) - len(lost):,}"
+    counts = {"lost": len(lost), "resent": sent, "not_in_history": missing, "dry_run": dry_run}
+    print_result(text, {"adoption": name, **counts, "unfinished": [job.document() for job in jobs]}, as_json=as_json)
+    if missing:
+        raise RelayError(f'the history of sink "{sink}" lacks {counted(missing, "job")}, which cannot be sent again')
+
+
+def print_jobs(jobs: Sequence[MovedJob]) -> None:
+    """Print unfinished jobs as a table."""
+    rows = [(str(job.message_id), job.kind, job.destination or "", job.result.state, job.result.detail) for job in jobs]
+    print_table(("MESSAGE ID", "KIND", "DESTINATION", "RESULT", "DETAIL"), rows)

@@ -1,0 +1,93 @@
+"""Finds the moved jobs that consumers have not finished, and sends the lost ones again from the sink's history."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from copy import deepcopy
+from typing import Any, NamedTuple
+
+from relay.adopt.cutover import steps
+from relay.adopt.cutover.ramp.jobs import MovedJob, MovedJobs, database_now, ledger_name
+from relay.claims.ctid import Ids
+from relay.config.settings import SinkSettings
+from relay.database.connection import Database
+from relay.errors import RelayError, UsageError
+from relay.history import replay
+from relay.statements import statement
+from sinks.base import BadOption, SinkUnavailable
+from sinks.receipts import Tracked
+
+
+class Unfinished(NamedTuple):
+    """The delivered jobs that are not known to have finished."""
+
+    jobs: list[MovedJob]
+    lost: list[MovedJob]
+    """Those of them that neither the broker nor the relay will deliver again."""
+
+
+def find_unfinished(
+    database: Database, adoption: str, sink: SinkSettings, since: float, notes: dict[str, Any], wait_s: float | None
+) -> Unfinished:
+    """Return the unfinished jobs among those delivered after `since`, in seconds since 1970.
+
+    Args:
+        notes: the ramp's `Progress.notes`.
+        wait_s: the seconds that running jobs get to end, as they look like lost ones. None: do not look for lost jobs.
+
+    Raises:
+        UsageError: the sink has no evidence of finished jobs.
+        RelayError: the broker cannot be read.
+    """
+    refusal = (
+        f'sink "{sink.name}" cannot tell which jobs have finished, but relay replay can send all of a period again'
+    )
+    jobs, now, gone = MovedJobs(database, adoption, sink.name, since), database_now(database), set[int]()
+    with closing(sink.sink_class(sink.config)) as broker:
+        if not isinstance(broker, Tracked):
+            raise UsageError(refusal)
+        try:
+            tracker = broker.tracker(ledger_name(database, adoption), deepcopy(notes))
+            jobs.read(tracker, now, now)
+            if wait_s is not None and (gone := jobs.gone(tracker, now)):
+                time.sleep(wait_s)
+                # In the direction in which jobs move: the outbox, the broker, the workers.
+                gone -= {number for (number,) in database.query(statement("adopt/cutover/ramp/retried"))}
+                gone &= jobs.gone(tracker, now)
+                jobs.ask(tracker, now)
+        except BadOption as error:
+            raise UsageError(f"{refusal}. {error.name}: expected {error.expected}") from None
+        except SinkUnavailable as error:
+            raise RelayError(f'sink "{sink.name}" cannot be read: {error.reason}') from error
+    found = list(jobs.unfinished.values())
+    return Unfinished(found, _without_copy(database, adoption, sink.name, [job for job in found if job.id in gone]))
+
+
+def _without_copy(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob]) -> list[MovedJob]:
+    if not jobs:
+        return []
+    asked = {"adoption": adoption, "sink": sink, "message_ids": [job.message_id for job in jobs]}
+    newest = dict(database.query(statement("adopt/cutover/ramp/copies"), asked | {"since": min(j.at for j in jobs)}))
+    return [job for job in jobs if newest.get(job.message_id, job.id) <= job.id]
+
+
+def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob]) -> tuple[int, int]:
+    """Copy jobs from the history to the outbox, as one replay in one transaction.
+
+    Returns the number of copies, and the number of jobs that the history lacks.
+
+    Raises:
+        ActionRequired: the cut-over is not running, or a replay into the sink is unfinished.
+    """
+    asked = {"sink": sink, "ids": Ids(job.id for job in jobs), "since": min(job.at for job in jobs)}
+    kept = [replay.HistoryPosition(*row) for row in database.query(statement("adopt/cutover/ramp/in_history"), asked)]
+    # Under the cut-over's lock, so that two commands do not both copy a job.
+    with steps.running(database, adoption) as (conn, _):
+        wanted = {job.id for job in _without_copy(database, adoption, sink, jobs)}
+        if chosen := [place for place in kept if place.message in wanted]:
+            one = replay.Replay(None, sink, sink, f"relay cutover resend {adoption}", last_batch=chosen[-1].batch)
+            replay.begin(database, one)
+            replay.write(conn, one, replay.ReplayStep(chosen, chosen[-1]), finished=True)
+    return len(chosen), len(wanted) - len(chosen)
