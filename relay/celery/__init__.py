@@ -7,6 +7,7 @@ them there. Without a transaction, `sends.py` writes them through `pool.py`. `co
 
 import os
 
+from relay.celery import results as results
 from relay.celery.app import Celery
 from relay.celery.transactions import asend, bind
 

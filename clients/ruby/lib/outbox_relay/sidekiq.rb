@@ -12,6 +12,7 @@ require_relative "sidekiq/api"
 require_relative "sidekiq/development_relay"
 require_relative "sidekiq/other_gems"
 require_relative "sidekiq/skip_duplicates"
+require_relative "sidekiq/results"
 
 Sidekiq::Client.prepend(OutboxRelay::SidekiqClient)
 if defined?(Sidekiq::TransactionAwareClient)
