@@ -26,7 +26,7 @@ from benchmarks.brokers import toml
 from benchmarks.relays import run_relay
 from benchmarks.report import Report, arguments
 from benchmarks.stage import Stage, stage
-from relay.claims.parking import LONGEST_WAIT_S
+from relay.claims.outages.parking import LONGEST_WAIT_S
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, KafkaCluster, new_cluster
 

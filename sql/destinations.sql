@@ -1,5 +1,5 @@
 -- Unavailable destinations (a topic, a queue, a stream): their messages are parked, probed, and unparked.
--- Run by relay/claims/parking.py and relay/maintenance/destinations.py.
+-- Run by relay/claims/outages/parking.py and relay/maintenance/destinations.py.
 
 -- name: park
 -- Park messages until a probe of their destination succeeds. The attempt does not count. `ctids` are from lock_rows in

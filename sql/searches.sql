@@ -1,4 +1,4 @@
--- Searches: the choice of messages for a claim that does not take the oldest ones. Run by relay/claims/searches.py.
+-- Searches: the choice of messages for a claim that does not take the oldest ones. Run by relay/claims/outages/searches.py.
 
 -- name: find
 -- The `newest` ready messages of a sink, and `random` ones of one shard. Ids have gaps, so a random id would favour the message

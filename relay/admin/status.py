@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from relay.admin import holds
 from relay.admin.holds import ActiveHold
-from relay.claims.parking import Unavailable, count_waiting
+from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError

@@ -17,18 +17,18 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from relay.claims.batch_size import BatchSizer
-from relay.claims.circuit import Circuit
 from relay.claims.claim import Answer, Claim, LostClaim, Row, Settled, answer_of, claim_of
 from relay.claims.ctid import Ctids, lock_rows
 from relay.claims.delivered import NO_SETTLE, settle_params
-from relay.claims.destinations import Destinations
 from relay.claims.large_messages import read
 from relay.claims.open_claims import OpenClaims
+from relay.claims.outages.circuit import Circuit
+from relay.claims.outages.destinations import Destinations
+from relay.claims.outages.parking import unpark_surplus, write_destinations
+from relay.claims.outages.searches import Found
 from relay.claims.outcomes import sanitize
-from relay.claims.parking import unpark_surplus, write_destinations
 from relay.claims.priority.turns import Turns
 from relay.claims.regrouping import columns_of
-from relay.claims.searches import Found
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
 from relay.claims.stuck_keys import park_on_hold, unpark_keys, write_stuck_keys
@@ -160,7 +160,7 @@ class Queue(ABC):
 
     def _take(self, answer: Answer, limit: int, token: UUID) -> Claim | None:
         if answer.facts["has_turns"]:
-            self._turns.use()
+            self._turns.enable()
             return self.claim(limit, token)
         if not answer.rows:
             self._sizer.took(0, 0)

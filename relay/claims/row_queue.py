@@ -8,9 +8,9 @@ from uuid import UUID
 
 from relay.claims.claim import Answer, Claim
 from relay.claims.ctid import Ctids
+from relay.claims.outages.searches import Found
 from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue
-from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import StartHint
 

@@ -9,7 +9,7 @@ from uuid import UUID
 
 from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim, Row
-from relay.claims.destinations import DestinationResult, Destinations, named
+from relay.claims.outages.destinations import DestinationResult, Destinations, named
 from relay.config.settings import SinkSettings
 from sinks.base import DELIVERED, Defer, Delivered, Outcome, Reject, Retry
 

@@ -19,11 +19,11 @@ import psycopg
 
 from relay.claims.claim import Answer, Claim
 from relay.claims.ctid import Ids
+from relay.claims.outages.searches import Found
 from relay.claims.priority.overtaking import Overtaking
 from relay.claims.priority.shares import Candidate
 from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue, SharedState
-from relay.claims.searches import Found
 from relay.claims.settlement import Settlement
 from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings

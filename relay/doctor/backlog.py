@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
-from relay.claims.destinations import POOLS
+from relay.claims.outages.destinations import POOLS
 from relay.database.connection import Database
 from relay.statements import statement
 from sinks.base import Message, Sink, Unsendable, read_headers

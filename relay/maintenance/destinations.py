@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 import structlog
 
-from relay.claims.destinations import Destinations
-from relay.claims.parking import count_waiting, unpark_due_destinations
+from relay.claims.outages.destinations import Destinations
+from relay.claims.outages.parking import count_waiting, unpark_due_destinations
 from relay.database.connection import Database
 from relay.maintenance.job import Job, Result
 from relay.statements import statement

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from relay.claims.claim import Claim
-from relay.claims.searches import Search
+from relay.claims.outages.searches import Search
 from relay.process.leases import Lease
 from sinks.base import Outcome
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import structlog
 
-from relay.claims.destinations import Destinations
-from relay.claims.parking import count_waiting
+from relay.claims.outages.destinations import Destinations
+from relay.claims.outages.parking import count_waiting
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable

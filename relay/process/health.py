@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
-from relay.claims.destinations import BY_KEY
+from relay.claims.outages.destinations import BY_KEY
 from relay.liveness import stuck_threads
 from relay.process.context import Context
 from relay.process.processes import Child

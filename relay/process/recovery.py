@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from uuid import UUID
 
 from relay.claims.claim import Claim
-from relay.claims.pools import Pooling
+from relay.claims.outages.pools import Pooling
+from relay.claims.outages.searches import Search, Searches, find
 from relay.claims.queue import Queue
-from relay.claims.searches import Search, Searches, find
 from relay.claims.settlement import Settlement
 from relay.process.active import Purpose, Sent
 from relay.process.sender import Sender

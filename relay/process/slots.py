@@ -16,9 +16,9 @@ from functools import partial
 from typing import NamedTuple
 
 from relay.claims.batch_size import UNSENT
-from relay.claims.circuit import PROBE_MESSAGES
 from relay.claims.claim import Claim, Row
-from relay.claims.destinations import HeldBack
+from relay.claims.outages.circuit import PROBE_MESSAGES
+from relay.claims.outages.destinations import HeldBack
 from relay.claims.surplus import ORDINARY, Share, Surplus
 from relay.config.settings import SinkSettings
 from relay.process.active import USUAL, ActiveClaim, Purpose, Sent

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import structlog
 
-from relay.claims.destinations import BY_KEY, Destinations
+from relay.claims.outages.destinations import BY_KEY, Destinations
 from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings

@@ -10,7 +10,7 @@ from collections import UserString
 import structlog
 
 from relay.claims.claim import Row
-from relay.claims.destinations import Destinations
+from relay.claims.outages.destinations import Destinations
 from relay.claims.settlement import Settlement
 from relay.config.settings import LogSettings
 from relay.terminal import shown

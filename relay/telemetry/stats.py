@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from pydantic import BaseModel, ValidationError
 
-from relay.claims.parking import Unavailable
+from relay.claims.outages.parking import Unavailable
 from relay.database.connection import Database
 from relay.statements import statement
 

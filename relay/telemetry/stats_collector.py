@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 import psycopg
 import structlog
 
-from relay.claims.parking import Unavailable, count_waiting
+from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.horizon import read_horizon

@@ -9,7 +9,7 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from relay.claims.destinations import BY_KEY, POOLS
+from relay.claims.outages.destinations import BY_KEY, POOLS
 from relay.config.settings import UNROUTED
 from relay.telemetry.stats import STATES, UNKNOWN, ServerStats, SinkStats, StoredStats
 

@@ -14,8 +14,8 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.claims.claim import Claim
+from relay.claims.outages.parking import unpark_due_destinations
 from relay.claims.outcomes import merge_outcomes, not_sent
-from relay.claims.parking import unpark_due_destinations
 from relay.claims.queue import Queue, SharedState
 from relay.claims.shard_queue import ShardQueue
 from relay.config.load import load

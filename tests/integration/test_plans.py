@@ -12,11 +12,12 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
-from relay.claims import held_messages, parking, searches
+from relay.claims import held_messages
 from relay.claims.claim import Claim
 from relay.claims.open_claims import OpenClaims
+from relay.claims.outages import parking, searches
+from relay.claims.outages.parking import count_waiting, unpark_due_destinations
 from relay.claims.outcomes import ON_HOLD
-from relay.claims.parking import count_waiting, unpark_due_destinations
 from relay.claims.priority import ordinary_rows
 from relay.claims.regrouping import regroup
 from relay.claims.row_queue import RowQueue

@@ -10,7 +10,7 @@ import json
 import time
 from collections.abc import Iterator
 
-from relay.claims import circuit, destinations
+from relay.claims.outages import circuit, destinations
 from tests.model import jobs
 from tests.model.sinks import Destination
 from tests.model.world import World

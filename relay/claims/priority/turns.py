@@ -58,8 +58,8 @@ class Turns:
         """Return whether a rate or a window keeps the claim small, so that exact shares matter more than speed."""
         return self._is_limited and choice.quantum == 1
 
-    def use(self) -> None:
-        """Note that the sink has a message with a priority or a group."""
+    def enable(self) -> None:
+        """Choose the next batches by priority and group."""
         self.is_used = self.has_backlog = True
 
     def choose(self, limit: int, skip: Collection[int] = (), held: Collection[int] = ()) -> Choice | None:

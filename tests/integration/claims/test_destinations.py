@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from relay.claims.circuit import PROBE_MESSAGES
+from relay.claims.outages.circuit import PROBE_MESSAGES
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 

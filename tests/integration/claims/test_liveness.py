@@ -9,8 +9,8 @@ from collections import Counter
 import pytest
 from structlog.testing import capture_logs
 
-from relay.claims import circuit, destinations, parking, pools, refusals
 from relay.claims.batch_size import SEND_S
+from relay.claims.outages import circuit, destinations, parking, pools, refusals
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.doctor.backlog import read_backlog

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from relay.claims import large_messages
-from relay.claims.parking import unpark_due_destinations
+from relay.claims.outages.parking import unpark_due_destinations
 from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
 from relay.database.connection import Database

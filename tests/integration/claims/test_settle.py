@@ -9,8 +9,8 @@ from __future__ import annotations
 import pytest
 
 from relay.claims.claim import LostClaim
-from relay.claims.destinations import DestinationResult, HeldBack
-from relay.claims.parking import unpark_due_destinations, write_destinations
+from relay.claims.outages.destinations import DestinationResult, HeldBack
+from relay.claims.outages.parking import unpark_due_destinations, write_destinations
 from relay.errors import RelayError
 from relay.maintenance.destinations import DestinationProbes
 from sinks.base import ARRIVED, DELIVERED, Defer, Reject, Retry

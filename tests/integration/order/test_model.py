@@ -21,7 +21,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_stat
 from relay.admin.dead import requeue
 from relay.claims import watermarks
 from relay.claims.claim import Claim, LostClaim
-from relay.claims.parking import unpark_due_destinations
+from relay.claims.outages.parking import unpark_due_destinations
 from relay.claims.queue import SharedState
 from relay.claims.shard_queue import ShardQueue
 from relay.claims.stuck_keys import unpark_due_keys

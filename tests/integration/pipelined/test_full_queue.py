@@ -2,7 +2,7 @@
 
 import pytest
 
-from relay.claims.circuit import PROBE_MESSAGES
+from relay.claims.outages.circuit import PROBE_MESSAGES
 from tests.servers.base import wait_until
 
 MESSAGES = 300

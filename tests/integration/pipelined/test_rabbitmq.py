@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from cloudevents.core.bindings.rabbitmq import RabbitMQMessage, from_rabbitmq_event
 
-from relay.claims.circuit import PROBE_MESSAGES
+from relay.claims.outages.circuit import PROBE_MESSAGES
 from sinks.base import DELIVERED, Defer, Reject, Retry, SinkUnavailable, read_headers
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE

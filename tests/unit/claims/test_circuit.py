@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from relay.claims.circuit import NEWS_PER_MINUTE, PROBE_MESSAGES, Circuit
+from relay.claims.outages.circuit import NEWS_PER_MINUTE, PROBE_MESSAGES, Circuit
 
 FULL = 1000
 

@@ -7,7 +7,7 @@ from uuid import uuid4
 import pytest
 
 from relay.claims.claim import EARLIEST, LATEST, messages_of, size_of
-from relay.claims.destinations import DestinationResult
+from relay.claims.outages.destinations import DestinationResult
 from relay.claims.settlement import Failed, Settlement, StuckKey
 from relay.database.connection import EPOCH_2000_US
 from tests.unit.claims.rows import row

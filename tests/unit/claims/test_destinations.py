@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from uuid import uuid4
 
 from relay.claims.claim import Claim
-from relay.claims.destinations import Destinations, HeldBack
+from relay.claims.outages.destinations import Destinations, HeldBack
 from sinks.base import DELIVERED, Batch, Defer, Message, Outcome, Sink, SinkConfig
 from sinks.testing.messages import message
 from tests.unit.claims.rows import row

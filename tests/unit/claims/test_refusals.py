@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from relay.claims.refusals import QUIET_S, STRIKES, Refusals
+from relay.claims.outages.refusals import QUIET_S, STRIKES, Refusals
 
 
 def probe(refusals, scope, *accepted, searched=False, after_s=1.0):

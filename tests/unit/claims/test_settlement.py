@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from relay.claims.claim import Claim, Row, messages_of
-from relay.claims.destinations import Destinations
+from relay.claims.outages.destinations import Destinations
 from relay.claims.settlement import UNCOUNTED_RETRY_S, Failed, Settlement, StuckKey, decide
 from relay.config.load import load
 from sinks.base import ARRIVED, DELIVERED, Defer, Outcome, Reject, Retry

@@ -4,7 +4,7 @@ from unittest.mock import MagicMock, Mock
 
 from structlog.testing import capture_logs
 
-from relay.claims.destinations import Destinations
+from relay.claims.outages.destinations import Destinations
 from relay.maintenance.destinations import DestinationProbes, KnownDestination
 
 KNOWN = [KnownDestination("main", "only", "down", failures=1, by_circuit=True)]

@@ -12,8 +12,8 @@ from uuid import uuid4
 import pytest
 from structlog.testing import capture_logs
 
-from relay.claims.circuit import PROBE_MESSAGES, Circuit
 from relay.claims.claim import Claim
+from relay.claims.outages.circuit import PROBE_MESSAGES, Circuit
 from relay.claims.queue import SharedState
 from relay.config.load import load
 from relay.config.settings import SinkSettings

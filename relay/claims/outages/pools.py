@@ -8,8 +8,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from relay.claims.claim import Claim
-from relay.claims.destinations import BEHIND, OTHERS, POOLS, REFUSED, UNTRIED, Destinations, HeldBack, unnamed
-from relay.claims.refusals import Scope
+from relay.claims.outages.destinations import BEHIND, OTHERS, POOLS, REFUSED, UNTRIED, Destinations, HeldBack, unnamed
+from relay.claims.outages.refusals import Scope
 from sinks.base import DELIVERED, Defer, Outcome
 
 MOST_DESTINATIONS = 200

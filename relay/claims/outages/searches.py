@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from relay.claims.batch_size import UNSENT
-from relay.claims.circuit import PROBE_MESSAGES
+from relay.claims.outages.circuit import PROBE_MESSAGES
 from relay.database.connection import Database
 from relay.statements import statement
 from relay.timers import period_s

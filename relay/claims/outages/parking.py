@@ -13,10 +13,10 @@ from uuid import UUID
 
 import psycopg
 
-from relay.claims.circuit import PROBE_MESSAGES
 from relay.claims.ctid import Ctids, lock_rows
-from relay.claims.destinations import OTHERS, POOLS, DestinationResult
-from relay.claims.searches import SAMPLED
+from relay.claims.outages.circuit import PROBE_MESSAGES
+from relay.claims.outages.destinations import OTHERS, POOLS, DestinationResult
+from relay.claims.outages.searches import SAMPLED
 from relay.claims.stuck_keys import unpark
 from relay.database.connection import Database
 from relay.statements import statement

@@ -18,7 +18,7 @@ from uuid import UUID
 
 from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim, Row
-from relay.claims.refusals import Refusals
+from relay.claims.outages.refusals import Refusals
 from relay.timers import Quota
 from sinks.base import DELIVERED, Defer, Message, Outcome, Retry, Sink
 
@@ -30,7 +30,7 @@ NEWS_PER_MINUTE = 20
 REFUSED = "(refused messages)"
 """The pool of messages that were refused while the broker accepts others: see `refusals.py`."""
 UNTRIED = "(untried messages)"
-"""The pool of messages that were deferred with those, perhaps without a try. Each is tried once more."""
+"""The pool of messages that were set aside because they shared a batch with a refused one."""
 OTHERS = "(other destinations)"
 """The pool of messages for unavailable destinations beyond `pools.MOST_DESTINATIONS`."""
 POOLS = frozenset({REFUSED, UNTRIED, OTHERS})
