@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -107,6 +108,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("full")
         if path.as_posix().startswith(FAST) and not {"full", "long"} & {mark.name for mark in item.iter_markers()}:
             item.add_marker("fast")
+
+
+def pytest_collection_finish() -> None:
+    # A garbage collection over all modules and tests would stop this process's servers for too long.
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_exception_interact(call: pytest.CallInfo[object]) -> None:

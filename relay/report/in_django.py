@@ -13,7 +13,7 @@ from relay.celery.joined import is_in_transaction
 from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
 from relay.report.lines import Sent, harmless
-from relay.report.sites import SENDING, Site, call_site, callers, module_of
+from relay.report.sites import SENDING, Site, call_site, callers, is_sent_by_celery, module_of
 from relay.write.django_threads import orm_thread, track_connections
 
 running_callback: Final[ContextVar[_Callback | None]] = ContextVar("outbox_running_callback", default=None)
@@ -84,6 +84,7 @@ class _Callback:
         self.site: Site | None = call_site() or (outer.site if outer else None)
         self.registered_at = call_site(with_overrides=True)
         self.follows_commit: bool = _has_transaction(conn) or bool(outer and outer.follows_commit)
+        self.is_celerys = is_sent_by_celery()
         self.is_recorded = self._has_run = False
         method = getattr(function, "func", function)
         task = getattr(method, "__self__", None)

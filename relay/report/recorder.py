@@ -15,7 +15,7 @@ from relay.celery.databases import is_alias, uses_django
 from relay.celery.joined import DjangoTasks
 from relay.report import in_django, in_sqlalchemy
 from relay.report.lines import Sent, harmless
-from relay.report.sites import call_site, callers, module_of
+from relay.report.sites import call_site, celery_functions, is_sent_by_celery
 
 
 def install(path: str) -> None:
@@ -48,7 +48,7 @@ def _observe_eager_tasks() -> None:
 
     @wraps(original)
     def apply(task: Any, *args: Any, **options: Any) -> Any:
-        if "apply_async" not in _celery_functions():  # A direct call sends nothing in production either.
+        if "apply_async" not in celery_functions():  # A direct call sends nothing in production either.
             return original(task, *args, **options)
         if not options.get("retries"):
             with harmless():
@@ -60,17 +60,12 @@ def _observe_eager_tasks() -> None:
     celery.Task.apply = apply
 
 
-def _celery_functions() -> set[str]:
-    return {frame.f_code.co_name for frame in callers() if module_of(frame).startswith("celery.")}
-
-
 def _note(app: Any, name: str, options: Mapping[str, Any]) -> None:
-    site, functions = call_site(), _celery_functions()
-    # Celery itself sends these: retries, beat's tasks, and the next steps of a workflow.
-    if functions & {"retry", "replace", "apply_entry"} or (site is None and "trace_task" in functions):
+    site, callback = call_site(), in_django.running_callback.get()
+    if is_sent_by_celery() or (site is None and callback and callback.is_celerys):
         return
-    callback = in_django.running_callback.get()
-    sent = Sent(name, site or (callback.site if callback else None))
+    later_steps = [step["task"] for step in reversed(options.get("chain") or ())]
+    sent = Sent(" | ".join([name, *later_steps]), site or (callback.site if callback else None))
     choice = options.get("outbox", getattr(app._tasks.get(name), "outbox", None))
     bound, database = in_sqlalchemy.own_binding(), app.conf.get("outbox_database")
     tasks = None if bound is None else transactions.tasks_of(bound)

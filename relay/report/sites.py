@@ -57,3 +57,13 @@ def call_site(*, with_overrides: bool = False) -> Site | None:
     if awaiting is None or (frame and frame.f_code.co_qualname in _OWN_STARTS):
         return None
     return Site(*awaiting)
+
+
+def celery_functions() -> set[str]:
+    return {frame.f_code.co_name for frame in callers() if module_of(frame).startswith("celery.")}
+
+
+def is_sent_by_celery() -> bool:
+    """Return whether Celery itself is sending: a retry, a task of beat, or the next step of a workflow."""
+    functions = celery_functions()
+    return bool(functions & {"retry", "replace", "apply_entry"}) or ("trace_task" in functions and call_site() is None)

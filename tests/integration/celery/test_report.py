@@ -100,6 +100,21 @@ def test_pytest_fails_with_several_processes_and_no_extra(run, tmp_path):
     check(run, "django_cases.py", "off")
 
 
+def test_a_chain_is_listed_once_with_all_its_tasks(run):
+    program = """
+import django
+django.setup()
+from celery.app.trace import build_tracer
+from django_cases import app, deferred, mail
+(mail.si() | deferred.si()).delay()
+assert build_tracer(mail.name, mail, app=app)("id", (), {}, {"chain": [deferred.si()]}).info is None
+assert app.connection().SimpleQueue("celery").qsize() == 2
+"""
+    run("-c", program, DJANGO_SETTINGS_MODULE="settings", **REPORT)
+    sites = json.loads(run("-m", "relay.report", "sends.jsonl", "--json"))["sites"]
+    assert [site["task"] for site in sites] == ["django_cases.mail | django_cases.deferred"]
+
+
 def test_nothing_is_loaded_while_it_is_off(run):
     program = "import django, sys, relay.celery; django.setup(); assert 'relay.report' not in sys.modules"
     run("-c", program, DJANGO_SETTINGS_MODULE="settings")
