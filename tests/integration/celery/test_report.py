@@ -35,7 +35,7 @@ def run(tmp_path, mode, request):
     """Runs Python in a copy of the suites. Only with the outbox on do they have PostgreSQL, and otherwise SQLite."""
     shutil.copytree(CASES, tmp_path, dirs_exist_ok=True)
     url = request.getfixturevalue("relay_database_url") if mode == "on" else "sqlite://"
-    database = database_settings(url) if mode == "on" else {"ENGINE": "django.db.backends.sqlite3"}
+    database = database_settings(url) if mode == "on" else {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}
     apps = [] if mode == "plain and eager" else ["relay.django"]
     (tmp_path / "settings.py").write_text(f"DATABASES = dict(default={database})\nINSTALLED_APPS = {apps}")
     module, conf = MODES[mode]
