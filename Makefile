@@ -39,7 +39,7 @@ endif
 help:
 	@echo 'make demo              the main job on embedded servers, in under a minute'
 	@echo 'make test-fast         after each change: what needs only Python wheels, in three minutes'
-	@echo 'make test              what CI runs: check, and every feature against its real server, in 15 to 20 minutes'
+	@echo 'make test              what CI runs: check, and every feature against its real server, in about 25 minutes'
 	@echo 'make test-long         all tests: also drills, other versions, the image and coverage'
 	@echo 'make check             format, lint, types, layers, and the links of the manual'
 	@echo 'make docs              the searchable manual, in build/site'
