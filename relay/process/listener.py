@@ -42,6 +42,12 @@ POLL_FOR_S = 1.0
 """Seconds for which the listener polls after such a request. Writers under load repeat it five times a second."""
 POLL_INTERVAL_S, POLL_SHARE = 0.005, 0.1
 """The shortest pause between these polls in seconds, and the largest fraction of the time that they may take."""
+FLOOD_NOTIFICATIONS = 50_000
+"""The number of notifications between two probes that counts as a flood. The writers' budget allows far fewer."""
+
+
+class _Flood(Exception):
+    """More notifications arrive than are worth reading."""
 
 
 class WakeUps:
@@ -102,6 +108,7 @@ class Listener:
         self._poll_timer = Interval(POLL_INTERVAL_S)
         self._probe = f"relay_probe_{secrets.token_hex(4)}"
         self._has_probe_arrived = False
+        self._received_since_probe = 0
         self._wake_ups = WakeUps(watches.wake, claims, context.shutdown)
         self._metrics = context.metrics
         self._shutdown = context.shutdown
@@ -113,6 +120,9 @@ class Listener:
         while not self._shutdown.is_set():
             try:
                 self._listen(backoff)
+            except _Flood:
+                self._sit_out_flood()
+                continue
             except RelayError as error:
                 self._fall_back_to_polling(backoff, str(error))
             except psycopg.Error as error:
@@ -150,6 +160,7 @@ class Listener:
 
     def _send_probe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
         self._has_probe_arrived = False
+        self._received_since_probe = 0
         ((usage, _, is_read_only),) = sender.query(statement("process/notify_probe"), {"channel": self._probe})
         self._check_queue_usage(usage)
         if is_read_only:
@@ -206,11 +217,25 @@ class Listener:
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
         """Return the sinks that the notifications so far are for, after waiting up to `seconds` for the first."""
         arrived = list(conn.notifies(timeout=seconds, stop_after=1))
+        self._received_since_probe += len(arrived)
+        if self._received_since_probe > FLOOD_NOTIFICATIONS:
+            raise _Flood
         self._has_probe_arrived |= any(one.channel == self._probe for one in arrived)
         payloads = {one.payload for one in arrived if one.channel != self._probe}
         if any(payload.endswith(POLL_REQUEST) for payload in payloads):
             self._poll_until = time.monotonic() + POLL_FOR_S
         return self._watches.named_by({payload.removesuffix(POLL_REQUEST) for payload in payloads})
+
+    def _sit_out_flood(self) -> None:
+        """Hang up until the next probe is due, and wake the workers by the clock meanwhile.
+
+        A listener that falls behind wakes nobody in time, and lets PostgreSQL's notification queue fill up.
+        """
+        log.warning("some session floods the channel with notifications; polling", code="notification_flood")
+        self._database.close()
+        deadline = time.monotonic() + PROBE_INTERVAL_S
+        while time.monotonic() < deadline and not self._shutdown.wait(LONGEST_GAP_S):
+            self._watches.wake(self._watches.named_by({"*"}))
 
     def _fall_back_to_polling(self, backoff: Backoff, reason: str) -> None:
         if self.is_listening or backoff.failures == 0:

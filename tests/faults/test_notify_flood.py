@@ -76,6 +76,10 @@ def test_a_flood_costs_a_bounded_number_of_claims_and_hides_no_message(outbox: O
             for _ in range(5):
                 outbox.insert()
                 outbox.wait_until_empty()
+            if text == MANY:
+                wait_until(
+                    lambda: len(relay.events("notification_flood")) > 1, timeout=60, what="a second attempt to listen"
+                )
         assert relay.events("notifications_unavailable") == []
 
 
