@@ -1,4 +1,4 @@
-"""Real servers as fixtures, and the markers that put a test into its tier."""
+"""Real servers as fixtures, and the settings of a test run."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from typing import Any
 
 import pytest
 
-from tests.servers import forked
-from tests.servers.base import ServerUnavailable, asked_for
+from tests.servers import base, forked
+from tests.servers.base import ServerUnavailable
 from tests.servers.given import take_from_environment
 
 pytest_plugins = [
+    "tests.tiers",
     "tests.servers.postgres",
     "tests.servers.standby",
     "tests.servers.profile",
@@ -37,17 +38,6 @@ pytest_plugins = [
 ]
 
 TESTS = Path(__file__).parent
-NOT_FROM_WHEELS = {"kafka", "schema_registry", "elasticmq", "docker", "rabbitmq", "nats"}
-"""Fixtures that need more than Python packages."""
-FAST = (
-    "unit/", "contract/test_contract.py", "contract/test_local_contract.py", "contract/adopt/test_table.py",
-    "integration/claims/", "integration/order/test_claims.py", "integration/order/test_stuck_keys.py",
-    "integration/messages/test_cancel.py", "integration/messages/test_expiry.py", "integration/write/test_routing.py",
-    "integration/write/test_dedupe.py", "integration/process/test_worker.py", "integration/process/test_delivery.py",
-    "integration/redis/test_fence.py", "integration/redis/test_stream.py", "integration/redis/test_sidekiq.py",
-    "e2e/test_cli_apply.py", "e2e/test_cli_dead.py", "e2e/test_cli_write.py",
-)  # fmt: skip
-"""The tests of `make test-fast`, without those that are marked `full` or `long`."""
 MEASURED = ("e2e/test_cli", "e2e/test_demo", "e2e/test_local", "integration/adopt", "integration/process")
 """Tests whose processes count for coverage. The others run the same code, and measuring makes each start expensive."""
 missing: dict[str, str] = {}
@@ -62,15 +52,13 @@ def _coverage_of_processes(request: pytest.FixtureRequest) -> Iterator[None]:
         yield
 
 
-@pytest.fixture(autouse=True)
-def _only_announced_downloads(request: pytest.FixtureRequest) -> Iterator[None]:
-    yield
-    unlisted = asked_for.copy()
-    asked_for.clear()
-    if unlisted and not request.node.get_closest_marker("long"):
-        from tests.downloads import LISTED
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    # These modules are or import plug-ins, which pytest must import first.
+    from tests.downloads import ALLOWED
+    from tests.tiers import tier_of
 
-        assert not unlisted - LISTED, "mark the test `long`, or list its download in tests/downloads.py"
+    base.allowed_downloads = ALLOWED.get(tier_of(item))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -91,23 +79,6 @@ def pytest_configure(config: pytest.Config) -> None:
     # shell's background job ignores it, and so would every command that a test starts and interrupts.
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, signal.default_int_handler)
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark every test by its folder, by whether wheels bring its servers, and by whether it is in the fast tier."""
-    begun = set()
-    for item in items:
-        path = item.path.relative_to(TESTS)
-        if item.get_closest_marker("one_case") and not item.get_closest_marker("long"):
-            function = item.nodeid.partition("[")[0]
-            if function in begun:
-                item.add_marker("long")
-            begun.add(function)
-        item.add_marker(path.parts[0])
-        if NOT_FROM_WHEELS & set(getattr(item, "fixturenames", ())):
-            item.add_marker("full")
-        if path.as_posix().startswith(FAST) and not {"full", "long"} & {mark.name for mark in item.iter_markers()}:
-            item.add_marker("fast")
 
 
 def pytest_collection_finish() -> None:
@@ -140,4 +111,3 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("servers that cannot be had here")
         for server, package in sorted(missing.items()):
             terminalreporter.line(f"{server}: {package}")
-        terminalreporter.line("`make test-fast` runs what needs only Python wheels.")

@@ -1,21 +1,33 @@
-"""What `make test` downloads, and why. Run as a program, it lists what is missing, and fetches several at a time.
+"""What the core and system tiers download. Run with a tier's name, it lists what is missing, and fetches it.
 
-A test would also fetch what it needs, but other tests would then wait for it. `tests/conftest.py` fails a test of
-`make test` that asks for a download which is not listed here.
+A test would also fetch what it needs, but other tests would then wait for it. A test fails if it asks for a download
+that is not listed for its tier. So the core tier cannot come to need root or Debian unnoticed.
 """
 
 import hashlib
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from tests.compat import releases
-from tests.servers import debezium, elasticmq, java_formats, kafka, kubernetes, postgres, rabbitmq, rails, sidekiq
+from tests.servers import (
+    debezium,
+    elasticmq,
+    java_formats,
+    kafka,
+    kubernetes,
+    postgres,
+    rabbitmq,
+    rails,
+    redis,
+    sidekiq,
+)
 from tests.servers import schema_registry as registry
 from tests.servers.base import ServerUnavailable, cache_dir
 from tests.servers.chromium import find_chromium
 from tests.servers.debian import debian_root
 from tests.servers.node import npm_package
-from tests.servers.packages import conda_program, maven_jars
+from tests.servers.packages import MAVEN, conda_program, java_program, maven_jars
 from tests.servers.pythons import python_with
 
 CELERY_5_6 = ("celery[redis,sqs]==5.6.*", "django==5.2.*", "sqlalchemy==2.0.*", "psycopg2-binary")
@@ -28,14 +40,19 @@ NPM = {
     **{f"graphile-worker-{one}": f"npm:graphile-worker@{one}" for one in ("0.13.0", "0.15.1")},
     **{f"pg-boss-{one}": f"npm:pg-boss@{one}" for one in ("9.0.3", "10.4.2", "12.27.0")},
 }
-DOWNLOADS = {
+CORE = {
+    "Java and Maven, from conda-forge unless they are on the PATH": [(java_program,)],
+    "Redis, from conda-forge unless the PATH or a wheel has it": [(redis.find_redis, redis.DEFAULT_VERSION)],
+    "Kafka, from Maven, for its sink": [(maven_jars, *kafka.JARS)],
+    "ElasticMQ, from Maven, as a stand-in for SQS": [(maven_jars, elasticmq.JARS)],
+}
+DOWNLOADS = CORE | {
     "Rails, from Debian, for the gem": [(debian_root, rails.NEWEST, *rails.PACKAGES, *rails.ONLY_NEWEST)],
     "Kubernetes, etcd and Helm, from conda-forge, for the chart": [
         (conda_program, "kube-apiserver", "kubernetes-server", kubernetes.KUBERNETES_VERSION),
         (conda_program, "etcd", "etcd", kubernetes.ETCD_VERSION),
         (conda_program, "helm", "kubernetes-helm", kubernetes.HELM_VERSIONS[4]),
     ],
-    "Kafka, from Maven, for its sink": [(maven_jars, *kafka.JARS)],
     "Chromium, installed by apt unless it is there, for the dashboard": [(find_chromium,)],
     "BullMQ, Graphile Worker and pg-boss, from npm, as queues to leave": [(npm_package, *one) for one in NPM.items()],
     "Redis 7 and PgBouncer 1.18, from Debian, for Sidekiq and for pooled connections": [
@@ -46,7 +63,6 @@ DOWNLOADS = {
     "RabbitMQ, from conda-forge, for its sink": [
         (conda_program, "rabbitmq-server", "rabbitmq-server", rabbitmq.VERSION)
     ],
-    "ElasticMQ, from Maven, as a stand-in for SQS": [(maven_jars, elasticmq.JARS)],
     "Sidekiq and Delayed Job, from Debian, as real workers": [(debian_root, "sid", *sidekiq.PACKAGES)],
     "Prometheus and Compose, from Debian, for the alert rules and the Compose file": [
         (debian_root, "trixie", "prometheus", "promtool"),
@@ -70,7 +86,21 @@ DOWNLOADS = {
     "Our last release, from git history and PyPI, for upgrades": [(releases.install, max(releases.COMMITS))],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""
-LISTED = {(function.__name__, *arguments) for calls in DOWNLOADS.values() for function, *arguments in calls}
+TIERS = {"core": CORE, "system": DOWNLOADS}
+FALLBACKS = {
+    "core": {
+        ("conda_program", "redis-server", *redis.CONDA_PACKAGE),
+        *(("conda_program", name, *MAVEN) for name in ("java", "javac", "mvn")),
+    },
+    "system": {("apt_install", "nodejs", "npm"), ("apt_install", "chromium", "fonts-dejavu-core")},
+}
+"""What the calls above fetch in turn, on a machine that lacks a program."""
+ALLOWED = {
+    tier: FALLBACKS["core"]
+    | FALLBACKS[tier]
+    | {(function.__name__, *arguments) for calls in listed.values() for function, *arguments in calls}
+    for tier, listed in TIERS.items()
+}
 AT_ONCE = 5
 
 
@@ -91,11 +121,11 @@ def _fetch(what):
     return what.partition(", from")[0].partition(", installed")[0]
 
 
-def main():
-    missing = [what for what in DOWNLOADS if not _marker(what).exists()]
+def main(tier):
+    missing = [what for what in TIERS[tier] if not _marker(what).exists()]
     if not missing:
         return
-    print(f"The tests run against real servers. These are downloaded once, into {cache_dir()} (3 GB in all):")
+    print(f"The tests run against real servers. These are downloaded once, into {cache_dir()}:")
     print(*(f"  {what}" for what in missing), sep="\n", flush=True)
     began = time.monotonic()
     with ThreadPoolExecutor(AT_ONCE) as pool:
@@ -104,4 +134,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(sys.argv[1])

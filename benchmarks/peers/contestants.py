@@ -21,7 +21,7 @@ from tests.servers import debezium, kafka
 from tests.servers.base import LOCALHOST, Server, free_port, run_server, wait_until
 from tests.servers.kubernetes import conda_program
 from tests.servers.node import npm_package
-from tests.servers.packages import maven_jars, run_quietly
+from tests.servers.packages import java_program, maven_jars, run_quietly
 from tests.servers.postgres import new_cluster
 from tests.servers.redis import RedisServer, run_redis
 
@@ -238,7 +238,7 @@ class Debezium(Contestant):
         file.write_text("".join(f"{key}={value}\n" for key, value in worker.items()))
         (logger,) = maven_jars(*kafka.JARS).glob("slf4j-simple-*.jar")
         self.run(
-            "java", "-Xms256M", "-Xmx2G", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
+            java_program(), "-Xms256M", "-Xmx2G", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
             "-cp", f"{maven_jars(*debezium.JARS)}/*:{logger}", "org.apache.kafka.connect.cli.ConnectStandalone", file,
             ready=lambda: requests.get(f"{self._rest}/connectors", timeout=5).ok,
         )  # fmt: skip

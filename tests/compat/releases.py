@@ -25,10 +25,11 @@ COMMITS = {
     31: "2e935e8",
     35: "9517e5b",
     36: "6fdfab5",
+    37: "d8ea1a5",
 }
-"""The commit of each release, by its schema version. `make test` checks the latest, `make test-long` all."""
+"""The commit of each release, by its schema version. The system tier checks the latest, and the long tier all."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
-EXTRAS[36] = EXTRAS[35] = EXTRAS[31] = EXTRAS[25] = f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq"
+EXTRAS[37] = EXTRAS[36] = EXTRAS[35] = EXTRAS[31] = EXTRAS[25] = f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq"
 SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one < max(COMMITS))) for one in COMMITS]
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import resource
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
@@ -102,7 +101,7 @@ def feed_under_a_cap(relay: Command, line: str, times: int, spare_mib: int) -> s
             process.kill()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
+@pytest.mark.system  # Only Linux enforces RLIMIT_AS.
 @pytest.mark.parametrize("count", [200, pytest.param(1000, marks=pytest.mark.long)])
 def test_standard_input_is_streamed(relay: Command, conn: Connection, count: int) -> None:
     done = feed_under_a_cap(relay, f'"{"x" * 500_000}"\n', count, spare_mib=80)
@@ -110,21 +109,21 @@ def test_standard_input_is_streamed(relay: Command, conn: Connection, count: int
     assert written(conn, "length(payload::text)") == [(3,)] + [(500_002,)] * count
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
+@pytest.mark.system  # Only Linux enforces RLIMIT_AS.
 def test_an_endless_line_is_refused(relay: Command, conn: Connection) -> None:
     done = feed_under_a_cap(relay, "x" * 2**20, 10**9, spare_mib=128)
     assert done.stderr.splitlines() == [Facts("line 2: ... 64 MiB ... nothing was written ... line 2")]
     assert (done.returncode, written(conn, "payload::text")) == (1, [("[1]",)])
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
+@pytest.mark.system  # Only Linux enforces RLIMIT_AS.
 def test_a_line_that_does_not_fit_into_memory_is_named(relay: Command, conn: Connection) -> None:
     done = feed_under_a_cap(relay, f'"{"x" * 25 * 2**20}"\n', 1, spare_mib=64)
     assert done.stderr.splitlines() == [Facts("line 2: ... memory")]
     assert (done.returncode, written(conn, "payload::text")) == (1, [("[1]",)])
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
+@pytest.mark.system  # Only Linux enforces RLIMIT_AS.
 @pytest.mark.parametrize("megabytes", [2, pytest.param(60, marks=[pytest.mark.long, pytest.mark.timeout(600)])])
 def test_a_long_line_needs_a_few_times_its_size(relay: Command, conn: Connection, megabytes: int) -> None:
     """Many small arrays are the worst for a parser, and many quotes for the driver."""

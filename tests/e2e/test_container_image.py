@@ -20,9 +20,9 @@ import pytest
 from release.version import ROOT, released
 from tests.harness.outbox import Outbox
 from tests.servers.base import free_port, wait_until
+from tests.servers.certificates import certificate
 from tests.servers.docker import BUILD_S, Engine
 from tests.servers.index import run_index
-from tests.servers.sqs_stub import certificate
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(BUILD_S)]
 

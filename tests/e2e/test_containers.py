@@ -27,7 +27,7 @@ from tests.servers.base import free_port
 from tests.servers.debian import debian_root, loaded
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster
-from tests.servers.packages import maven_jars
+from tests.servers.packages import java_program, maven_jars
 from tests.servers.postgres import find_programs
 from tests.servers.prometheus import promtool
 from tests.servers.redis import find_redis
@@ -134,7 +134,7 @@ def redis_tools(tools: Tools, port: int) -> None:
 def kafka_tools(tools: Tools, port: int) -> None:
     jars = maven_jars("org.apache.kafka:kafka-tools:4.1.0", "org.slf4j:slf4j-nop:1.7.36")
     main = "org.apache.kafka.tools.BrokerApiVersionsCommand"
-    tools.add("kafka-broker-api-versions.sh", "java", "-cp", f"{jars}/*", main)
+    tools.add("kafka-broker-api-versions.sh", java_program(), "-cp", f"{jars}/*", main)
 
 
 def sqs_tools(tools: Tools, port: int) -> None:

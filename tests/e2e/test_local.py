@@ -14,7 +14,7 @@ import pytest
 
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.local_handlers import FOLDER, notes
-from tests.servers.base import wait_until
+from tests.servers.base import is_running, wait_until
 
 ROOT = Path(__file__).parents[2]
 WORK = {"Work": "tests.local_handlers:work", "WorkAsync": "tests.local_handlers:work_async"}
@@ -154,19 +154,12 @@ def test_a_killed_worker_loses_no_job(outbox: Outbox, executor: str) -> None:
         os.kill(relay.pid, signal.SIGKILL)  # it alone: its children have to notice by themselves
         (outbox.folder / "go").touch()
         children = {note["pid"] for note in notes(outbox.folder, "begun")} - {relay.pid}
-        wait_until(lambda: not any(map(runs, children)), what="its children being gone")
+        wait_until(lambda: not any(map(is_running, children)), what="its children being gone")
     before = Counter(ids(outbox, "done"))
     with outbox.relay():
         outbox.wait_until_empty()
     # A child may have come to its end in the moment before it noticed.
     assert Counter(ids(outbox, "done")) - before == dict.fromkeys(caught, 1)
-
-
-def runs(pid: int) -> bool:
-    try:
-        return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
-    except FileNotFoundError:
-        return False
 
 
 @pytest.mark.long
@@ -266,7 +259,7 @@ def test_a_job_longer_than_the_grace_is_given_back(outbox: Outbox, executor: str
         children = {note["pid"] for note in notes(outbox.folder)} - {relay.pid}
         relay.signal(signal.SIGTERM)
         assert relay.exit_code() == 0
-        wait_until(lambda: not any(map(runs, children)), what="its children being gone")
+        wait_until(lambda: not any(map(is_running, children)), what="its children being gone")
     assert outbox.sql("select id, attempts from relay.outbox") == [(long, 0)]
 
 

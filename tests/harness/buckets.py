@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from contextlib import closing
@@ -14,7 +13,7 @@ from sinks.large_payloads import resolve
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.sink import LargePayloadSink
 from tests.servers.moto import KEYS, REGION
-from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars
+from tests.servers.packages import CHEAP_JAVA, java_program, maven_jars
 
 
 class Bucket:
@@ -53,10 +52,8 @@ def _environment(sqs_url, s3_url):
 def java_client_reads(sqs_url, s3_url, *arguments):
     """The finished process of `ExtendedClient.java`."""
     jars = maven_jars("com.amazonaws:amazon-sqs-java-extended-client-lib:2.1.2")
-    if not shutil.which("javac"):
-        apt_install("default-jdk-headless")
     source = Path(__file__).parents[1] / "servers" / "ExtendedClient.java"
-    argv = ["java", *CHEAP_JAVA, "-cp", f"{jars}/*", source, sqs_url, s3_url, *arguments]
+    argv = [java_program(), *CHEAP_JAVA, "-cp", f"{jars}/*", source, sqs_url, s3_url, *arguments]
     return subprocess.run(
         argv, env=_environment(sqs_url, s3_url), capture_output=True, text=True, timeout=200, check=False
     )

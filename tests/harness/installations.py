@@ -13,7 +13,7 @@ from pathlib import Path
 
 from uv import find_uv_bin
 
-from tests.servers.packages import DOWNLOAD_TIMEOUT, apt_install, run_quietly
+from tests.servers.packages import DOWNLOAD_TIMEOUT, run_quietly
 
 ROOT = Path(__file__).parents[2]
 PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
@@ -36,9 +36,11 @@ def copy_checkout(folder: Path) -> Path:
         "pyproject.toml",
         "Makefile",
         "constraints",
+        "release/install_pip.py",
+        "tests/servers/conda_install.py",
         *PYPROJECT["tool"]["hatch"]["build"]["targets"]["sdist"]["only-include"],
     ]:
-        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
         if (ROOT / name).is_dir():
             shutil.copytree(ROOT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
         else:
@@ -48,8 +50,6 @@ def copy_checkout(folder: Path) -> Path:
 
 def make_repository(folder: Path) -> str:
     """The URL of a new git repository whose one commit is the working tree."""
-    if not shutil.which("git"):
-        apt_install("git")
     copy_checkout(folder)
     commit_all(folder)
     return git_url(folder)

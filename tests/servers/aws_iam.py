@@ -9,7 +9,6 @@ import asyncio
 import base64
 import hashlib
 import hmac
-import shutil
 import ssl
 import struct
 import tempfile
@@ -24,10 +23,10 @@ from pathlib import Path
 from urllib.parse import parse_qsl, quote, urlsplit
 
 from tests.servers.base import LOCALHOST, free_port
+from tests.servers.certificates import certificate
 from tests.servers.kafka import JARS, KafkaCluster, new_cluster
-from tests.servers.packages import apt_install, maven_jars, run_quietly
+from tests.servers.packages import java_program, maven_jars, run_quietly
 from tests.servers.serving import serving
-from tests.servers.sqs_stub import certificate
 
 REGION = "eu-central-1"
 KEYS = {"FIRSTKEY": "first-secret", "SECONDKEY": "second-secret"}
@@ -104,11 +103,11 @@ def msk(iam: Iam) -> Iterator[KafkaCluster]:
             pass
 
     jars = maven_jars(*JARS)
-    if not shutil.which("javac"):
-        apt_install("default-jdk-headless")
     with tempfile.TemporaryDirectory() as classes, serving(ThreadingHTTPServer((LOCALHOST, 0), Handler), "iam") as port:
         source = Path(__file__).with_name("IamTokenCheck.java")
-        run_quietly("javac", "-J-XX:TieredStopAtLevel=1", "-proc:none", "-cp", f"{jars}/*", "-d", classes, source)
+        run_quietly(
+            java_program("javac"), "-J-XX:TieredStopAtLevel=1", "-proc:none", "-cp", f"{jars}/*", "-d", classes, source
+        )
         prefix = "listener.name.sasl_plaintext.oauthbearer.sasl"
         module = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule"
         url = f"http://{LOCALHOST}:{port}/"

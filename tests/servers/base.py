@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar
 
+import psutil
 import psycopg
 
 from tests.servers import forked
@@ -54,19 +55,21 @@ def cache_dir() -> Path:
     return path
 
 
-asked_for: set[tuple[object, ...]] = set()
-"""The calls of functions that download, each as its name and its arguments."""
+allowed_downloads: set[tuple[object, ...]] | None = None
+"""What the running test may download, each as a function's name and its arguments. None allows everything."""
 
 
 def downloads(function: Callable[..., T]) -> Callable[..., T]:
-    """Mark a function that downloads something, so that its calls can be compared with `tests/downloads.py`."""
+    """Mark a function that downloads something. It then fails in a test whose tier does not list that download."""
 
     @functools.wraps(function)
-    def noted(*arguments: object) -> T:
-        asked_for.add((function.__name__, *arguments))
+    def checked(*arguments: object) -> T:
+        call = (function.__name__, *arguments)
+        if allowed_downloads is not None and call not in allowed_downloads:
+            raise AssertionError(f"mark the test `system` or `long`, or list {call} in tests/downloads.py")
         return function(*arguments)
 
-    return noted
+    return checked
 
 
 @contextmanager
@@ -170,6 +173,14 @@ def wait_until(
         time.sleep(max(interval, min(time.monotonic() - began, 0.5)))
 
 
+def is_running(pid: int) -> bool:
+    """Whether a process runs. One that has ended and is not reaped yet does not."""
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+
+
 @dataclass(frozen=True)
 class Server:
     """A running process, the leader of its own process group."""
@@ -195,14 +206,13 @@ class Server:
 
     def running(self) -> bool:
         """Whether it still runs. Does not reap it, so that its id stays its own."""
-        if self.process.returncode is not None:
-            return False
-        return os.waitid(os.P_PID, self.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
+        return self.process.returncode is None and is_running(self.pid)
 
     def kill(self) -> None:
         """SIGKILL the whole group, now."""
         if self.process.returncode is None:
-            os.killpg(self.pid, signal.SIGKILL)
+            with contextlib.suppress(PermissionError):  # macOS refuses a group that has only ended processes.
+                os.killpg(self.pid, signal.SIGKILL)
             self.process.wait()
 
     def stop(self, stop_signal: int = signal.SIGTERM, timeout: float = 15.0) -> None:

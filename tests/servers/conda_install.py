@@ -1,4 +1,4 @@
-"""Installs a package of conda-forge on a machine without micromamba. Arguments: PREFIX SPEC. It needs py-rattler."""
+"""Installs packages of conda-forge on a machine without micromamba. Arguments: PREFIX SPEC..."""
 
 import asyncio
 import sys
@@ -6,8 +6,8 @@ import sys
 import rattler
 
 
-async def main(prefix, spec):
-    records = await rattler.solve(["conda-forge"], [spec], virtual_packages=rattler.VirtualPackage.detect())
+async def main(prefix, *specs):
+    records = await rattler.solve(["conda-forge"], specs, virtual_packages=rattler.VirtualPackage.detect())
     await rattler.install(records, prefix, show_progress=False)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -16,9 +15,9 @@ from uuid import uuid4
 import psycopg
 from confluent_kafka import Consumer, TopicPartition
 
-from tests.servers.base import Server, ServerUnavailable, run_server, wait_until
+from tests.servers.base import Server, run_server, wait_until
 from tests.servers.kafka import QUIET, quiet_admin
-from tests.servers.packages import apt_install, maven_jars
+from tests.servers.packages import java_program, maven_jars
 
 JARS = (
     "io.debezium:debezium-connector-postgres:3.6.1.Final",
@@ -132,8 +131,4 @@ def consumed(bootstrap: str, count: int) -> list[Routed]:
 
 def _java(source: Path, *arguments: str) -> Sequence[str]:
     jars = maven_jars(*JARS)
-    if not shutil.which("javac"):
-        apt_install("default-jdk-headless")
-    if not shutil.which("javac"):
-        raise ServerUnavailable("javac", "default-jdk-headless", "no Java compiler")
-    return ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{jars}/*", str(source), *arguments]
+    return [java_program(), "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{jars}/*", str(source), *arguments]

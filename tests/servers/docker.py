@@ -83,16 +83,13 @@ def _unmount(place: Path) -> None:
 
 @pytest.fixture(scope="session")
 def docker() -> Iterator[Engine]:
-    """The engine. Tests are skipped where there is none: a container without rights cannot start one."""
+    """This machine's engine, or else one of the tests' own."""
     engine = Engine(("docker",))
     if engine.answers():
         yield engine
         return
-    try:
-        with new_engine() as engine:
-            yield engine
-    except ServerUnavailable as error:
-        pytest.skip(f"{error}. Not proven here: that the image builds, its size, its user, and how it stops")
+    with new_engine() as engine:
+        yield engine
 
 
 @pytest.fixture(scope="session")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -16,7 +15,7 @@ import pytest
 
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server
 from tests.servers.containers import container
-from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars
+from tests.servers.packages import CHEAP_JAVA, java_program, maven_jars
 
 VERSION = "1.6.11"
 JARS = f"org.elasticmq:elasticmq-server_2.13:{VERSION}"
@@ -89,14 +88,12 @@ def run_elasticmq() -> Iterator[ElasticMq]:
         ServerUnavailable: ElasticMQ or Java cannot be had here.
     """
     jars = maven_jars(JARS)
-    if not shutil.which("java"):
-        apt_install("default-jdk-headless")
     with tempfile.TemporaryDirectory(prefix="relay-test-elasticmq-") as folder:
         port = free_port()
         config = Path(folder) / "elasticmq.conf"
         config.write_text(_CONFIG.format(host=LOCALHOST, port=port))
         options = ["-Xmx256m", *CHEAP_JAVA, f"-Dconfig.file={config}"]
-        argv = ["java", *options, "-cp", f"{jars}/*", "org.elasticmq.server.Main"]
+        argv = [java_program(), *options, "-cp", f"{jars}/*", "org.elasticmq.server.Main"]
         with run_server(argv, ready=lambda: port_open(port), name="elasticmq", timeout=60):
             yield ElasticMq(port)
 

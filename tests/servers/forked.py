@@ -1,7 +1,7 @@
 """The command `relay` as a fork of a process that has imported it, which saves most of the CPU time of its start.
 
 The result is an ordinary child of the test: it has its own id, signals, environment, streams and exit code. Its imports
-are done already, so `make test-long` starts every command anew (`--real-processes`). Linux only.
+are done already, so the long tier's part `commands` starts each command anew (`--real-processes`). Linux only.
 """
 
 import atexit

@@ -2,12 +2,11 @@
 
 import base64
 import json
-import shutil
 import subprocess
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars
+from tests.servers.packages import CHEAP_JAVA, java_program, maven_jars
 
 JARS = ("org.apache.avro:avro:1.12.1", "com.google.protobuf:protobuf-java-util:4.33.0")
 
@@ -24,9 +23,7 @@ def run_java_formats():
     In place of a part that Java refuses, the answer has its exception, as in `meant_error`.
     """
     jars = maven_jars(*JARS)
-    if not shutil.which("javac"):
-        apt_install("default-jdk-headless")
-    argv = ["java", *CHEAP_JAVA, "-cp", f"{jars}/*", Path(__file__).with_name("JavaFormats.java")]
+    argv = [java_program(), *CHEAP_JAVA, "-cp", f"{jars}/*", Path(__file__).with_name("JavaFormats.java")]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, encoding="utf-8") as java:
 
         def ask(**question):

@@ -28,9 +28,9 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from tests.servers.base import LOCALHOST, Server, ServerUnavailable, free_port, run_server, wait_until
+from tests.servers.base import LOCALHOST, Server, free_port, run_server, wait_until
 from tests.servers.containers import container
-from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars, run_quietly
+from tests.servers.packages import CHEAP_JAVA, java_program, maven_jars, run_quietly
 from tests.servers.proxy import FaultProxy
 
 VERSION = "4.1.0"
@@ -302,22 +302,12 @@ def java(*options: str, plugins: Path | None = None) -> list[str]:
         ServerUnavailable: there is no Java, or no jars.
     """
     jars = maven_jars(*JARS)
-    if not shutil.which("java"):
-        apt_install("default-jdk-headless")
     logs = [f"-Dorg.slf4j.simpleLogger.{name}" for name in ("defaultLogLevel=warn", "log.kafka.authorizer.logger=info")]
-    return ["java", *logs, *options, "-cp", f"{jars}/*:{plugins}" if plugins else f"{jars}/*"]
+    return [java_program(), *logs, *options, "-cp", f"{jars}/*:{plugins}" if plugins else f"{jars}/*"]
 
 
 def java_source(source: Path, *arguments: str) -> list[str]:
-    """A command line that compiles and runs one Java file with Kafka's jars.
-
-    Raises:
-        ServerUnavailable: there is no compiler.
-    """
-    if not shutil.which("javac"):
-        apt_install("default-jdk-headless")
-    if not shutil.which("javac"):
-        raise ServerUnavailable("javac", "default-jdk-headless", "no Java compiler")
+    """A command line that compiles and runs one Java file with Kafka's jars."""
     return [*java(), str(source), *arguments]
 
 

@@ -14,8 +14,8 @@ from typing import Any
 import requests
 
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server
+from tests.servers.certificates import certificate
 from tests.servers.packages import conda_program
-from tests.servers.sqs_stub import certificate
 
 HELM_VERSIONS = {3: "3.15.1", 4: "4.2.0"}
 KUBERNETES_VERSION = "1.34.3"

@@ -4,15 +4,25 @@ from __future__ import annotations
 
 import hashlib
 import os
+import re
 import shutil
+import ssl
 import subprocess
 import sys
 import tempfile
+import warnings
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 
 from tests.servers.base import ServerUnavailable, as_user, cache_dir, downloads, locked
 
 DOWNLOAD_TIMEOUT = 900.0
+OLDEST_JAVA = (17,)
+MAVEN = ("maven", "3.9", "openjdk=21")
 CHEAP_JAVA = (
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
@@ -46,6 +56,7 @@ def run_quietly(*argv: str | os.PathLike[str], user: str | None = None, **env: s
         raise RuntimeError(f"{Path(argv[0]).name} ended with {done.returncode}:\n{done.stdout[-3000:]}")
 
 
+@downloads
 def apt_install(*packages: str) -> None:
     """Install Debian packages on this machine, unless they are there already.
 
@@ -79,6 +90,52 @@ def _installed(package: str) -> bool:
     return subprocess.run(query, capture_output=True, text=True, check=False).stdout == "installed"
 
 
+@cache
+def java_program(name: str = "java") -> str:
+    """The path of `java`, `javac` or `mvn`: from the PATH if that has Maven and a recent JDK, else from conda-forge."""
+    return str(shutil.which(name) if _has_jdk_and_maven() else conda_program(name, *MAVEN))
+
+
+@cache
+def _has_jdk_and_maven() -> bool:
+    if not all(map(shutil.which, ("java", "javac", "mvn"))):
+        return False
+    # macOS has a `javac` that only offers to install one.
+    return version_of("javac") >= OLDEST_JAVA
+
+
+def version_of(*command: str) -> tuple[int, ...]:
+    """The first version number that a program prints for `--version`. It is empty if the program prints none."""
+    output = subprocess.run([*command, "--version"], capture_output=True, text=True, check=False).stdout
+    found = re.search(r"\d+(\.\d+)*", output)
+    return tuple(map(int, found[0].split("."))) if found else ()
+
+
+def run_maven(*arguments: str | os.PathLike[str]) -> None:
+    """Run Maven, as `run_quietly` does."""
+    program = Path(java_program("mvn"))
+    if _has_jdk_and_maven():
+        run_quietly(program, "-q", "-B", *arguments)
+        return
+    options = [*CHEAP_JAVA, os.environ.get("MAVEN_OPTS", "")]
+    with tempfile.NamedTemporaryFile(suffix=".p12") as store:
+        # The Java of conda-forge has certificates of its own, so it would refuse a company's proxy.
+        if bundle := ssl.get_default_verify_paths().cafile:
+            Path(store.name).write_bytes(_java_trust_store(Path(bundle)))
+            options += [f"-Djavax.net.ssl.trustStore={store.name}"]
+        home = Path(java_program()).resolve().parents[1]
+        run_quietly(program, "-q", "-B", *arguments, JAVA_HOME=str(home), MAVEN_OPTS=" ".join(options))
+
+
+def _java_trust_store(bundle: Path) -> bytes:
+    certificates = []
+    for text in re.findall(rb"-+BEGIN CERTIFICATE.*?END CERTIFICATE-+", bundle.read_bytes(), re.DOTALL):
+        # Some old root certificates break today's rules.
+        with suppress(ValueError), warnings.catch_warnings(action="ignore"):
+            certificates.append(pkcs12.PKCS12Certificate(x509.load_pem_x509_certificate(text), None))
+    return pkcs12.serialize_java_truststore(certificates, NoEncryption())
+
+
 @downloads
 def maven_jars(*artifacts: str) -> Path:
     """A folder with the jars of some artifacts (`group:artifact:version`) and of all that they need.
@@ -91,15 +148,13 @@ def maven_jars(*artifacts: str) -> Path:
     with locked("maven"):
         if jars.is_dir():
             return jars
-        if not shutil.which("mvn"):
-            apt_install("maven", "default-jdk-headless")
         jars.parent.mkdir(exist_ok=True)
         with tempfile.TemporaryDirectory(dir=jars.parent) as folder:
             pom = Path(folder) / "pom.xml"
             pom.write_text(_pom(artifacts))
             goal = ["dependency:copy-dependencies", f"-DoutputDirectory={folder}/lib"]
             try:
-                run_quietly("mvn", "-q", "-B", "-f", pom, *goal)
+                run_maven("-f", pom, *goal)
             except RuntimeError as error:
                 raise ServerUnavailable(name, " ".join(artifacts) + " (Maven)", str(error)) from error
             (Path(folder) / "lib").rename(jars)
@@ -121,8 +176,8 @@ def _pom(artifacts: tuple[str, ...]) -> str:
 
 
 @downloads
-def conda_program(name: str, package: str, version: str) -> Path:
-    """The path of a program from a package of conda-forge.
+def conda_program(name: str, package: str, version: str, *others: str) -> Path:
+    """The path of a program from a package of conda-forge. `others` are further packages, as `name=version`.
 
     Raises:
         ServerUnavailable: the package cannot be installed.
@@ -132,7 +187,7 @@ def conda_program(name: str, package: str, version: str) -> Path:
         if not (prefix / "installed").exists():
             shutil.rmtree(prefix, ignore_errors=True)
             try:
-                run_quietly(*_installer(prefix), f"{package}={version}")
+                run_quietly(*_installer(prefix), f"{package}={version}", *others)
             except RuntimeError as error:
                 raise ServerUnavailable(name, f"{package} {version} of conda-forge", str(error)) from error
             (prefix / "installed").touch()
@@ -142,5 +197,4 @@ def conda_program(name: str, package: str, version: str) -> Path:
 def _installer(prefix: Path) -> list[str]:
     if shutil.which("micromamba"):
         return ["micromamba", "create", "-yq", "--override-channels", "--channel=conda-forge", "--prefix", str(prefix)]
-    uv = [sys.executable, "-m", "uv", "run", "--no-project", "--isolated", "--with=py-rattler>=0.15"]
-    return [*uv, "python", "-P", str(Path(__file__).with_name("conda_install.py")), str(prefix)]
+    return [sys.executable, "-P", str(Path(__file__).with_name("conda_install.py")), str(prefix)]

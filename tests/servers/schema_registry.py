@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
@@ -16,12 +15,12 @@ from urllib.request import Request, urlopen
 import pytest
 
 from tests.servers.base import LOCALHOST, ServerUnavailable, cache_dir, downloads, free_port, locked, run_server
-from tests.servers.packages import CHEAP_JAVA, apt_install, maven_jars, run_quietly
+from tests.servers.packages import CHEAP_JAVA, java_program, maven_jars, run_maven, run_quietly
 
 VERSION = "2.6.13.Final"
 SERVER = f"io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
 DESERIALIZER = f"io.apicurio:apicurio-registry-serdes-avro-serde:{VERSION}"
-JAVA = ("java", "-Xmx384m", *CHEAP_JAVA)
+JVM = ("-Xmx384m", *CHEAP_JAVA)
 
 
 @dataclass(frozen=True)
@@ -54,10 +53,19 @@ class SchemaRegistry:
     def consume_in_java(self, bootstrap: str, topic: str, count: int) -> list[Any]:
         """Return key and value of the first records of partition 0, as a Java consumer with Avro deserializers does."""
         jars, source = maven_jars(DESERIALIZER), Path(__file__).with_name("AvroConsumer.java")
-        if not shutil.which("javac"):
-            apt_install("default-jdk-headless")
         native_api = f"http://{LOCALHOST}:{self.port}/apis/registry/v2"
-        argv = [*JAVA, "-Dfile.encoding=UTF-8", "-cp", f"{jars}/*", source, bootstrap, native_api, topic, str(count)]
+        argv = [
+            java_program(),
+            *JVM,
+            "-Dfile.encoding=UTF-8",
+            "-cp",
+            f"{jars}/*",
+            source,
+            bootstrap,
+            native_api,
+            topic,
+            str(count),
+        ]
         done = subprocess.run(argv, capture_output=True, encoding="utf-8", timeout=100, check=False)
         assert done.returncode == 0, done.stderr
         return [json.loads(line, parse_float=str) for line in done.stdout.splitlines()]
@@ -68,15 +76,11 @@ def runner_jar() -> Path:
     """Download and unpack the server once. Raises `ServerUnavailable`."""
     folder = cache_dir() / "maven" / f"apicurio-registry-{VERSION}"
     with locked("maven"):
-        if not shutil.which("mvn") or not shutil.which("java"):
-            apt_install("maven", "default-jdk-headless")
         if not folder.is_dir():
             folder.parent.mkdir(exist_ok=True)
             with tempfile.TemporaryDirectory(dir=folder.parent) as scratch:
                 try:
-                    run_quietly(
-                        "mvn", "-q", "-B", "dependency:copy", f"-Dartifact={SERVER}", f"-DoutputDirectory={scratch}"
-                    )
+                    run_maven("dependency:copy", f"-Dartifact={SERVER}", f"-DoutputDirectory={scratch}")
                 except RuntimeError as error:
                     raise ServerUnavailable("Apicurio Registry", f"{SERVER} (Maven)", str(error)) from error
                 unpacked = Path(scratch, "unpacked")
@@ -89,7 +93,14 @@ def runner_jar() -> Path:
 @pytest.fixture(scope="session")
 def schema_registry() -> Iterator[SchemaRegistry]:
     registry = SchemaRegistry(free_port())
-    argv = [*JAVA, f"-Dquarkus.http.host={LOCALHOST}", f"-Dquarkus.http.port={registry.port}", "-jar", runner_jar()]
+    argv = [
+        java_program(),
+        *JVM,
+        f"-Dquarkus.http.host={LOCALHOST}",
+        f"-Dquarkus.http.port={registry.port}",
+        "-jar",
+        runner_jar(),
+    ]
     with (
         tempfile.TemporaryDirectory(prefix="relay-test-apicurio-") as folder,
         run_server(

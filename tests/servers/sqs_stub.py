@@ -12,7 +12,6 @@ import json
 import os
 import socket
 import struct
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -25,7 +24,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.servers.base import LOCALHOST, ServerUnavailable
+from tests.servers.base import LOCALHOST
 from tests.servers.serving import serving
 from tests.servers.sqs_answers import Answer, Call, Cut, Failures, Fault, Raw, Silence, Slow
 from tests.servers.sqs_rules import refusal
@@ -209,25 +208,6 @@ def run_stub(tls: tuple[Path, Path] | None = None, port: int = 0) -> Iterator[Sq
     handler = type("Handler", (_Handler,), {"stub": stub})
     with serving(_Server((LOCALHOST, port), handler), "sqs-stub", tls) as stub.port:
         yield stub
-
-
-def certificate(folder: Path) -> tuple[Path, Path]:
-    """Files of a self-signed certificate for this machine and its key.
-
-    Raises:
-        ServerUnavailable: there is no `openssl`.
-    """
-    files = folder / "certificate.pem", folder / "key.pem"
-    make = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-subj", "/CN=localhost"]
-    try:
-        subprocess.run(
-            [*make, "-addext", f"subjectAltName=IP:{LOCALHOST},DNS:localhost", "-out", files[0], "-keyout", files[1]],
-            check=True,
-            capture_output=True,
-        )
-    except FileNotFoundError as error:
-        raise ServerUnavailable("a certificate", "openssl", "no openssl") from error
-    return files
 
 
 @pytest.fixture

@@ -14,9 +14,9 @@ from sinks.doctor import Backlog
 from sinks.testing import message
 from tests.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, free_port
+from tests.servers.certificates import certificate
 from tests.servers.fast_receiver import SECRET
 from tests.servers.nginx import run_nginx
-from tests.servers.sqs_stub import certificate
 from tests.servers.webhooks import run_receiver
 
 OTHER = "whsec_" + base64.b64encode(b"another key of the tests").decode()

@@ -5,25 +5,17 @@ import os
 import signal
 import socket
 from functools import partial
-from pathlib import Path
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.harness.outbox import LONG_LEASE
-from tests.servers.base import LOCALHOST, free_port, wait_until
+from tests.servers.base import LOCALHOST, free_port, is_running, wait_until
 
 
 def children(relay, count):
     wait_until(lambda: len(relay.events("sink_served")) == count + 1)
     return sorted({event["pid"] for event in relay.events("sink_served")} - {relay.pid})
-
-
-def runs(pid):
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
 
 
 def hold_one_claim_each(outbox, processes):
@@ -60,7 +52,7 @@ def test_all_deliver_reload_and_stop_as_one(outbox):
         assert relay.exit_code() == 0
         assert [event["delivered"] for event in relay.events("relay_stopped")] == [2, 2, 2]
         assert not relay.events("claim_given_back")
-        assert not any(map(runs, others))
+        assert not any(map(is_running, others))
 
 
 def test_a_second_signal_releases_the_claims_of_all(outbox):
@@ -130,7 +122,7 @@ def test_children_die_with_their_parent(outbox):
         others = children(relay, 2)
         os.kill(others[0], signal.SIGSTOP)  # Even one that cannot notice anything.
         relay.signal(signal.SIGKILL)
-        wait_until(lambda: not any(map(runs, others)))
+        wait_until(lambda: not any(map(is_running, others)))
 
 
 def test_an_error_at_the_start_is_reported_once(outbox):

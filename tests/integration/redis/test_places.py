@@ -13,8 +13,8 @@ from sinks.base import DELIVERED, SinkUnavailable
 from sinks.testing import batch, message
 from tests.redis_sinks import jobs, marks, payloads, sidekiq, streams
 from tests.servers.base import LOCALHOST, free_port, wait_until
+from tests.servers.certificates import certificate
 from tests.servers.redis import RedisServer, run_redis
-from tests.servers.sqs_stub import certificate
 
 COMMANDS = ["+evalsha", "+eval", "+get", "+set", "+del", "+expire", "+ping"]
 """What a sink's user needs at least, besides what pushes. `+select` for a database that is not number 0."""

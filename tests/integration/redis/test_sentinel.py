@@ -18,8 +18,8 @@ from sinks.redis.stream import RedisStreamSink
 from sinks.testing import batch, message
 from tests.redis_sinks import payloads, streams
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
+from tests.servers.certificates import certificate
 from tests.servers.redis import GUARD, Sentinel, find_redis, run_redis, run_redis_sentinel
-from tests.servers.sqs_stub import certificate
 
 soon_down = pytest.mark.parametrize("group", [{"down_after_s": 1}], indirect=True, ids=["soon down"])
 

@@ -6,18 +6,20 @@ from pathlib import Path
 
 import pytest
 import redis
+from packaging.version import Version
 from redis.cluster import RedisCluster
 from redis.sentinel import Sentinel as SentinelClient
 
 from tests.servers.base import LOCALHOST, wait_until
-from tests.servers.redis import every_redis, run_redis, run_redis_cluster, run_redis_sentinel
+from tests.servers.redis import DEFAULT_VERSION, every_redis, run_redis, run_redis_cluster, run_redis_sentinel
 
 
 @every_redis
 def test_a_version_can_be_asked_for(redis_client: redis.Redis, request: pytest.FixtureRequest) -> None:
     name, _, number = request.node.callspec.params["redis_url"].partition(":")
     info = redis_client.info("server")
-    assert str(info.get(f"{name}_version")).startswith(f"{number}.")
+    found, wanted = Version(info[f"{name}_version"]).release[:2], Version(number).release
+    assert found == wanted or (f"{name}:{number}" == DEFAULT_VERSION and found > wanted)
 
 
 @pytest.mark.parametrize("_time", range(2))

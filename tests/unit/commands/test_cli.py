@@ -233,6 +233,7 @@ def test_a_standard_stream_that_is_closed(tmp_path: Path, stream: int) -> None:
     assert ("sinks." in done.stdout) == (stream != 1)
 
 
+@pytest.mark.system  # Only Linux has /dev/full.
 def test_an_output_that_cannot_be_written(tmp_path: Path) -> None:
     write(tmp_path, MEMORY)
     with Path("/dev/full").open("wb") as full:

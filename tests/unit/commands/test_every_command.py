@@ -228,6 +228,7 @@ def test_completion_knows_the_sinks_of_the_environment(tmp_path):
     assert completions(tmp_path, "relay run --sink ", **variables) == ["events"]
 
 
+@pytest.mark.system  # The bash of macOS is too old.
 def test_completion_in_bash(tmp_path):
     (tmp_path / "relay.toml").write_text(NAMES)
     script = """

@@ -58,7 +58,7 @@ VARIABLES = {
 }
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs RLIMIT_AS")
+@pytest.mark.system  # Only Linux enforces RLIMIT_AS.
 def test_each_limit_refuses_under_a_cap_on_memory(tmp_path: Path) -> None:
     """All cases share one process, as its start costs more than they do."""
     write(tmp_path, MEMORY)

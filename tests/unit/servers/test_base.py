@@ -15,6 +15,7 @@ from tests.servers.base import (
     ServerUnavailable,
     cache_dir,
     free_port,
+    is_running,
     locked,
     port_open,
     run_server,
@@ -24,20 +25,12 @@ from tests.servers.base import (
 PYTHON = sys.executable
 
 
-def alive(pid: int) -> bool:
-    """Whether a process runs; one that nobody has reaped yet does not."""
-    try:
-        return ") Z " not in Path(f"/proc/{pid}/stat").read_text()
-    except FileNotFoundError:
-        return False
-
-
 def test_a_server_runs_for_the_length_of_a_block() -> None:
     port = free_port()
     argv = [PYTHON, "-m", "http.server", "--bind", LOCALHOST, str(port)]
     with run_server(argv, ready=lambda: port_open(port)) as server:
         assert server.running()
-        assert alive(server.pid)
+        assert is_running(server.pid)
     assert not server.running()
     assert not port_open(port)
 
@@ -47,8 +40,8 @@ def test_what_a_server_leaves_behind_is_stopped_too(tmp_path: Path) -> None:
     script = f"sleep 60 & echo $! > {pid_file}; exec sleep 60"
     with run_server(["sh", "-c", script], ready=lambda: pid_file.exists() and pid_file.read_text().strip()):
         child = int(pid_file.read_text())
-        assert alive(child)
-    wait_until(lambda: not alive(child))
+        assert is_running(child)
+    wait_until(lambda: not is_running(child))
 
 
 def test_a_server_that_ignores_the_signal_is_killed() -> None:
@@ -79,7 +72,7 @@ def test_a_server_that_never_answers_is_given_up_and_stopped(tmp_path: Path) -> 
     with pytest.raises(RuntimeError, match=r"not come true within 0\.5 s"):
         with run_server(["sh", "-c", script], ready=lambda: False, timeout=0.5):
             pass
-    assert not alive(int(pid_file.read_text()))
+    assert not is_running(int(pid_file.read_text()))
 
 
 def test_waiting_says_what_went_wrong_last() -> None:
@@ -112,6 +105,7 @@ def test_a_lock_keeps_other_processes_out(tmp_path: Path, monkeypatch: pytest.Mo
 
 def test_a_package_that_cannot_be_had_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    monkeypatch.setattr("tests.servers.base.allowed_downloads", None)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     with pytest.raises(ServerUnavailable, match="apt install no-such-server") as raised:
         packages.apt_install("no-such-server")

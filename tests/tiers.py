@@ -1,0 +1,112 @@
+"""Which command runs which test. Each test is in one tier: `core`, `system` or `long`.
+
+All paths are prefixes, relative to this folder.
+"""
+
+from pathlib import Path
+
+import pytest
+
+TESTS = Path(__file__).parent
+TIERS = ("core", "system", "long")
+
+
+def _files(folder, names):
+    return tuple(f"{folder}/test_{name}.py" for name in names.split())
+
+
+FAST = (
+    "unit/",
+    "integration/claims/",
+    *_files("contract", "contract local_contract"),
+    *_files("contract/adopt", "table"),
+    *_files("integration/order", "claims stuck_keys"),
+    *_files("integration/messages", "cancel expiry"),
+    *_files("integration/write", "routing dedupe"),
+    *_files("integration/process", "worker delivery"),
+    *_files("integration/redis", "fence stream sidekiq"),
+    *_files("e2e", "cli_apply cli_dead cli_write"),
+)
+"""The part of the core tier that `make test-fast` runs, without the tests that are marked `full` or need Java."""
+CORE = (
+    *FAST,
+    *(
+        f"integration/{name}/"
+        for name in ("history", "http", "maintenance", "messages", "order", "process", "sqs", "write")
+    ),
+    *_files("contract", "http_contract kafka_contract sqs_contract third_party"),
+    *_files("contract/adopt", "delayed_job good_job procrastinate solid_queue"),
+    *_files("integration", "plans"),
+    *_files("integration/admin", "apply"),
+    *_files("integration/adopt/cutover", "head_start rollback verify"),
+    *_files("integration/celery", "options outside transactions"),
+    *_files("integration/database", "concurrent_steps function_files migrate schema_file"),
+    *_files("integration/kafka", "exactly_once order records relay"),
+    *_files("integration/redis", "celery cuts unavailable"),
+    *_files("faults", "bad_message database_crash dead_claims deaths fence_evidence last_attempt_fenced"),
+    *_files("faults", "lease_runs_out lost_backends order_last_attempt redis_unavailable shutdown"),
+    *_files("security", "attacks inventory"),
+    *_files("e2e", "cli_adopt cli_cutover cli_keys cli_status readme"),
+)
+"""The tests of `make test`, without those that are marked `system` or `long`. Any user can run them."""
+JAVA_FIXTURES = {"kafka", "elasticmq"}
+
+LONG_PARTS = {
+    "releases": ("compat/",),
+    "packages": (*_files("e2e", "container_image containers demo install versions"), "kubernetes/", "unit/"),
+    "frameworks": ("rails/", "integration/celery/", "integration/django/", "integration/versions/"),
+    "cutovers": ("drill/", "contract/adopt/", "integration/adopt/"),
+    "clusters": ("survive/",),
+    "random": _files("e2e", "crash fuzz model soak"),
+    "commands": ("e2e/",),
+    "engine": ("",),
+}
+"""The parts of the long tier. A test belongs to the first that matches, so the last has all the rest."""
+
+
+def tier_of(item):
+    return next(tier for tier in TIERS[::-1] if item.get_closest_marker(tier))
+
+
+def pytest_addoption(parser):
+    parser.addoption("--part", choices=LONG_PARTS, help="run only this part of the long tier")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    """Mark every test with its folder and its tier, and apply `--part`."""
+    begun = set()
+    for item in items:
+        if item.get_closest_marker("one_case") and not item.get_closest_marker("long"):
+            function = item.nodeid.partition("[")[0]
+            if function in begun:
+                item.add_marker("long")
+            begun.add(function)
+        for marker in _markers(item):
+            item.add_marker(marker)
+    if part := config.getoption("--part"):
+        config.hook.pytest_deselected(items=[item for item in items if _long_part(item) != part])
+        items[:] = [item for item in items if _long_part(item) == part]
+
+
+def _markers(item):
+    path, marked = _path(item), {mark.name for mark in item.iter_markers()}
+    yield path.partition("/")[0]
+    if marked & {"system", "long"}:
+        return
+    yield "core" if path.startswith(CORE) else "system"
+    if path.startswith(FAST) and "full" not in marked and JAVA_FIXTURES.isdisjoint(item.fixturenames):
+        yield "fast"
+
+
+def _long_part(item):
+    parts = LONG_PARTS.items() if tier_of(item) == "long" else ()
+    return next((name for name, paths in parts if _path(item).startswith(paths)), None)
+
+
+def _path(item):
+    return item.path.relative_to(TESTS).as_posix()
+
+
+if __name__ == "__main__":
+    print(*LONG_PARTS)
