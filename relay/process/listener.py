@@ -109,6 +109,8 @@ class Listener:
         self._probe = f"relay_probe_{secrets.token_hex(4)}"
         self._has_probe_arrived = False
         self._received_since_probe = 0
+        self._payloads: set[str] = set()
+        """The payloads of the notifications that have not been passed on yet."""
         self._wake_ups = WakeUps(watches.wake, claims, context.shutdown)
         self._metrics = context.metrics
         self._shutdown = context.shutdown
@@ -132,6 +134,8 @@ class Listener:
 
     def _listen(self, backoff: Backoff) -> None:
         conn = self._database.connection()
+        # In a flood a statement gets no answer, only notifications. Without a handler, psycopg would keep them all.
+        conn.add_notify_handler(self._note)
         if self._database.pooled:
             with closing(self._prober):
                 if not keeps_backend(self._database, self._prober):
@@ -167,13 +171,11 @@ class Listener:
             # After a switch-over, the former primary may keep running, and still deliver probes.
             raise ActionRequired("the server is read-only, so nobody writes messages there")
         deadline = time.monotonic() + PROBE_TIMEOUT_S
-        while time.monotonic() < deadline and not self._shutdown.is_set():
+        while not (self._has_probe_arrived or self._shutdown.is_set()):
+            if time.monotonic() >= deadline:
+                raise ActionRequired("notifications do not arrive: is listen_url a direct connection?")
             if sinks := self._receive(conn, CHECK_INTERVAL_S):
                 self._wake_ups.now(sinks)
-            if self._has_probe_arrived:
-                return
-        if not self._shutdown.is_set():
-            raise ActionRequired("notifications do not arrive: is listen_url a direct connection?")
 
     def _check_queue_usage(self, usage: float) -> None:
         self._metrics.notify_queue_usage.set(usage)
@@ -216,15 +218,24 @@ class Listener:
 
     def _receive(self, conn: psycopg.Connection[Any], seconds: float) -> set[str]:
         """Return the sinks that the notifications so far are for, after waiting up to `seconds` for the first."""
-        arrived = list(conn.notifies(timeout=seconds, stop_after=1))
-        self._received_since_probe += len(arrived)
-        if self._received_since_probe > FLOOD_NOTIFICATIONS:
-            raise _Flood
-        self._has_probe_arrived |= any(one.channel == self._probe for one in arrived)
-        payloads = {one.payload for one in arrived if one.channel != self._probe}
+        conn.remove_notify_handler(self._note)  # psycopg allows only one of the two ways at a time.
+        arrived = list(conn.notifies(timeout=0.0 if self._payloads else seconds, stop_after=1))
+        conn.add_notify_handler(self._note)
+        for notification in arrived:
+            self._note(notification)
+        payloads, self._payloads = self._payloads, set()
         if any(payload.endswith(POLL_REQUEST) for payload in payloads):
             self._poll_until = time.monotonic() + POLL_FOR_S
         return self._watches.named_by({payload.removesuffix(POLL_REQUEST) for payload in payloads})
+
+    def _note(self, notification: psycopg.Notify) -> None:
+        self._received_since_probe += 1
+        if self._received_since_probe > FLOOD_NOTIFICATIONS:
+            raise _Flood
+        if notification.channel == self._probe:
+            self._has_probe_arrived = True
+        else:
+            self._payloads.add(notification.payload)
 
     def _sit_out_flood(self) -> None:
         """Hang up until the next probe is due, and wake the workers by the clock meanwhile.
@@ -233,6 +244,7 @@ class Listener:
         """
         log.warning("some session floods the channel with notifications; polling", code="notification_flood")
         self._database.close()
+        self._payloads, self._received_since_probe = set(), 0
         deadline = time.monotonic() + PROBE_INTERVAL_S
         while time.monotonic() < deadline and not self._shutdown.wait(LONGEST_GAP_S):
             self._watches.wake(self._watches.named_by({"*"}))

@@ -16,13 +16,14 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
-from relay.process.listener import LONGEST_GAP_S, WakeUps
+from relay.process.listener import LONGEST_GAP_S, PROBE_INTERVAL_S, WakeUps
 from relay.process.shutdown import Shutdown
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
 ONE = "select pg_notify('relay', 'x')"
 MANY = "select count(pg_notify('relay', n::text)) from generate_series(1, 2000) n"
+LISTENERS = "select 1 from pg_stat_activity where datname = current_database() and application_name ~ 'listener'"
 WORKERS = 4
 AT_START = 100
 """The most looks of a relay's start, and of the first wake-ups, whose pauses are shorter."""
@@ -77,9 +78,13 @@ def test_a_flood_costs_a_bounded_number_of_claims_and_hides_no_message(outbox: O
                 outbox.insert()
                 outbox.wait_until_empty()
             if text == MANY:
-                wait_until(
-                    lambda: len(relay.events("notification_flood")) > 1, timeout=60, what="a second attempt to listen"
-                )
+                wait_until(lambda: relay.events("notification_flood"))
+                time.sleep(PROBE_INTERVAL_S + 1)  # The listener comes back in the middle of the flood.
+                outbox.insert()
+                outbox.wait_until_empty()
+        wait_until(lambda: outbox.sql(LISTENERS), what="the listener's return")
+        outbox.insert()
+        outbox.wait_until_empty()
         assert relay.events("notifications_unavailable") == []
 
 
