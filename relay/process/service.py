@@ -43,8 +43,13 @@ from relay.telemetry.combined_metrics import CombinedMetrics
 from relay.telemetry.http import HttpServer
 from relay.telemetry.stats_collector import TIMEOUT_S, StatsCollector
 from relay.telemetry.stats_gauges import Gauges
+from relay.timers import Interval
 
 log = structlog.get_logger("relay")
+
+FULL_COLLECTION_INTERVAL_S = 60.0
+"""Seconds between full garbage collections. With our threshold Python would wait for hours, and keep the broker clients
+and the exceptions of every outage until then."""
 
 
 def tune_garbage_collector() -> None:
@@ -232,7 +237,10 @@ class Service:
         """
         database = self._context.database("drain")
         drain = Drain(database, self._supervisor.names, self._context.sinks)
+        collection = Interval(FULL_COLLECTION_INTERVAL_S)
         while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
+            if collection.fire():
+                gc.collect()
             idle = (
                 self._supervisor.began
                 and all(worker.idle for worker in self._supervisor.workers)

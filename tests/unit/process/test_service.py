@@ -1,5 +1,7 @@
 """The decisions of `Service` at its start and end, without threads or a database."""
 
+import gc
+import weakref
 from unittest.mock import Mock, patch
 
 import pytest
@@ -63,3 +65,21 @@ def test_a_relay_that_drains_asks_for_no_notifications(service):
     assert service._can_listen()
     service._drain = True
     assert not service._can_listen()
+
+
+def test_a_running_relay_frees_old_garbage(service, monkeypatch):
+    """Such as a broker's client that served for hours, and was replaced after an outage."""
+    clients = [Mock()]
+    clients[0].itself, replaced = clients[0], weakref.ref(clients[0])
+    monkeypatch.setattr(module, "FULL_COLLECTION_INTERVAL_S", 0.0)
+
+    def signals():
+        yield False
+        gc.collect()  # The client is now in the oldest generation.
+        clients.clear()
+        yield False
+        yield True
+
+    service._signalled = Mock(side_effect=signals())
+    service._wait_for_stop()
+    assert replaced() is None
