@@ -44,6 +44,8 @@ POLL_INTERVAL_S, POLL_SHARE = 0.005, 0.1
 """The shortest pause between these polls in seconds, and the largest fraction of the time that they may take."""
 FLOOD_NOTIFICATIONS = 50_000
 """The number of notifications between two probes that counts as a flood. The writers' budget allows far fewer."""
+FLOOD_PAUSE_S = 10.0
+"""Seconds for which the listener hangs up in a flood."""
 
 
 class _Flood(Exception):
@@ -238,14 +240,14 @@ class Listener:
             self._payloads.add(notification.payload)
 
     def _sit_out_flood(self) -> None:
-        """Hang up until the next probe is due, and wake the workers by the clock meanwhile.
+        """Hang up for a while, and wake the workers by the clock meanwhile.
 
         A listener that falls behind wakes nobody in time, and lets PostgreSQL's notification queue fill up.
         """
         log.warning("some session floods the channel with notifications; polling", code="notification_flood")
         self._database.close()
         self._payloads, self._received_since_probe = set(), 0
-        deadline = time.monotonic() + PROBE_INTERVAL_S
+        deadline = time.monotonic() + FLOOD_PAUSE_S
         while time.monotonic() < deadline and not self._shutdown.wait(LONGEST_GAP_S):
             self._watches.wake(self._watches.named_by({"*"}))
 

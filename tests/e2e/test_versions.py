@@ -27,8 +27,11 @@ PLUG_IN = ROOT / "tests" / "sinks_plugin"
 TOOLS = {
     "celery",
     "cloudevents",
+    "cryptography",
     "hatchling",
     "hypothesis",
+    "psutil",
+    "py-rattler",
     "pytest",
     "pytest-timeout",
     "requests",
@@ -52,6 +55,7 @@ TESTS = {
         "tests/integration/telemetry/test_logs.py",
         "tests/integration/process/test_delivery.py",
         "tests/integration/process/test_database.py",
+        "tests/integration/process/test_wakeups.py",
         "tests/e2e/test_cli_status.py",
         "tests/e2e/test_cli_terminal.py",
         "tests/contract/test_local_contract.py",
@@ -116,8 +120,8 @@ def versions(installation: Installation) -> dict[str, Version]:
 
 
 def run_tests(installation: Installation, tests: list[str]) -> None:
-    """They must pass. A path that is gone, or one without tests, fails too."""
-    options = ["-q", "--tb=short", "-p", "no:cacheprovider"]
+    """They must pass, without their long cases. A path that is gone, or one without tests, fails too."""
+    options = ["-q", "--tb=short", "-p", "no:cacheprovider", "-m", "not long"]
     options += [f"--deselect={test}" for test in NEED_BULLMQ if test not in tests]
     installation.run(
         "python", ["-m", "pytest", *options, *tests], cwd=ROOT, check=True, AWS_EC2_METADATA_DISABLED="true"

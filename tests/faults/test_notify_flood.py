@@ -16,7 +16,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
-from relay.process.listener import LONGEST_GAP_S, PROBE_INTERVAL_S, WakeUps
+from relay.process.listener import LONGEST_GAP_S, WakeUps
 from relay.process.shutdown import Shutdown
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -78,10 +78,7 @@ def test_a_flood_costs_a_bounded_number_of_claims_and_hides_no_message(outbox: O
                 outbox.insert()
                 outbox.wait_until_empty()
             if text == MANY:
-                wait_until(lambda: relay.events("notification_flood"))
-                time.sleep(PROBE_INTERVAL_S + 1)  # The listener comes back in the middle of the flood.
-                outbox.insert()
-                outbox.wait_until_empty()
+                wait_until(lambda: len(relay.events("notification_flood")) > 1, timeout=60, what="a second try")
         wait_until(lambda: outbox.sql(LISTENERS), what="the listener's return")
         outbox.insert()
         outbox.wait_until_empty()

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterator
 from contextlib import contextmanager
-
-from playwright.sync_api import Browser, sync_playwright
 
 from tests.servers.base import downloads
 from tests.servers.packages import apt_install
@@ -23,12 +20,14 @@ def find_chromium() -> str:
 
 
 @contextmanager
-def chromium() -> Iterator[Browser]:
+def chromium():
     """Run it for the length of a `with` block. Playwright's event loop occupies the thread meanwhile.
 
     Raises:
         ServerUnavailable: it is neither there nor installable.
     """
+    from playwright.sync_api import sync_playwright  # The tests of the lowest dependencies run without it.
+
     program = find_chromium()
     with sync_playwright() as playwright:
         # Chromium refuses its sandbox to root.
