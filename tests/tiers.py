@@ -44,7 +44,7 @@ CORE = (
     *_files("integration/kafka", "exactly_once order records relay"),
     *_files("integration/redis", "celery cuts unavailable"),
     *_files("faults", "bad_message database_crash dead_claims deaths fence_evidence last_attempt_fenced"),
-    *_files("faults", "lease_runs_out lost_backends order_last_attempt redis_unavailable shutdown"),
+    *_files("faults", "lease_runs_out order_last_attempt redis_unavailable shutdown"),
     *_files("security", "attacks inventory"),
     *_files("e2e", "cli_adopt cli_cutover cli_keys cli_status readme"),
 )

@@ -48,7 +48,7 @@ def test_restarted_server_loads_its_data_first(outbox: Outbox, tmp_path: Path) -
     folder.mkdir()
     with run_redis(DEFAULT_VERSION, folder=folder) as server, server.client() as client:
         client.config_set("rdbcompression", "no")
-        client.execute_command("DEBUG", "POPULATE", 20_000, "key", 1000)
+        client.mset({f"key:{number}": bytes(1000) for number in range(20_000)})
         outbox.configure({"main": {"type": "redis-stream", "url": server.url, **ONE_ATTEMPT}})
         with outbox.relay():
             outbox.insert(100)

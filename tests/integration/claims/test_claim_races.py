@@ -204,7 +204,7 @@ def test_only_where_each_look_sees_what_was_committed_before(race: Race) -> None
             conn.execute("select relay.newly_claimed('main', '{}')")
 
 
-@pytest.mark.parametrize("pooler", [False, pytest.param(True, marks=pytest.mark.full)])
+@pytest.mark.parametrize("pooler", [False, pytest.param(True, marks=pytest.mark.system)])
 def test_many_at_once_never_hold_a_message_twice(relay_database_url: str, tmp_path: Path, pooler: bool) -> None:
     """Also behind a pooler, and where the database has another isolation level for who does not say."""
     database = relay_database_url.rpartition("/")[2]

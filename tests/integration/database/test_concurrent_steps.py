@@ -248,7 +248,7 @@ def test_the_time_limits_of_a_session_are_lifted_and_restored(relay_database_url
     assert writer.execute(STATE).fetchone() == (True, True)
 
 
-@pytest.mark.full
+@pytest.mark.system
 def test_through_a_pooler_it_leaves_no_lock(relay_database_url, release, writer):
     with run_pgbouncer("1.18", relay_database_url) as (url, _):
         assert upgrade(url) == [NEXT]

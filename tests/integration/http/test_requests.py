@@ -54,6 +54,7 @@ def test_a_quoted_idempotency_key_leaves_the_signed_id_as_it_is(receiver):
 
 @pytest.mark.full
 @pytest.mark.parametrize("envelope", ["raw", "cloudevents"])
+@pytest.mark.system
 def test_every_header_passes_nginx_with_hyphens(receiver, envelope):
     one = message(1, headers={"tenant_id": "a", "relay.replay": 1, "zoë": "c", "x-y": "d"})
     with run_nginx(f"location / {{ proxy_pass {receiver.url}; }}") as port:

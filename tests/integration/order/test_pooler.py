@@ -23,7 +23,7 @@ from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.postgres import new_cluster
 from tests.servers.proxy import FaultProxy
 
-pytestmark = pytest.mark.full
+pytestmark = pytest.mark.system
 
 ORDERED = """
 [sinks.main]

@@ -219,7 +219,7 @@ def test_replica_without_its_primary() -> None:
 def test_server_that_is_loading(tmp_path: Path) -> None:
     with run_redis(DEFAULT_VERSION, folder=tmp_path) as server, server.client() as client:
         client.config_set("rdbcompression", "no")
-        client.execute_command("DEBUG", "POPULATE", 20_000, "key", 1000)
+        client.mset({f"key:{number}": bytes(1000) for number in range(20_000)})
         client.save()
     # A second or two of loading, in which it answers after every 2 MB that it has read.
     with run_unready("--key-load-delay", "50", "--dir", str(tmp_path)) as url:
