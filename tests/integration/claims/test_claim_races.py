@@ -190,7 +190,7 @@ def test_a_row_that_was_claimed_and_changed_meanwhile_is_claimed_as_it_is_now(
         later = quick.claim(5)
         assert race.claimed() == sorted(found.ids + ids_of(later))
     messages = {message.id: message for one in (found, later) if one for message in one.messages}
-    assert messages.keys() == {1, 2, 3, 4} if change is not deliver else {3, 4}
+    assert messages.keys() == ({3, 4} if change is deliver else {1, 2, 3, 4})
     assert all(bool(messages[id].prior_tokens) == (change is release_unknown) for id in messages if id <= 2)
     assert all((messages[id].payload == b'"new"') == (change is change_payload) for id in messages if id <= 2)
 
