@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from fnmatch import fnmatchcase
 from importlib.util import find_spec
 from inspect import iscoroutine
 from types import SimpleNamespace
@@ -17,6 +16,7 @@ from uuid import UUID
 from relay.statements import statement
 from relay.write.connections import Call, Rows, run_sync
 from sinks.local import Message
+from sinks.patterns import matches
 
 try:
     from sinks.base import read_headers
@@ -45,7 +45,7 @@ class Outbox:
         return [
             message
             for message, its_sink, _ in self._messages()
-            if _matches(message.kind, kind) and key in (None, message.key) and sink in (None, its_sink)
+            if matches(kind, message.kind) and key in (None, message.key) and sink in (None, its_sink)
         ]
 
     def fail(self, kind: str = "*", *, times: int = 1) -> None:
@@ -77,7 +77,7 @@ class Outbox:
         return delivered
 
     def _deliver(self, message: Message, handler: Callable[[Message], Any] | None) -> bool:
-        failure = next((kind for kind in self._failures if _matches(message.kind, kind)), None)
+        failure = next((kind for kind in self._failures if matches(kind, message.kind)), None)
         if failure is not None:
             self._failures.remove(failure)
         elif handler is not None and iscoroutine(result := handler(message)):
@@ -106,10 +106,6 @@ class Outbox:
 
     def _run(self, call: Call) -> Rows:
         return run_sync(self._conn, [call], require_transaction=False)[0]
-
-
-def _matches(kind: str, pattern: str) -> bool:
-    return fnmatchcase(kind, pattern.replace("[", "[[]"))
 
 
 if find_spec("pytest"):  # Tests with `unittest` use `Outbox` too.

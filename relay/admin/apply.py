@@ -13,7 +13,7 @@ from psycopg import Connection
 
 from relay.admin import audit
 from relay.admin.apply_plan import Difference, difference
-from relay.config.settings import UNROUTED, Settings, like
+from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.database.schema import set_identities
@@ -21,6 +21,7 @@ from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
 from relay.maintenance.rerouting import route_again
 from relay.statements import statement
 from relay.terminal import counted
+from sinks.patterns import like
 
 BATCH_MESSAGES = 1000
 SCAN_PAGES = 500

@@ -22,10 +22,10 @@ from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.rows import UNREAD, RowFacts, message_id, read_facts, save_statement
 from relay.config.adoptions import AdoptionSettings
-from relay.config.settings import like
 from relay.database.bisection import bisect_batch
 from relay.errors import ActionRequired
 from relay.statements import statement
+from sinks.patterns import like
 
 MAX_KIND_LENGTH: Final = 255
 MAX_ATTEMPTS: Final = 2**31 - 2

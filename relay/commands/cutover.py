@@ -252,15 +252,13 @@ def leaks(options: Globals, name: str, as_json: bool) -> None:
 
 
 def _change(options: Globals, name: str, share: int, step: str, done: str, as_json: bool) -> None:
-    from relay.adopt.cutover import head_start, steps
-    from relay.adopt.cutover.status import log_counts
+    from relay.adopt.cutover import steps
+    from relay.adopt.cutover.share import after_share_change
 
     with adoption_of(options, name) as (database, adoption, _):
         line = steps.set_share(database, name, share, step=step)
         print_result(done, {"adoption": name, "share": share}, as_json=as_json)
-        if share:
-            head_start.turn_on(database, adoption, print_notice)
-        log_counts(database, adoption, line, print_notice)
+        after_share_change(database, adoption, line, print_notice, with_head_start=share > 0)
 
 
 def _print_leaks(found: Leaks) -> None:

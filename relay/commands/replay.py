@@ -147,8 +147,8 @@ def _chosen(
         UsageError: a sink is unknown, `sink` keeps no history, or `since` is after `until`.
     """
     from relay.admin.dead import resolve_time
-    from relay.config.settings import like
     from relay.history.replay import Replay, horizon, unfinished
+    from sinks.patterns import like
 
     _check_times(since, until)
     target = to_sink or sink

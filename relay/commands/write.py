@@ -8,7 +8,6 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import timedelta
-from fnmatch import fnmatchcase
 from functools import partial
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -27,6 +26,7 @@ from relay.errors import ActionRequired, InvalidMessage, RelayError, UsageError
 from relay.terminal import shown, shown_key
 from relay.write.calls import Ids, write
 from relay.write.messages import Row, many_rows
+from sinks.patterns import matches
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
@@ -150,9 +150,7 @@ def _unrouted_warning(database: Database, settings: BaseSettings, kind: str) -> 
         routes = settings.sources.at("routes")
         if not isinstance(routes, list) or not all(isinstance(route, dict) for route in routes):
             return None
-        # In a route's pattern only * and ? are wildcards.
-        patterns = (str(route.get("kind")).replace("[", "[[]") for route in routes)
-        is_routed, where = any(fnmatchcase(kind, pattern) for pattern in patterns), "configured here"
+        is_routed, where = any(matches(str(route.get("kind")), kind) for route in routes), "configured here"
     if is_routed:
         return None
     return f'Warning: no route that is {where} matches kind "{shown_key(kind)}": its messages wait until one does'

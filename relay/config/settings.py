@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from fnmatch import fnmatchcase
 from itertools import groupby
 from typing import Annotated, Any, Final, Literal
 
@@ -25,6 +24,7 @@ from relay.config.watchdog import WatchdogSettings
 from sinks.base import Sink, SinkConfig, SinkOptions
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.sink import LargePayloadSink
+from sinks.patterns import covers
 from sinks.quantities import format_duration
 from sinks.receipts import Consumed
 
@@ -308,21 +308,6 @@ def share_gaps(routes: Sequence[Route]) -> list[str]:
         if _gaps(shares[kind])
         if (gaps := _gaps(share for pattern in (kind, *wide) if covers(pattern, kind) for share in shares[pattern]))
     ]
-
-
-def like(pattern: str) -> str:
-    """Translate a kind pattern with `*` and `?` into a pattern for SQL's LIKE."""
-    for mark in ("\\", "%", "_"):
-        pattern = pattern.replace(mark, f"\\{mark}")
-    return pattern.replace("*", "%").replace("?", "_")
-
-
-def covers(pattern: str, kind: str) -> bool:
-    """Return whether `pattern` matches every kind that the pattern `kind` matches.
-
-    A `pattern` with `?` covers only itself, because `?` would match a `*` in `kind`, which stands for more.
-    """
-    return pattern == kind or ("?" not in pattern and fnmatchcase(kind, pattern.replace("[", "[[]")))
 
 
 def _gaps(shares: Iterable[tuple[int, int]]) -> list[list[int]]:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from fnmatch import fnmatchcase
 from typing import NamedTuple
 
 from relay.config.watchdog import Rule
 from relay.database.horizon import Holder
+from sinks.patterns import matches
 
 
 class Overdue(NamedTuple):
@@ -76,13 +76,8 @@ def _applies(rule: Rule, session: Holder, database: str) -> bool:
     # Also "idle in transaction (aborted)": after an error in a savepoint, the transaction holds vacuum back.
     state = "idle in transaction" if str(session.state).startswith("idle") else "active"
     return (
-        matches(rule.role, session.role)
-        and matches(rule.application, session.application)
+        matches(rule.role, session.role or "")
+        and matches(rule.application, session.application or "")
         and rule.state in ("any", state)
-        and (matches(rule.database, session.database) if rule.database else session.database == database)
+        and (matches(rule.database, session.database or "") if rule.database else session.database == database)
     )
-
-
-def matches(pattern: str, name: str | None) -> bool:
-    """Return whether `name` matches a pattern in which only `*` and `?` are special. None counts as an empty name."""
-    return fnmatchcase(name or "", pattern.replace("[", "[[]"))

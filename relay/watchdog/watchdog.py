@@ -15,8 +15,9 @@ from relay.database.horizon import NO_STANDBY, PRIMARY, holders, is_standby
 from relay.database.schema import check_version
 from relay.errors import ActionRequired, RelayError
 from relay.statements import statement
-from relay.watchdog.rules import Overdue, Stopwatch, matches, overdue
+from relay.watchdog.rules import Overdue, Stopwatch, overdue
 from relay.watchdog.termination import AuditedAlready, end_session, session_fields
+from sinks.patterns import matches
 
 log = structlog.get_logger("relay")
 
@@ -107,7 +108,7 @@ class Watchdog:
     def _decide(self, server: Database, late: Overdue) -> Decision | None:
         """End an overdue session, unless it is protected or this is a dry run, and return what was done. Return None if
         the session has gone or changed in the meantime."""
-        if any(matches(pattern, late.session.role) for pattern in self.settings.spare):
+        if any(matches(pattern, late.session.role or "") for pattern in self.settings.spare):
             return Decision(late, "spared", "role is in watchdog.spare")
         protection = server.query(statement("watchdog/protection"), {"pid": late.session.pid})
         if not protection:

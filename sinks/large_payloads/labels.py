@@ -10,11 +10,11 @@ import json
 import re
 from base64 import b32decode, b32encode
 from collections.abc import Iterable
-from fnmatch import fnmatchcase
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from sinks.base import Message
+from sinks.patterns import matches
 
 LONGEST: Final = 255
 """The most characters of a label. Some storage makes a directory of it."""
@@ -51,7 +51,7 @@ class Label(NamedTuple):
 
     def has_kind(self, pattern: str) -> bool | None:
         """Return whether the kind matches a pattern with `*` and `?`."""
-        return None if self.kind is None else fnmatchcase(self.kind, pattern.replace("[", "[[]"))
+        return None if self.kind is None else matches(pattern, self.kind)
 
 
 def label_of(message: Message) -> str:

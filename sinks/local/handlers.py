@@ -8,7 +8,6 @@ import pkgutil
 import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from fnmatch import translate
 from functools import partial
 from inspect import isawaitable, signature
 from pathlib import Path
@@ -20,6 +19,7 @@ from pydantic import Field, field_validator
 from sinks import base
 from sinks.events import Events
 from sinks.local.message import Defer, Message, Reject, Retry
+from sinks.patterns import matches
 from sinks.quantities import Seconds
 
 
@@ -100,14 +100,12 @@ class HandlerMap:
 
     def __init__(self, handlers: Mapping[str, str]) -> None:
         self._exact = dict(handlers)
-        patterns = {kind: name for kind, name in handlers.items() if {"*", "?"} & {*kind}}
-        # Brackets stand for themselves.
-        self._patterns = [(re.compile(translate(kind.replace("[", "[[]"))), name) for kind, name in patterns.items()]
+        self._patterns = [(kind, name) for kind, name in handlers.items() if {"*", "?"} & {*kind}]
 
     def handler(self, kind: str) -> str | None:
         """Return the `module:function` that handles a kind; None if nothing matches."""
         exact = self._exact.get(kind)
-        return exact or next((name for pattern, name in self._patterns if pattern.fullmatch(kind)), None)
+        return exact or next((name for pattern, name in self._patterns if matches(pattern, kind)), None)
 
 
 def load(names: Iterable[str], on_error: str | None = None) -> dict[str, Handler]:

@@ -15,7 +15,8 @@ from typing import Any, Final, NamedTuple
 
 from relay.admin import dead, holds, keys, messages, pause
 from relay.adopt.cutover import head_start, steps
-from relay.adopt.cutover.status import count_messages, log_counts
+from relay.adopt.cutover.share import after_share_change
+from relay.adopt.cutover.status import count_messages
 from relay.config.adoptions import AdoptionSettings
 from relay.dashboard import lists, search
 from relay.dashboard.queries import BoundedDatabase
@@ -235,11 +236,9 @@ def _release_hold(database: Database, chosen: Selection, _: Request) -> Batches:
 def _set_share(step: str, database: Database, chosen: Selection, request: Request) -> Batches:
     line = steps.set_share(database, chosen["adoption"], chosen["share"], step=step)
     yield {"changed": 1}
-    # These two may lack a privilege, and the share holds without them. The page warns of a missing trigger.
+    # The warnings are dropped, because the page itself warns of a missing trigger.
     if adoption := request.adoptions.get(chosen["adoption"]):
-        if chosen["share"]:
-            head_start.turn_on(database, adoption, _ignore)
-        log_counts(database, adoption, line, _ignore)
+        after_share_change(database, adoption, line, _ignore, with_head_start=chosen["share"] > 0)
 
 
 def _roll_back(database: Database, chosen: Selection, request: Request) -> Batches:

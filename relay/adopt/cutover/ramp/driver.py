@@ -10,15 +10,15 @@ from typing import Any, Final
 import structlog
 
 from relay.admin import audit
-from relay.adopt.cutover import head_start, steps
+from relay.adopt.cutover import steps
 from relay.adopt.cutover.ramp.health import Health
 from relay.adopt.cutover.ramp.jobs import database_now
 from relay.adopt.cutover.ramp.state import Plan, Progress, Ramp, Recheck, Tally, read_ramp
-from relay.adopt.cutover.status import log_counts
+from relay.adopt.cutover.share import after_share_change, give_head_start
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, RelayError, UsageError
+from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, UsageError
 from relay.statements import statement
 from relay.timers import Interval
 from sinks.quantities import format_duration
@@ -175,16 +175,11 @@ class Driver:
         else:
             log.info("the ramp took a step", code="ramp_step", seconds=progress.current.seconds, **fields)
             self._progress_log.restart()
-            self.give_head_start()
-        log_counts(self._database, self._adoption, line, self._on_notice)
+        after_share_change(self._database, self._adoption, line, self._on_notice, with_head_start=step == "ramp")
         return True
 
     def give_head_start(self) -> None:
-        """Create the trigger for a head start if it is missing. A ramp works without it, but fewer jobs move."""
-        try:
-            head_start.turn_on(self._database, self._adoption, self._on_notice)
-        except RelayError as error:
-            self._on_notice(f"warning: {head_start.LOW_SHARE_WARNING}: {error}")
+        give_head_start(self._database, self._adoption, self._on_notice)
 
     def _read(self) -> Ramp:
         steps.running_state(self._database, self._name)
