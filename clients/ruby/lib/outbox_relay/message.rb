@@ -75,6 +75,7 @@ module OutboxRelay
       def sink(value)
         names = Array(value).map { |name| text(name, :sink) }.join(",")
         expect(names.match?(SINKS), :sink, "a sink's name (1 to 63 of a-z, 0-9, _, -), or an Array of them")
+        expect(names.length <= 1024, :sink, "at most 1024 characters in all")
         expect(names.split(",").tally.values.all?(1), :sink, "each name once")
         names
       end
