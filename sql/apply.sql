@@ -8,13 +8,11 @@ select kind, sink, lo, hi, shadow from relay.routes
 
 -- name: sink_messages
 -- The numbers of live and dead messages of a sink. Live messages are counted in two parts, by `run_at`. Writers may be waiting, so
--- the CASE leads to the index outbox_by_state, in which the messages of other sinks are not read.
+-- the state leads to the index outbox_by_state, in which the messages of other sinks are not read.
 select (select count(*) from relay.outbox where sink = %(sink)s and run_at is null)
          + (select count(*) from relay.outbox
              where sink = %(sink)s and (run_at is not null) is true
-               and case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
-                        when hold is null and destination is null then 'keyed' else 'held' end
-                   = any('{later,retrying,keyed,held}')),
+               and {messages/waiting_state} = any('{later,retrying,keyed,held}')),
        (select count(*) from relay.dead where sink = %(sink)s)
 
 -- name: history

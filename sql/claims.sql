@@ -60,7 +60,7 @@ select o.kind, coalesce(octet_length(o.key), 0), case when octet_length(o.key) <
  limit 1
 
 -- name: read_size
--- The bytes of such a message's payload, body, headers and key, as the client would receive them.
+-- The bytes of such a message's payload, body, headers and key, as the client would receive them. This equals `Row.size`.
 select coalesce(octet_length(o.body), octet_length(o.payload::text)) + coalesce(octet_length(o.headers::text), 0)
        + coalesce(octet_length(o.key), 0)
   from relay.outbox o

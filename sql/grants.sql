@@ -61,7 +61,7 @@ begin
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
                               relay.keep_history, relay.open_claims, relay.claimed_since
        to relay_worker;
-    grant execute on function relay.lagging_sequences to relay_worker;
+    grant execute on function relay.lagging_sequences, relay.shard_of to relay_worker;
     grant execute on function relay.claim_rows, relay.claim_shards, relay.settle_delivered, relay.read_claimed, relay.size_of,
                               relay.has_turns
        to relay_worker;

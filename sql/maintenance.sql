@@ -48,8 +48,7 @@ update relay.outbox
                 select o.ctid as place
                   from relay.outbox o
                  where (o.run_at is not null) is true and o.sink = named.sink and o.run_at <= now()
-                   and case when o.run_at < 'infinity' then case when o.last_error is null then 'later' else 'retrying' end
-                            when o.hold is null and o.destination is null then 'keyed' else 'held' end = states.state
+                   and {messages/waiting_state} = states.state
                  order by o.run_at
                  limit %(each)s
                    for update skip locked) due))

@@ -1,5 +1,11 @@
 -- `relay messages`: list, show, cancel and reschedule pending messages.
 
+-- name: waiting_state
+-- The state of a row of relay.outbox that has a run_at. A `keyed` message is parked for its stuck key. A `held` one is parked for
+-- a hold or for a destination. This must stay the expression of the index outbox_by_state, or no statement can use that index.
+case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
+     when hold is null and destination is null then 'keyed' else 'held' end
+
 -- name: find
 -- The ids and ctids of the next page of matching messages in id order; with `count`, also the total and the highest id. No index
 -- has all ids. Ready messages are read shard by shard, at most a page of each; all other messages are scanned.

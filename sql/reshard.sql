@@ -27,19 +27,19 @@ select pg_relation_size(%(table)s::regclass) / current_setting('block_size')::bi
 -- Move the messages in a range of table pages to their new shards. Writers that add rows meanwhile already use the new number.
 -- `due_at` is set because the messages arrive in their shard with old ids, which claims may have passed.
 update relay.outbox o
-   set shard = coalesce(abs((relay.hash_of(o.key, o.message_id) >> 32) %% nullif(s.shards, 0)), 0),
+   set shard = relay.shard_of(o.key, o.message_id, s.shards),
        due_at = coalesce(o.due_at, o.created_at)
   from (select shards from relay.sinks where name = %(sink)s and resharding) s
  where o.ctid >= %(first)s::tid and o.ctid < %(past)s::tid and o.sink = %(sink)s
-   and o.shard <> coalesce(abs((relay.hash_of(o.key, o.message_id) >> 32) %% nullif(s.shards, 0)), 0)
+   and o.shard <> relay.shard_of(o.key, o.message_id, s.shards)
 
 -- name: move_dead
 -- The same as `move_messages`, for dead messages.
 update relay.dead d
-   set shard = coalesce(abs((relay.hash_of(d.key, d.message_id) >> 32) %% nullif(s.shards, 0)), 0)
+   set shard = relay.shard_of(d.key, d.message_id, s.shards)
   from (select shards from relay.sinks where name = %(sink)s and resharding) s
  where d.ctid >= %(first)s::tid and d.ctid < %(past)s::tid and d.sink = %(sink)s
-   and d.shard <> coalesce(abs((relay.hash_of(d.key, d.message_id) >> 32) %% nullif(s.shards, 0)), 0)
+   and d.shard <> relay.shard_of(d.key, d.message_id, s.shards)
 
 -- name: move_waiting
 -- If the sink becomes unordered, make a batch of the messages of its stuck keys ready.
@@ -68,10 +68,10 @@ with ours as (
 ), misplaced as (
   select exists (select from relay.outbox o cross join ours
                   where o.sink = %(sink)s
-                    and o.shard <> coalesce(abs((relay.hash_of(o.key, o.message_id) >> 32) %% nullif(ours.shards, 0)), 0))
+                    and o.shard <> relay.shard_of(o.key, o.message_id, ours.shards))
       or exists (select from relay.dead d cross join ours
                   where d.sink = %(sink)s
-                    and d.shard <> coalesce(abs((relay.hash_of(d.key, d.message_id) >> 32) %% nullif(ours.shards, 0)), 0))
+                    and d.shard <> relay.shard_of(d.key, d.message_id, ours.shards))
          as found
 ), unstuck as (
   delete from relay.stuck_keys k

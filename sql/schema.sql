@@ -197,11 +197,11 @@ CREATE FUNCTION relay.cancel(dedupe_key text, sink text DEFAULT NULL::text) RETU
     SET jit TO 'off'
     AS $_$
 declare
-  v_places constant tid[] := relay.lock_all($1, $2);
+  v_ctids constant tid[] := relay.lock_all($1, $2);
 begin
-  perform relay.withdraw(v_places);
-  delete from relay.outbox where ctid = any(v_places);
-  return v_places is not null;
+  perform relay.withdraw(v_ctids);
+  delete from relay.outbox where ctid = any(v_ctids);
+  return v_ctids is not null;
 end
 $_$;
 
@@ -214,10 +214,10 @@ CREATE FUNCTION relay.cancel_job(jid text) RETURNS boolean
     SET jit TO 'off'
     AS $$
 declare
-  v_places constant tid[] := relay.lock_job(jid);
+  v_ctids constant tid[] := relay.lock_job(jid);
 begin
-  perform relay.withdraw(v_places);
-  delete from relay.outbox where ctid = any(v_places);
+  perform relay.withdraw(v_ctids);
+  delete from relay.outbox where ctid = any(v_ctids);
   return found;
 end
 $$;
@@ -229,38 +229,23 @@ CREATE FUNCTION relay.cancel_task(message_id uuid) RETURNS boolean
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET enable_seqscan TO 'off'
     SET jit TO 'off'
-    AS $_$
-#variable_conflict use_column
+    AS $$
 declare
-  -- A chord would wait for ever for a member that no worker has seen.
-  v_live cursor for
-    select o.ctid as place, o.prior_tokens is not null as in_doubt from relay.outbox o
-     where o.message_id = $1 and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
-       and not o.headers @> '{"celery": {"in_chord": true}}'
-       for update;
-  v_places tid[] := '{}';
+  v_ctids tid[];
 begin
+  -- To catch the error of relay.lock_unsent instead would cost a second subtransaction for each task.
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     return null;
   end if;
-  for v_row in v_live loop
-    if v_row.in_doubt or relay.unclaimed(array[v_row.place], true) = '{}' then
-      raise no_data_found;
-    end if;
-    v_places := v_places || v_row.place;
-  end loop;
-  if v_places = '{}' or (select count(*) < max(o.copies) from relay.outbox o where o.ctid = any(v_places)) then
-    raise no_data_found;
-  end if;
-  perform relay.withdraw(v_places);
-  delete from relay.outbox where ctid = any(v_places);
-  return true;
-exception
-  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
-  when no_data_found then
+  v_ctids := relay.lock_unsent(task_id => message_id);
+  if v_ctids is null then
     return false;
+  end if;
+  perform relay.withdraw(v_ctids);
+  delete from relay.outbox where ctid = any(v_ctids);
+  return true;
 end
-$_$;
+$$;
 
 COMMENT ON FUNCTION relay.cancel_task(message_id uuid) IS 'Delete the waiting messages of a Celery task, in the caller''s transaction. False: too late, or there are none. Null: this isolation level cannot see new claims.';
 
@@ -402,9 +387,9 @@ CREATE FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease doubl
 declare
   v_has_turns constant boolean := watch and relay.has_turns(sink);
   v_at constant timestamptz := clock_timestamp();
-  v_places tid[];
+  v_ctids tid[];
   v_ids bigint[];
-  v_unread bigint;
+  v_unread_bytes bigint;
   v_known uuid[];
   v_taken bigint[];
   v_last relay.claimed_message;
@@ -419,15 +404,15 @@ begin
   end if;
   -- A try is repeated if other workers took all its rows first.
   for v_try in 1 .. case when v_has_turns or settled ->> 'ended' = 'false' then 0 else 10 end loop
-    -- `held` has the ids of existing claims. It goes through an array, which the planner takes for small and so hashes.
+    -- `in_claims` has the ids of existing claims. It goes through an array, which the planner takes for small and so hashes.
     with claims as materialized (
       select c.token, c.ids from relay.open_claims(server, since, earlier) c where c.sink = sink collate "C"
-    ), held as materialized (
+    ), in_claims as materialized (
       select array(select id from (select unnest(c.ids) as id from claims c) claimed where id > after) as ids
     )
     select array_agg(counted.place), array_agg(counted.id), max(counted.size) filter (where counted.weights > bytes),
            array(select c.token from claims c)
-      into v_places, v_ids, v_unread, v_known
+      into v_ctids, v_ids, v_unread_bytes, v_known
       from (select sized.*, row_number() over first_to_this as nth,
                    sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
               from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, without_data) as size,
@@ -436,7 +421,7 @@ begin
                               from (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                       from relay.outbox r
                                      where chosen is null and r.sink = sink and r.shard = 0 and r.run_at is null and r.id > after
-                                       and r.id not in (select unnest(held.ids) from held)
+                                       and r.id not in (select unnest(in_claims.ids) from in_claims)
                                      order by r.id
                                      limit messages
                                        for update of r skip locked) oldest
@@ -447,7 +432,7 @@ begin
                                    select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                      from relay.outbox r
                                     where r.ctid = wanted.place and case when r.run_at is null then r.sink = sink and r.shard = 0 end
-                                      and r.id not in (select unnest(held.ids) from held)
+                                      and r.id not in (select unnest(in_claims.ids) from in_claims)
                                       for update of r skip locked) in_turn) f
                      where (select s.paused_at is null and s.shards = 0 and not s.resharding from relay.sinks s where s.name = sink)
                      limit messages) sized
@@ -457,14 +442,14 @@ begin
     -- A concurrent claim holds the same row locks. So once they are ours, a new snapshot shows what was claimed meanwhile.
     v_taken := relay.claimed_since(sink, v_known, server, since, earlier);
     if v_taken <> '{}' then
-      select array_agg(locked.place), array_agg(locked.id) into v_places, v_ids
-        from unnest(v_places, v_ids) as locked (place, id)
+      select array_agg(locked.place), array_agg(locked.id) into v_ctids, v_ids
+        from unnest(v_ctids, v_ids) as locked (place, id)
        where locked.id not in (select unnest(v_taken));
       continue when v_ids is null;
     end if;
     insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
     values (token, sink, worker, v_at, clock_timestamp() + make_interval(secs => lease), v_ids);
-    return query select * from relay.read_claimed(sink, v_places, v_unread, false);
+    return query select * from relay.read_claimed(sink, v_ctids, v_unread_bytes, false);
     exit;
   end loop;
   v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns,
@@ -1317,20 +1302,37 @@ COMMENT ON FUNCTION relay.like_of(pattern text) IS 'A pattern of kinds in the wo
 CREATE FUNCTION relay.lock_all(dedupe_key text, sink text) RETURNS tid[]
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return relay.lock_unsent(dedupe_key, sink);
+end
+$$;
+
+COMMENT ON FUNCTION relay.lock_all(dedupe_key text, sink text) IS 'Lock the live messages with a dedupe_key against claims; null, and no lock, if it is too late.';
+
+CREATE FUNCTION relay.lock_job(jid text) RETURNS tid[]
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  return coalesce(relay.lock_unsent(jid => jid), '{}');
+end
+$$;
+
+COMMENT ON FUNCTION relay.lock_job(jid text) IS 'Lock the copies of a Sidekiq job against claims; none, and no lock, if it is too late.';
+
+CREATE FUNCTION relay.lock_unsent(dedupe_key text DEFAULT NULL::text, sink text DEFAULT NULL::text, jid text DEFAULT NULL::text, task_id uuid DEFAULT NULL::uuid) RETURNS tid[]
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
     SET enable_seqscan TO 'off'
     SET jit TO 'off'
-    AS $_$
-#variable_conflict use_column
+    AS $$
+#variable_conflict use_variable
 declare
-  v_live cursor for
-    select live.place
-      from unnest(case when $2 is not null then array[$2]
-                       when exists (select from relay.sinks)
-                       then array(select name from relay.sinks order by name) || 'unrouted'::text
-                       else array(select distinct o.sink from relay.outbox o where o.dedupe_key = $1 order by 1) end) as named (sink)
-     cross join lateral (
-           select o.ctid as place from relay.outbox o where o.sink = named.sink and o.dedupe_key = $1 for update) live;
-  v_places tid[] := '{}';
+  v_copies refcursor;
+  v_ctid tid;
+  v_prior_tokens uuid[];
+  v_ctids tid[] := '{}';
 begin
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     raise exception using errcode = 'active_sql_transaction',
@@ -1338,65 +1340,54 @@ begin
                        current_setting('transaction_isolation')),
       hint = 'Cancel or reschedule in a transaction of its own.';
   end if;
+  if jid is not null then
+    open v_copies for
+      select o.ctid, o.prior_tokens from relay.outbox o
+       where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
+         for update;
+  elsif task_id is not null then
+    -- A chord would wait for ever for a member that no worker has seen.
+    open v_copies for
+      select o.ctid, o.prior_tokens from relay.outbox o
+       where o.message_id = task_id and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
+         and not o.headers @> '{"celery": {"in_chord": true}}'
+         for update;
+  else
+    -- A database for development or tests may have no sinks applied. There the messages themselves name the sinks.
+    open v_copies for
+      select live.*
+        from unnest(case when sink is not null then array[sink]
+                         when exists (select from relay.sinks)
+                         then array(select name from relay.sinks order by name) || 'unrouted'::text
+                         else array(select distinct o.sink from relay.outbox o where o.dedupe_key = dedupe_key order by 1)
+                    end) as named (sink)
+       cross join lateral (
+             select o.ctid, o.prior_tokens from relay.outbox o where o.sink = named.sink and o.dedupe_key = dedupe_key for update) live;
+  end if;
   -- Row by row: the next lock can take long, and a settle would wait as long for a claimed row that is locked already.
-  for v_row in v_live loop
-    if relay.unclaimed(array[v_row.place], true) = '{}' then
+  loop
+    fetch v_copies into v_ctid, v_prior_tokens;
+    exit when not found;
+    if v_prior_tokens is not null or relay.unclaimed(array[v_ctid], true) = '{}' then
       raise no_data_found;
     end if;
-    v_places := v_places || v_row.place;
+    v_ctids := v_ctids || v_ctid;
   end loop;
-  if v_places = '{}'
-     -- The broker may have it; or another sink has had its copy.
-     or exists (select from relay.outbox o where o.ctid = any(v_places) group by o.message_id
-                having bool_or(o.prior_tokens is not null) or $2 is null and count(*) < max(o.copies)) then
+  close v_copies;
+  if v_ctids = '{}'
+     or sink is null
+        and exists (select from relay.outbox o where o.ctid = any(v_ctids) group by o.message_id having count(*) < max(o.copies)) then
     raise no_data_found;
   end if;
-  return v_places;
+  return v_ctids;
 exception
   -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
   when no_data_found then
     return null;
 end
-$_$;
-
-COMMENT ON FUNCTION relay.lock_all(dedupe_key text, sink text) IS 'Lock the live messages with a dedupe_key against claims; null, and no lock, if it is too late.';
-
-CREATE FUNCTION relay.lock_job(jid text) RETURNS tid[]
-    LANGUAGE plpgsql
-    SET search_path TO 'pg_catalog', 'pg_temp'
-    SET enable_seqscan TO 'off'
-    SET jit TO 'off'
-    AS $$
-declare
-  v_live cursor for
-    select o.ctid as place, o.prior_tokens is not null as in_doubt from relay.outbox o
-     where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
-       for update;
-  v_places tid[] := '{}';
-begin
-  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
-    raise exception using errcode = 'active_sql_transaction',
-      message = format('a job can be changed only at isolation level read committed, not %s, which cannot see new claims',
-                       current_setting('transaction_isolation'));
-  end if;
-  for v_row in v_live loop
-    if v_row.in_doubt or relay.unclaimed(array[v_row.place], true) = '{}' then
-      raise no_data_found;
-    end if;
-    v_places := v_places || v_row.place;
-  end loop;
-  if exists (select from relay.outbox o where o.ctid = any(v_places) group by o.message_id having count(*) < max(o.copies)) then
-    raise no_data_found;
-  end if;
-  return v_places;
-exception
-  -- As in relay.lock_all, the error releases the locks.
-  when no_data_found then
-    return '{}';
-end
 $$;
 
-COMMENT ON FUNCTION relay.lock_job(jid text) IS 'Lock the copies of a Sidekiq job against claims; none, and no lock, if it is too late.';
+COMMENT ON FUNCTION relay.lock_unsent(dedupe_key text, sink text, jid text, task_id uuid) IS 'Lock the copies of a message against claims, and return their ctids. Null, and no lock, if it is too late or there are none.';
 
 CREATE FUNCTION relay.make_history_table(sink text, day date) RETURNS text
     LANGUAGE plpgsql
@@ -1854,16 +1845,16 @@ CREATE FUNCTION relay.reschedule(dedupe_key text, run_at timestamp with time zon
     SET enable_seqscan TO 'off'
     AS $_$
 declare
-  v_places tid[];
+  v_ctids tid[];
 begin
   if $2 = 'infinity' then
     raise exception using errcode = 'check_violation',
       message = 'run_at: expected a point in time or null, got infinity: such a message would never be sent';
   end if;
-  v_places := relay.lock_all($1, $3);
-  v_places := array(select o.ctid from relay.outbox o where o.ctid = any(v_places) and not relay.is_too_late(null, o.expires_at));
-  perform relay.set_run_at(v_places, $2);
-  return v_places <> '{}';
+  v_ctids := relay.lock_all($1, $3);
+  v_ctids := array(select o.ctid from relay.outbox o where o.ctid = any(v_ctids) and not relay.is_too_late(null, o.expires_at));
+  perform relay.set_run_at(v_ctids, $2);
+  return v_ctids <> '{}';
 end
 $_$;
 
@@ -1876,15 +1867,15 @@ CREATE FUNCTION relay.reschedule_job(jid text, run_at timestamp with time zone) 
     SET jit TO 'off'
     AS $_$
 declare
-  v_places tid[];
+  v_ctids tid[];
 begin
   if $2 = 'infinity' then
     raise exception using errcode = 'check_violation', message = 'run_at: expected a point in time or null, got infinity';
   end if;
-  v_places := relay.lock_job($1);
-  v_places := array(select o.ctid from relay.outbox o where o.ctid = any(v_places) and not relay.is_too_late(null, o.expires_at));
-  perform relay.set_run_at(v_places, $2);
-  return v_places <> '{}';
+  v_ctids := relay.lock_job($1);
+  v_ctids := array(select o.ctid from relay.outbox o where o.ctid = any(v_ctids) and not relay.is_too_late(null, o.expires_at));
+  perform relay.set_run_at(v_ctids, $2);
+  return v_ctids <> '{}';
 end
 $_$;
 
@@ -2037,14 +2028,14 @@ begin
   end if;
   if new.sink <> v_sinks[1] then
     new.sink := v_sinks[1];
-    select coalesce(abs((relay.hash_of(new.key, new.message_id) >> 32) % nullif(s.shards, 0)), 0), s.strict,
-           s.fair_by is not null
+    select relay.shard_of(new.key, new.message_id, s.shards), s.strict, s.fair_by is not null
       into new.shard, v_strict, v_is_fair
       from relay.sinks s where s.name = new.sink;
     new.shard := coalesce(new.shard, 0);
     if v_is_fair then
       new.fair_group := relay.group_of(new);
     end if;
+    -- Strict order, as in relay.route(), which could not apply it to a list of sinks.
     if v_strict and new.key is not null and new.due_at is null then
       perform pg_advisory_xact_lock(relay.hash_of(new.key, null));
       new.id := nextval('relay.outbox_id_seq');
@@ -2159,7 +2150,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 37$$;
+    AS $$select 38$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2322,6 +2313,12 @@ end
 $$;
 
 COMMENT ON FUNCTION relay.shadow_job() IS 'Trigger of "relay cutover shadow"; its argument is the adoption.';
+
+CREATE FUNCTION relay.shard_of(key text, message_id uuid, shards integer) RETURNS smallint
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN (COALESCE(abs(((relay.hash_of(key, message_id) >> 32) % (NULLIF(shards, 0))::bigint)), (0)::bigint))::smallint;
+
+COMMENT ON FUNCTION relay.shard_of(key text, message_id uuid, shards integer) IS 'Shard of a message in a sink with so many shards; 0 in an unordered sink.';
 
 CREATE FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) RETURNS bigint
     LANGUAGE sql STABLE PARALLEL SAFE
@@ -3591,33 +3588,59 @@ CASE
     ELSE 'held'::text
 END), sink, run_at) WHERE ((run_at IS NOT NULL) IS TRUE);
 
+COMMENT ON INDEX relay.outbox_by_state IS 'Schedules, retries and parking: counts the waiting messages of a sink, and finds its due ones.';
+
 CREATE UNIQUE INDEX outbox_dedupe ON relay.outbox USING btree (sink, dedupe_key, (
 CASE
     WHEN (on_duplicate IS NULL) THEN (0)::bigint
     ELSE id
 END)) WHERE (dedupe_key IS NOT NULL);
 
+COMMENT ON INDEX relay.outbox_dedupe IS 'Deduplication and debounce: refuses duplicates, and finds a dedupe_key to cancel or reschedule.';
+
 CREATE INDEX outbox_expiring ON relay.outbox USING btree (expires_at) WHERE ((expires_at IS NOT NULL) AND (prior_tokens IS NULL));
+
+COMMENT ON INDEX relay.outbox_expiring IS 'Expiry: finds the messages whose expires_at has passed.';
 
 CREATE INDEX outbox_held ON relay.outbox USING btree (sink, destination, id) WHERE ((run_at = 'infinity'::timestamp with time zone) AND (destination IS NOT NULL));
 
+COMMENT ON INDEX relay.outbox_held IS 'Unavailable or slow destinations: finds their parked messages. Holds use outbox_on_hold.';
+
 CREATE INDEX outbox_jobs ON relay.outbox USING btree (message_id) WHERE (headers ? 'sidekiq'::text);
+
+COMMENT ON INDEX relay.outbox_jobs IS 'Sidekiq: finds a job by its jid, to show, cancel or reschedule it.';
 
 CREATE INDEX outbox_keys ON relay.outbox USING btree (sink, relay.hash_of(key, NULL::uuid), id) WHERE (((run_at IS NULL) AND (key IS NOT NULL) AND ((priority <> 'normal'::text) OR (fair_group IS NOT NULL))) IS TRUE);
 
+COMMENT ON INDEX relay.outbox_keys IS 'Priority and fairness in ordered sinks: finds the earlier messages of a key, which must go first.';
+
 CREATE INDEX outbox_on_hold ON relay.outbox USING btree (hold, id) WHERE (hold IS NOT NULL);
+
+COMMENT ON INDEX relay.outbox_on_hold IS 'Holds: finds the messages that the hold of an operator has parked.';
 
 CREATE INDEX outbox_ready ON relay.outbox USING btree (sink, shard, id) WHERE (run_at IS NULL);
 
+COMMENT ON INDEX relay.outbox_ready IS 'Every message: claims find ready messages here. A plain message is in no other index.';
+
 CREATE INDEX outbox_returned ON relay.outbox USING btree (sink, shard, id) WHERE ((run_at IS NULL) AND (due_at IS NOT NULL));
+
+COMMENT ON INDEX relay.outbox_returned IS 'Schedules and retries: finds messages that are ready again under an id that claims have passed.';
 
 CREATE INDEX outbox_scheduled ON relay.outbox USING btree (run_at) WHERE (run_at < 'infinity'::timestamp with time zone);
 
+COMMENT ON INDEX relay.outbox_scheduled IS 'Schedules and retries: finds the messages that are due next.';
+
 CREATE INDEX outbox_tasks ON relay.outbox USING btree (message_id) WHERE (headers ? 'celery'::text);
+
+COMMENT ON INDEX relay.outbox_tasks IS 'Celery: finds a task by its id, to revoke it.';
 
 CREATE INDEX outbox_turns ON relay.outbox USING btree (sink COLLATE "C", COALESCE(priority, 'normal'::text) COLLATE "C", COALESCE(fair_group, 0), id) WHERE ((run_at IS NULL) AND ((priority <> 'normal'::text) OR (fair_group IS NOT NULL)));
 
+COMMENT ON INDEX relay.outbox_turns IS 'Priority and fairness: finds the ready messages of each priority and group.';
+
 CREATE INDEX outbox_waiting ON relay.outbox USING btree (sink, relay.hash_of(key, NULL::uuid), id) WHERE (run_at = 'infinity'::timestamp with time zone);
+
+COMMENT ON INDEX relay.outbox_waiting IS 'Order by key: finds the parked messages of a stuck key.';
 
 CREATE UNIQUE INDEX replays_unfinished ON relay.replays USING btree (target) WHERE (finished_at IS NULL);
 
@@ -3640,7 +3663,11 @@ CREATE TRIGGER accept INSTEAD OF INSERT ON relay.debezium_outbox FOR EACH ROW EX
 
 CREATE TRIGGER check_update AFTER UPDATE OF kind, payload, body, headers, max_attempts, dedupe_key, priority ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
 
+COMMENT ON TRIGGER check_update ON relay.outbox IS 'Every message: applies the checks of an insert to an update.';
+
 CREATE CONSTRAINT TRIGGER coalesce_duplicates AFTER INSERT ON relay.outbox DEFERRABLE INITIALLY DEFERRED FOR EACH ROW WHEN ((new.on_duplicate IS NOT NULL)) EXECUTE FUNCTION relay.coalesce_duplicates();
+
+COMMENT ON TRIGGER coalesce_duplicates ON relay.outbox IS 'Deduplication and debounce: applies on_duplicate when the writer commits.';
 
 CREATE TRIGGER compile AFTER INSERT OR DELETE OR UPDATE OF kind, sink, lo, hi OR TRUNCATE ON relay.routes FOR EACH STATEMENT EXECUTE FUNCTION relay.on_routes_changed();
 
@@ -3652,11 +3679,19 @@ CREATE TRIGGER digest BEFORE INSERT OR UPDATE OF key ON relay.stuck_keys FOR EAC
 
 CREATE TRIGGER mark_returned AFTER UPDATE OF priority, fair_group ON relay.outbox FOR EACH ROW WHEN (((new.run_at IS NULL) AND (new.due_at IS NULL))) EXECUTE FUNCTION relay.mark_returned();
 
+COMMENT ON TRIGGER mark_returned ON relay.outbox IS 'Priority and fairness: lets claims find a message whose priority or group was changed by hand.';
+
 CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_relay();
+
+COMMENT ON TRIGGER refuse_old_relay ON relay.outbox IS 'Upgrade from a schema before 8: refuses the claims of an old relay once the rollout has ended.';
 
 CREATE TRIGGER route_1_match BEFORE INSERT ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
 
+COMMENT ON TRIGGER route_1_match ON relay.outbox IS 'Every message: checks it, chooses its sinks and its shard, and decides whether to wake a relay.';
+
 CREATE TRIGGER route_2_special BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((num_nonnulls(new.dedupe_key, new.run_at, new.on_duplicate, new.max_wait, new.claim_token) > 0) OR (new.sink ~~ '%,%'::text))) EXECUTE FUNCTION relay.route_special();
+
+COMMENT ON TRIGGER route_2_special ON relay.outbox IS 'Fan-out, deduplication, schedules and notifications: the part of an insert that runs as the owner.';
 
 CREATE TRIGGER store BEFORE INSERT ON relay.history_batches FOR EACH ROW EXECUTE FUNCTION relay.store_batch();
 

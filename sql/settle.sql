@@ -70,6 +70,7 @@ select statement_timestamp(), r.id, o.created_at, relay.hash_of(o.key, null), r.
 -- name: lock_rows
 -- Lock the rows of a claim, and return their current ctids, for the statements below. The shard is given because by ids alone
 -- the planner reads a whole shard once statistics are stale. A row that got another sink or run_at is not found.
+-- relay.settle_delivered finds moved rows in the same way.
 select found.place
   from unnest(%(shards)s::smallint[], %(ids)s::bigint[]) as wanted (shard, id)
  cross join lateral (
@@ -79,16 +80,19 @@ select found.place
         limit 1
           for update) found
 
+-- name: backoff
+-- The seconds until a retry: exponential backoff with full jitter. The column `attempts` counts those before the one that has just
+-- failed. The exponent is capped before the power is taken.
+random() * least(%(max)s::float8, %(base)s::float8 * power(2, greatest(least(attempts, 60), 0)))
+
 -- name: retry
--- Schedule failed messages again and count the attempt: exponential backoff with full jitter. The exponent is capped before the
--- power is taken. `keep_token` is the claim's token if the messages may have been delivered anyway.
+-- Schedule failed messages again and count the attempt.
+-- `keep_token` is the claim's token if the messages may have been delivered anyway.
 update relay.outbox
    set destination = null,
        attempts = least(attempts, 2147483646) + 1,
        run_at = clock_timestamp() + make_interval(secs =>
-         greatest((%(afters)s::float8[])[array_position(%(ids)s::bigint[], id)],
-                  random() * least(%(max)s::float8,
-                                   %(base)s::float8 * power(2, greatest(least(attempts, 60), 0))))),
+         greatest((%(afters)s::float8[])[array_position(%(ids)s::bigint[], id)], {settle/backoff})),
        prior_tokens = relay.add_token(prior_tokens, %(keep_token)s::uuid),
        past_errors = relay.remember(past_errors, last_error, (%(reasons)s::text[])[array_position(%(ids)s::bigint[], id)],
                                     attempts),
@@ -166,8 +170,7 @@ select distinct on (key_hash, t.key)
        case when t.reason is null then now()
             when t.destination is not null then clock_timestamp() + interval '1 day'
             when not t.blocked then clock_timestamp() + make_interval(secs =>
-              greatest(t.after, random() * least(%(max)s::float8,
-                                                 %(base)s::float8 * power(2, greatest(least(t.attempts - 1, 60), 0)))))
+              greatest(t.after, (select {settle/backoff} from (select t.attempts - 1) as previous (attempts))))
        end,
        t.reason, t.destination
   from unnest(%(keys)s::text[], %(firsts)s::bigint[], %(blocked)s::boolean[], %(afters)s::float8[],

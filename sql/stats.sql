@@ -54,8 +54,7 @@ with claimed as materialized (
 ), items (sink, state) as not materialized (
   select o.sink, 'due'::text from relay.outbox o where o.run_at is null and o.id not in (select unnest(claimed.ids) from claimed)
   union all
-  select o.sink, case when o.run_at < 'infinity' then case when o.last_error is null then 'later' else 'retrying' end
-                      when o.hold is null and o.destination is null then 'keyed' else 'held' end
+  select o.sink, {messages/waiting_state}
     from relay.outbox o
    where (o.run_at is not null) is true
   union all
@@ -139,8 +138,7 @@ with recursive claimed as materialized (
          select greatest(o.run_at, o.created_at, 'epoch') as due_at
            from relay.outbox o
           where (o.run_at is not null) is true and o.sink = s.name and o.run_at <= now()
-            and case when o.run_at < 'infinity' then case when o.last_error is null then 'later' else 'retrying' end
-                     when o.hold is null and o.destination is null then 'keyed' else 'held' end = wanted.state
+            and {messages/waiting_state} = wanted.state
           order by o.run_at
           limit 100) overdue
 )
@@ -168,8 +166,7 @@ with shares as (
 ), sample (sink, state, weight, due_at) as (
   select o.sink,
          case when o.run_at is null then 'due'
-              when o.run_at < 'infinity' then case when o.last_error is null then 'later' else 'retrying' end
-              when o.hold is not null or o.destination is not null then 'held'
+              when {messages/waiting_state} <> 'keyed' then {messages/waiting_state}
               when (select k.hold is not null from relay.stuck_keys k
                      where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key) then 'held'
               else 'keys' end,

@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
-from relay.database.migrations import ConcurrentStep, Query, unfinished
+from relay.database.migrations import ConcurrentStep, Query, comments, unfinished
 from relay.errors import ActionRequired
 from relay.statements import statement
 
@@ -58,6 +58,7 @@ def _run(query: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -
         # An interrupted build leaves an invalid index, which "if not exists" would accept.
         query(statement("migrate/drop_index").format(index=step.name))
     query(step.text)
+    query(comments())
 
 
 def _progress(query: Query, step: ConcurrentStep) -> str:

@@ -245,13 +245,15 @@ def blocks_writers(files: Sequence[Migration]) -> bool:
 
 def renewals() -> dict[str, str]:
     """Return the SQL that ends every migration transaction, by a name for each part. It repairs owners, restores
-    missing rows of `relay.migrations`, removes guards that no old relay needs any more, and renews the grants.
+    missing rows of `relay.migrations`, removes guards that no old relay needs any more, adds missing comments, and
+    renews the grants.
     """
     names = ",".join(file.name for file in migrations()[:LAST_LISTED])
     return {
         "repair_owners": repair_owners(),
         "restore": statement("migrate/restore_migrations").format(names=names),
         "end_rollout": statement("migrate/end_rollout").format(lock_tables=statement("migrate/lock_tables")),
+        "features": comments(),
         "rights": grants(),
     }
 
@@ -270,6 +272,11 @@ def script(files: Sequence[Migration], *, concurrently: bool = False) -> str:
     state = statement("migrate/schema_state").strip()
     warning = f"-- {BLOCKING_WARNING}\n" if blocks_writers(files) and not concurrently else ""
     return warning + statement("migrate/migration_script").format(begin=begin, state=state, steps=executed)
+
+
+def comments() -> LiteralString:
+    """Return the SQL that gives a comment to each of our indexes and triggers on the outbox that lacks one."""
+    return read_sql(folder() / "comments.sql")
 
 
 def grants() -> str:

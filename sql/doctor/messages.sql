@@ -4,8 +4,7 @@
 -- name: unknown_sink
 -- Sinks that only pending messages name. It jumps through the indexes from one sink to the next; writers may name any number.
 with recursive waiting as not materialized (
-  select sink, case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
-                    when hold is null and destination is null then 'keyed' else 'held' end as state
+  select sink, {messages/waiting_state} as state
     from relay.outbox
    where (run_at is not null) is true
 ), named (state, sink, nth) as (
@@ -35,8 +34,7 @@ with unrouted as (
   (select kind, created_at
      from relay.outbox
     where (run_at is not null) is true and sink = 'unrouted'
-      and case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
-               when hold is null and destination is null then 'keyed' else 'held' end in ('later', 'retrying', 'keyed', 'held')
+      and {messages/waiting_state} in ('later', 'retrying', 'keyed', 'held')
     limit 10001)
 )
 select format('messages that no route matches: %s, the first since %s UTC, of kinds such as %s',

@@ -1,4 +1,5 @@
 -- Finding, cancelling and rescheduling pending messages. A change applies to all copies of a message, or to none.
+-- The argument `places` is an array of ctids.
 
 create or replace function relay.withdraw(places tid[]) returns void
 language plpgsql set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
@@ -65,22 +66,20 @@ end
 $$;
 comment on function relay.set_run_at is 'Reschedule unclaimed rows. A time that has come leaves parked messages where they are.';
 
--- A database for development or tests may have no sinks applied. There the messages themselves name the sinks.
-create or replace function relay.lock_all(dedupe_key text, sink text) returns tid[]
+-- The rule for when it is too late to change a message: a relay has claimed a copy, the broker may have one, or another sink has
+-- had its copy. The caller names the message by a Sidekiq `jid`, by a Celery `task_id`, or by a `dedupe_key`. With a `sink`, only
+-- that sink's copy counts.
+create or replace function relay.lock_unsent(dedupe_key text default null, sink text default null, jid text default null,
+                                             task_id uuid default null) returns tid[]
 language plpgsql
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
-#variable_conflict use_column
+#variable_conflict use_variable
 declare
-  v_live cursor for
-    select live.place
-      from unnest(case when $2 is not null then array[$2]
-                       when exists (select from relay.sinks)
-                       then array(select name from relay.sinks order by name) || 'unrouted'::text
-                       else array(select distinct o.sink from relay.outbox o where o.dedupe_key = $1 order by 1) end) as named (sink)
-     cross join lateral (
-           select o.ctid as place from relay.outbox o where o.sink = named.sink and o.dedupe_key = $1 for update) live;
-  v_places tid[] := '{}';
+  v_copies refcursor;
+  v_ctid tid;
+  v_prior_tokens uuid[];
+  v_ctids tid[] := '{}';
 begin
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     raise exception using errcode = 'active_sql_transaction',
@@ -88,24 +87,60 @@ begin
                        current_setting('transaction_isolation')),
       hint = 'Cancel or reschedule in a transaction of its own.';
   end if;
+  if jid is not null then
+    open v_copies for
+      select o.ctid, o.prior_tokens from relay.outbox o
+       where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
+         for update;
+  elsif task_id is not null then
+    -- A chord would wait for ever for a member that no worker has seen.
+    open v_copies for
+      select o.ctid, o.prior_tokens from relay.outbox o
+       where o.message_id = task_id and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
+         and not o.headers @> '{"celery": {"in_chord": true}}'
+         for update;
+  else
+    -- A database for development or tests may have no sinks applied. There the messages themselves name the sinks.
+    open v_copies for
+      select live.*
+        from unnest(case when sink is not null then array[sink]
+                         when exists (select from relay.sinks)
+                         then array(select name from relay.sinks order by name) || 'unrouted'::text
+                         else array(select distinct o.sink from relay.outbox o where o.dedupe_key = dedupe_key order by 1)
+                    end) as named (sink)
+       cross join lateral (
+             select o.ctid, o.prior_tokens from relay.outbox o where o.sink = named.sink and o.dedupe_key = dedupe_key for update) live;
+  end if;
   -- Row by row: the next lock can take long, and a settle would wait as long for a claimed row that is locked already.
-  for v_row in v_live loop
-    if relay.unclaimed(array[v_row.place], true) = '{}' then
+  loop
+    fetch v_copies into v_ctid, v_prior_tokens;
+    exit when not found;
+    if v_prior_tokens is not null or relay.unclaimed(array[v_ctid], true) = '{}' then
       raise no_data_found;
     end if;
-    v_places := v_places || v_row.place;
+    v_ctids := v_ctids || v_ctid;
   end loop;
-  if v_places = '{}'
-     -- The broker may have it; or another sink has had its copy.
-     or exists (select from relay.outbox o where o.ctid = any(v_places) group by o.message_id
-                having bool_or(o.prior_tokens is not null) or $2 is null and count(*) < max(o.copies)) then
+  close v_copies;
+  if v_ctids = '{}'
+     or sink is null
+        and exists (select from relay.outbox o where o.ctid = any(v_ctids) group by o.message_id having count(*) < max(o.copies)) then
     raise no_data_found;
   end if;
-  return v_places;
+  return v_ctids;
 exception
   -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
   when no_data_found then
     return null;
+end
+$$;
+comment on function relay.lock_unsent is
+  'Lock the copies of a message against claims, and return their ctids. Null, and no lock, if it is too late or there are none.';
+
+create or replace function relay.lock_all(dedupe_key text, sink text) returns tid[]
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  return relay.lock_unsent(dedupe_key, sink);
 end
 $$;
 comment on function relay.lock_all is 'Lock the live messages with a dedupe_key against claims; null, and no lock, if it is too late.';
@@ -114,11 +149,11 @@ create or replace function relay.cancel(dedupe_key text, sink text default null)
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
-  v_places constant tid[] := relay.lock_all($1, $2);
+  v_ctids constant tid[] := relay.lock_all($1, $2);
 begin
-  perform relay.withdraw(v_places);
-  delete from relay.outbox where ctid = any(v_places);
-  return v_places is not null;
+  perform relay.withdraw(v_ctids);
+  delete from relay.outbox where ctid = any(v_ctids);
+  return v_ctids is not null;
 end
 $$;
 comment on function relay.cancel is
@@ -129,16 +164,16 @@ create or replace function relay.reschedule(dedupe_key text, run_at timestamptz,
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off
 as $$
 declare
-  v_places tid[];
+  v_ctids tid[];
 begin
   if $2 = 'infinity' then
     raise exception using errcode = 'check_violation',
       message = 'run_at: expected a point in time or null, got infinity: such a message would never be sent';
   end if;
-  v_places := relay.lock_all($1, $3);
-  v_places := array(select o.ctid from relay.outbox o where o.ctid = any(v_places) and not relay.is_too_late(null, o.expires_at));
-  perform relay.set_run_at(v_places, $2);
-  return v_places <> '{}';
+  v_ctids := relay.lock_all($1, $3);
+  v_ctids := array(select o.ctid from relay.outbox o where o.ctid = any(v_ctids) and not relay.is_too_late(null, o.expires_at));
+  perform relay.set_run_at(v_ctids, $2);
+  return v_ctids <> '{}';
 end
 $$;
 comment on function relay.reschedule is 'As relay.cancel, but gives them another run_at; null = now.';
@@ -147,70 +182,30 @@ create or replace function relay.cancel_task(message_id uuid) returns boolean
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
-#variable_conflict use_column
 declare
-  -- A chord would wait for ever for a member that no worker has seen.
-  v_live cursor for
-    select o.ctid as place, o.prior_tokens is not null as in_doubt from relay.outbox o
-     where o.message_id = $1 and o.headers ? 'celery' and o.headers @> '{"celery": {"client": 1}}'
-       and not o.headers @> '{"celery": {"in_chord": true}}'
-       for update;
-  v_places tid[] := '{}';
+  v_ctids tid[];
 begin
+  -- To catch the error of relay.lock_unsent instead would cost a second subtransaction for each task.
   if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
     return null;
   end if;
-  for v_row in v_live loop
-    if v_row.in_doubt or relay.unclaimed(array[v_row.place], true) = '{}' then
-      raise no_data_found;
-    end if;
-    v_places := v_places || v_row.place;
-  end loop;
-  if v_places = '{}' or (select count(*) < max(o.copies) from relay.outbox o where o.ctid = any(v_places)) then
-    raise no_data_found;
-  end if;
-  perform relay.withdraw(v_places);
-  delete from relay.outbox where ctid = any(v_places);
-  return true;
-exception
-  -- Leaving the block by an error gives its locks back: a settle must not wait for this transaction.
-  when no_data_found then
+  v_ctids := relay.lock_unsent(task_id => message_id);
+  if v_ctids is null then
     return false;
+  end if;
+  perform relay.withdraw(v_ctids);
+  delete from relay.outbox where ctid = any(v_ctids);
+  return true;
 end
 $$;
 comment on function relay.cancel_task(uuid) is
   'Delete the waiting messages of a Celery task, in the caller''s transaction. False: too late, or there are none. Null: this isolation level cannot see new claims.';
 
 create or replace function relay.lock_job(jid text) returns tid[]
-language plpgsql
-set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+language plpgsql set search_path = pg_catalog, pg_temp
 as $$
-declare
-  v_live cursor for
-    select o.ctid as place, o.prior_tokens is not null as in_doubt from relay.outbox o
-     where o.headers ? 'sidekiq' and o.message_id between (jid || '00000000')::uuid and (jid || 'ffffffff')::uuid
-       for update;
-  v_places tid[] := '{}';
 begin
-  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
-    raise exception using errcode = 'active_sql_transaction',
-      message = format('a job can be changed only at isolation level read committed, not %s, which cannot see new claims',
-                       current_setting('transaction_isolation'));
-  end if;
-  for v_row in v_live loop
-    if v_row.in_doubt or relay.unclaimed(array[v_row.place], true) = '{}' then
-      raise no_data_found;
-    end if;
-    v_places := v_places || v_row.place;
-  end loop;
-  if exists (select from relay.outbox o where o.ctid = any(v_places) group by o.message_id having count(*) < max(o.copies)) then
-    raise no_data_found;
-  end if;
-  return v_places;
-exception
-  -- As in relay.lock_all, the error releases the locks.
-  when no_data_found then
-    return '{}';
+  return coalesce(relay.lock_unsent(jid => jid), '{}');
 end
 $$;
 comment on function relay.lock_job(text) is 'Lock the copies of a Sidekiq job against claims; none, and no lock, if it is too late.';
@@ -220,10 +215,10 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
-  v_places constant tid[] := relay.lock_job(jid);
+  v_ctids constant tid[] := relay.lock_job(jid);
 begin
-  perform relay.withdraw(v_places);
-  delete from relay.outbox where ctid = any(v_places);
+  perform relay.withdraw(v_ctids);
+  delete from relay.outbox where ctid = any(v_ctids);
   return found;
 end
 $$;
@@ -234,15 +229,15 @@ language plpgsql security definer
 set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
 declare
-  v_places tid[];
+  v_ctids tid[];
 begin
   if $2 = 'infinity' then
     raise exception using errcode = 'check_violation', message = 'run_at: expected a point in time or null, got infinity';
   end if;
-  v_places := relay.lock_job($1);
-  v_places := array(select o.ctid from relay.outbox o where o.ctid = any(v_places) and not relay.is_too_late(null, o.expires_at));
-  perform relay.set_run_at(v_places, $2);
-  return v_places <> '{}';
+  v_ctids := relay.lock_job($1);
+  v_ctids := array(select o.ctid from relay.outbox o where o.ctid = any(v_ctids) and not relay.is_too_late(null, o.expires_at));
+  perform relay.set_run_at(v_ctids, $2);
+  return v_ctids <> '{}';
 end
 $$;
 comment on function relay.reschedule_job(text, timestamptz) is 'As relay.reschedule, for the Sidekiq job with this jid.';

@@ -1,6 +1,9 @@
 -- Claims. Each statement in a function takes a new snapshot, so one call can settle a batch and claim the next. A claim changes no
 -- message. The functions run as the caller, and bring the planner settings that a pooler would drop. Their JSON has times as
 -- floats, which need all their digits.
+--
+-- The names of arguments are released, and stay. Their callers use clearer ones: `watch` is stop_if_prioritized, `besides` is
+-- skip_shards, `uptos` are max_ids, `places` are ctids, `unread` is unread_bytes, and `earlier` are older_xids.
 
 create or replace function relay.open_claims(server timestamptz, since bigint, earlier bigint[])
 returns table (token uuid, sink text, shards smallint[], ids bigint[], locked_until timestamptz, created_xid bigint)
@@ -57,6 +60,7 @@ language sql stable
 return exists (select from relay.claims c where c.sink = is_claimed.sink and is_claimed.id = any(c.ids));
 comment on function relay.is_claimed is 'A look without locks: the answer can be out of date at once.';
 
+-- The generated column relay.routes.kind_like has the same expression, and sinks/patterns.py has the rule for Python.
 create or replace function relay.like_of(pattern text) returns text
 language sql immutable parallel safe
 return replace(replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), '*', '%'), '?', '_');
@@ -97,6 +101,7 @@ end
 $$;
 comment on function relay.hold_of is 'A hold in force that matches a message, found by index; null = there is none.';
 
+-- This cuts batches, so it must be cheap, and may count a payload's length word too. `Row.size` is exact, for `message_bytes`.
 create or replace function relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) returns bigint
 language sql stable parallel safe
 return case when stored then coalesce(octet_length(body), pg_column_size(payload))::bigint + coalesce(pg_column_size(headers), 0)
@@ -176,7 +181,7 @@ comment on function relay.mark_returned is 'Sets due_at of a ready message whose
 --
 -- Both cut the batch by size before payloads are read, but always take one message. That message comes alone and without its data
 -- if it is too large, or if relays died with it. Its data is read once the claim exists, so that a death of the reader counts as an
--- attempt.
+-- attempt. Each function has its own copy of this cut, around the window `first_to_this`, so change them together.
 --
 -- relay.claim_rows takes the oldest messages above the id `after`, or else those at the ctids `chosen`, in that order. With
 -- `with_returned`, it starts earlier if a message has come back under an older id.
@@ -191,9 +196,9 @@ as $$
 declare
   v_has_turns constant boolean := watch and relay.has_turns(sink);
   v_at constant timestamptz := clock_timestamp();
-  v_places tid[];
+  v_ctids tid[];
   v_ids bigint[];
-  v_unread bigint;
+  v_unread_bytes bigint;
   v_known uuid[];
   v_taken bigint[];
   v_last relay.claimed_message;
@@ -208,15 +213,15 @@ begin
   end if;
   -- A try is repeated if other workers took all its rows first.
   for v_try in 1 .. case when v_has_turns or settled ->> 'ended' = 'false' then 0 else 10 end loop
-    -- `held` has the ids of existing claims. It goes through an array, which the planner takes for small and so hashes.
+    -- `in_claims` has the ids of existing claims. It goes through an array, which the planner takes for small and so hashes.
     with claims as materialized (
       select c.token, c.ids from relay.open_claims(server, since, earlier) c where c.sink = sink collate "C"
-    ), held as materialized (
+    ), in_claims as materialized (
       select array(select id from (select unnest(c.ids) as id from claims c) claimed where id > after) as ids
     )
     select array_agg(counted.place), array_agg(counted.id), max(counted.size) filter (where counted.weights > bytes),
            array(select c.token from claims c)
-      into v_places, v_ids, v_unread, v_known
+      into v_ctids, v_ids, v_unread_bytes, v_known
       from (select sized.*, row_number() over first_to_this as nth,
                    sum(case when sized.is_alone then 'infinity' else sized.size::float8 end) over first_to_this as weights
               from (select f.ctid as place, f.id, relay.size_of(f.key, f.payload, f.body, f.headers, without_data) as size,
@@ -225,7 +230,7 @@ begin
                               from (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                       from relay.outbox r
                                      where chosen is null and r.sink = sink and r.shard = 0 and r.run_at is null and r.id > after
-                                       and r.id not in (select unnest(held.ids) from held)
+                                       and r.id not in (select unnest(in_claims.ids) from in_claims)
                                      order by r.id
                                      limit messages
                                        for update of r skip locked) oldest
@@ -236,7 +241,7 @@ begin
                                    select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
                                      from relay.outbox r
                                     where r.ctid = wanted.place and case when r.run_at is null then r.sink = sink and r.shard = 0 end
-                                      and r.id not in (select unnest(held.ids) from held)
+                                      and r.id not in (select unnest(in_claims.ids) from in_claims)
                                       for update of r skip locked) in_turn) f
                      where (select s.paused_at is null and s.shards = 0 and not s.resharding from relay.sinks s where s.name = sink)
                      limit messages) sized
@@ -246,14 +251,14 @@ begin
     -- A concurrent claim holds the same row locks. So once they are ours, a new snapshot shows what was claimed meanwhile.
     v_taken := relay.claimed_since(sink, v_known, server, since, earlier);
     if v_taken <> '{}' then
-      select array_agg(locked.place), array_agg(locked.id) into v_places, v_ids
-        from unnest(v_places, v_ids) as locked (place, id)
+      select array_agg(locked.place), array_agg(locked.id) into v_ctids, v_ids
+        from unnest(v_ctids, v_ids) as locked (place, id)
        where locked.id not in (select unnest(v_taken));
       continue when v_ids is null;
     end if;
     insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
     values (token, sink, worker, v_at, clock_timestamp() + make_interval(secs => lease), v_ids);
-    return query select * from relay.read_claimed(sink, v_places, v_unread, false);
+    return query select * from relay.read_claimed(sink, v_ctids, v_unread_bytes, false);
     exit;
   end loop;
   v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns,
@@ -271,6 +276,7 @@ comment on function relay.claim_rows is 'Claim messages of an unordered sink, an
 -- its id. Without it, each of `uptos` is one message, and the claim ends before the first that is not to be had.
 -- Without `shards`, `key_uptos` may describe the caller's own open claims, by their "tokens", their "keys" and the "ids" of their
 -- messages without a key. The shards of those claims then count as free, and these keys and messages are skipped.
+-- `Row.must_wait` repeats the comparison `must_wait`, because relays of earlier releases allow no new column in the result.
 create or replace function relay.claim_shards(token uuid, sink text, worker text, lease float8, messages integer, bytes bigint, without_data boolean,
                                    watch boolean, server timestamptz, since bigint, earlier bigint[], settled json,
                                    watermarks bigint[], watermarks_of float8, wanted integer, besides smallint[],

@@ -13,6 +13,13 @@ language sql immutable parallel safe
 return pg_catalog.abs(relay.hash_of(coalesce(key, dedupe_key), message_id) operator(pg_catalog.%) 100);
 comment on function relay.bucket_of is 'Bucket of a message, 0 to 99: by its key, else its dedupe_key, else its id.';
 
+-- The low bits of the hash choose the bucket, so the shard uses the high ones. relay.compile_routes() writes this expression into
+-- relay.route(), because a writer may have no privilege but INSERT.
+create or replace function relay.shard_of(key text, message_id uuid, shards integer) returns smallint
+language sql immutable parallel safe
+return coalesce(abs((relay.hash_of(key, message_id) >> 32) % nullif(shards, 0)), 0)::smallint;
+comment on function relay.shard_of is 'Shard of a message in a sink with so many shards; 0 in an unordered sink.';
+
 -- What a writer may name as sink: 'a', or 'a,b' for several. (None twice: relay.route_special sees to that.)
 create or replace function relay.names_sinks(sink text) returns boolean
 language sql immutable parallel safe
@@ -29,6 +36,8 @@ comment on function relay.names_sinks is
 -- relay.route() runs as the writer and with the writer's search_path, because a SET clause would double its cost. So each function,
 -- operator and type in it says pg_catalog. ("like", "in" and "case x when" are operators that cannot say it.) Each expression costs
 -- the writer time, even one that is false.
+--
+-- Python and the gem check a message before they send it. clients/ruby/test/message_cases.json keeps all three in step.
 create or replace function relay.compile_routes() returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $compile$
@@ -262,14 +271,14 @@ begin
   end if;
   if new.sink <> v_sinks[1] then
     new.sink := v_sinks[1];
-    select coalesce(abs((relay.hash_of(new.key, new.message_id) >> 32) % nullif(s.shards, 0)), 0), s.strict,
-           s.fair_by is not null
+    select relay.shard_of(new.key, new.message_id, s.shards), s.strict, s.fair_by is not null
       into new.shard, v_strict, v_is_fair
       from relay.sinks s where s.name = new.sink;
     new.shard := coalesce(new.shard, 0);
     if v_is_fair then
       new.fair_group := relay.group_of(new);
     end if;
+    -- Strict order, as in relay.route(), which could not apply it to a list of sinks.
     if v_strict and new.key is not null and new.due_at is null then
       perform pg_advisory_xact_lock(relay.hash_of(new.key, null));
       new.id := nextval('relay.outbox_id_seq');

@@ -124,7 +124,7 @@ PLANTS: Mapping[str, Plant] = {
         parts=("duplicates",),
     ),
     "cancel without a look at claims": Plant(
-        [(CANCEL, "if relay.unclaimed(array[v_row.place], true) = '{}'", "if false")],
+        [(CANCEL, "relay.unclaimed(array[v_ctid], true) = '{}'", "false")],
         frozenset({"cancelled and sent"}),
         ("stream", "jobs_keys"),
         ("freeze redis", "look"),
