@@ -6,20 +6,21 @@
 -- name: claim_rows
 select *
   from relay.claim_rows(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s,
-                        %(watch)s, %(server)s::timestamptz, %(since)s::bigint, %(earlier)s::bigint[],
+                        %(stop_if_prioritized)s, %(server)s::timestamptz, %(since)s::bigint, %(older_xids)s::bigint[],
                         ({settle/settle_delivered}), %(after)s::bigint, %(with_returned)s, %(chosen)s::tid[])
 
 -- name: claim_shards
 select *
   from relay.claim_shards(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s,
-                          %(watch)s, %(server)s::timestamptz, %(since)s::bigint, %(earlier)s::bigint[],
+                          %(stop_if_prioritized)s, %(server)s::timestamptz, %(since)s::bigint, %(older_xids)s::bigint[],
                           ({settle/settle_delivered}), %(watermarks)s, %(watermarks_of)s::float8, %(wanted)s::integer,
-                          %(besides)s::smallint[], %(shards)s::smallint[], %(uptos)s::bigint[], %(key_uptos)s::jsonb)
+                          %(skip_shards)s::smallint[], %(shards)s::smallint[], %(max_ids)s::bigint[],
+                          %(max_id_by_key)s::jsonb)
 
 -- name: open_xids
 -- The transactions that have an open claim, those that are running, and the first id that this snapshot does not know.
 select pg_postmaster_start_time()::text,
-       array(select c.created_xid from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c),
+       array(select c.created_xid from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c),
        array(select pg_snapshot_xip(pg_current_snapshot())::text::bigint), pg_snapshot_xmax(pg_current_snapshot())::text::bigint
 
 -- name: last_id

@@ -13,7 +13,7 @@ update relay.outbox
 
 -- name: mark_unavailable
 -- Insert or update an unavailable destination. The backoff grows with each failed probe, not with each parked message, and
--- starts over if messages were delivered meanwhile. Messages that were held back without a send only make sure that the row
+-- starts over if messages were delivered meanwhile. Messages that were skipped without a send only make sure that the row
 -- exists. If nothing is parked, the sink's circuit does the probing. A destination that is only slow has no `failures`.
 insert into relay.destinations as d (sink, destination, reason, failures, retry_at)
 values (%(sink)s, %(destination)s, %(reason)s, %(failures)s,
@@ -131,7 +131,7 @@ delete from relay.destinations
 -- name: register_orphans
 -- Insert the missing row of a destination that has parked messages or keys, as after a change by hand, so that it is probed.
 -- The search costs one index probe for each destination, not for each message.
-with recursive held as (
+with recursive parked as (
   (select o.sink, o.destination
      from relay.outbox o
     where o.run_at = 'infinity' and o.destination is not null
@@ -139,11 +139,11 @@ with recursive held as (
     limit 1)
   union all
   select later.sink, later.destination
-    from held
+    from parked
    cross join lateral (
          select o.sink, o.destination
            from relay.outbox o
-          where o.run_at = 'infinity' and o.destination is not null and (o.sink, o.destination) > (held.sink, held.destination)
+          where o.run_at = 'infinity' and o.destination is not null and (o.sink, o.destination) > (parked.sink, parked.destination)
           order by o.sink, o.destination
           limit 1) later
 ), stuck as (
@@ -160,9 +160,9 @@ with recursive held as (
 )
 insert into relay.destinations as d (sink, destination, reason, retry_at)
 select sink, destination, 'not known: it is tried', now()
-  from (table held union table stuck) held
+  from (table parked union table stuck) parked
  where not exists (select from relay.destinations k
-                    where k.sink = held.sink and k.destination = held.destination and k.retry_at is not null)
+                    where k.sink = parked.sink and k.destination = parked.destination and k.retry_at is not null)
     on conflict (sink, destination) do update set retry_at = coalesce(d.retry_at, excluded.retry_at)
 
 -- name: counts

@@ -9,7 +9,7 @@ returning id
 -- name: park
 -- Take locked messages that a hold matches out of the ready index. In an ordered sink, a message with a key makes that key stuck,
 -- as a failure does: only earlier messages may be sent. A key that is already stuck at an earlier message is not changed; a claim
--- applies the hold when it reaches this message. A held key is still retried once a day.
+-- applies the hold when it reaches this message. A key on hold is still retried once a day.
 with parked as (
   update relay.outbox o
      set run_at = 'infinity', destination = null,

@@ -2,7 +2,7 @@
 -- Run by relay/maintenance/.
 
 -- name: expired_claims
-select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c where c.locked_until < now()
+select c.token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c where c.locked_until < now()
 
 -- name: lock_expired_claim
 select token, sink, shards, counts, worker, ids

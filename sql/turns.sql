@@ -16,7 +16,7 @@ select (select p.shares::text from relay.paces p where p.sink = %(sink)s),
                                order by o.id
                                limit 1))
                     from generate_series(0, greatest(s.shards - 1, 0)) as slice (shard)) end,
-       array(select unnest(c.shards) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c
+       array(select unnest(c.shards) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
               where c.sink = %(sink)s collate "C")
   from relay.sinks s
  where s.name = %(sink)s and s.paused_at is null and not s.resharding
@@ -62,10 +62,10 @@ select wanted.level - 1, found.fair_group
 
 -- name: read_groups
 -- For each of these groups of one level: its first message, with a null ctid, and then its first unclaimed messages, up to its
--- quota. Messages of `held` shards and of `keys` are left out, as far as a window reaches. The hash of the key is needed only in an
+-- quota. Messages of `busy_shards` and of `keys` are left out, as far as a window reaches. The hash of the key is needed only in an
 -- ordered sink.
 with taken as materialized (
-  select array(select unnest(c.ids) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c
+  select array(select unnest(c.ids) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
                 where c.sink = %(sink)s collate "C") || %(skip)s::bigint[] as ids
 )
 select found.*, %(level)s::integer, turn.fair_group
@@ -91,7 +91,7 @@ select found.*, %(level)s::integer, turn.fair_group
                    and o.id not in (select unnest(taken.ids) from taken)
                  order by o.id
                  limit 4 * turn.quota + %(window)s) scanned
-         where scanned.shard <> all (%(held)s::bigint[])
+         where scanned.shard <> all (%(busy_shards)s::bigint[])
            and (scanned.key_hash is null or scanned.key_hash not in (select unnest(%(keys)s::bigint[])))
          limit turn.quota)) found
 
@@ -125,7 +125,7 @@ select first.id, first.is_ordinary
 -- The first `each` unclaimed ordinary messages of each slice, without those of `keys`. Other messages lie between them, so at most
 -- `window` rows of a slice are read.
 with taken as materialized (
-  select array(select unnest(c.ids) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[]) c
+  select array(select unnest(c.ids) from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) c
                 where c.sink = %(sink)s collate "C") || %(skip)s::bigint[] as ids
 )
 select first.place, first.id, slice.shard, first.key_hash, slice.came_back
@@ -155,7 +155,7 @@ select first.place, first.id, slice.shard, first.key_hash, slice.came_back
 
 -- name: read_keys
 -- The first ready messages of some keys in locked shards, in order, each with the id up to which its key may be sent if that is
--- stuck. The JSON objects `key_uptos` and `counts` have, by the hash of a key, its highest id and its number of messages to read.
+-- stuck. The JSON objects `max_id_by_key` and `counts` have, by the hash of a key, its highest id and its number of messages to read.
 -- Each message is in one of three parts: it came back, or it is in outbox_keys, or it is ordinary and above the shard's cursor.
 -- Every limit here cuts off only the end of a key, so no message is returned without the earlier ones of its key.
 select numbered.key_hash, numbered.id,
@@ -163,13 +163,13 @@ select numbered.key_hash, numbered.id,
             then (select k.upto from relay.stuck_keys k
                    where k.sink = %(sink)s and k.key_hash = numbered.key_hash and k.key = numbered.key) end
   from (select found.*, row_number() over (partition by found.key_hash order by found.id) as nth
-          from unnest(%(shards)s::bigint[], %(watermarks)s::bigint[], %(cursors)s::bigint[], %(uptos)s::bigint[],
+          from unnest(%(shards)s::bigint[], %(watermarks)s::bigint[], %(cursors)s::bigint[], %(max_ids)s::bigint[],
                       %(keys)s::text[]) as slice (shard, watermark, after, upto, keys)
          cross join lateral (
                (select relay.hash_of(o.key, null) as key_hash, o.id, o.key
                   from relay.outbox o
                  where o.sink = %(sink)s and o.shard = slice.shard and o.run_at is null and o.due_at is not null
-                   and o.id <= slice.upto and o.id <= (%(key_uptos)s::jsonb ->> relay.hash_of(o.key, null)::text)::bigint
+                   and o.id <= slice.upto and o.id <= (%(max_id_by_key)s::jsonb ->> relay.hash_of(o.key, null)::text)::bigint
                  order by o.id
                  limit %(most)s)
                 union all
@@ -180,7 +180,7 @@ select numbered.key_hash, numbered.id,
                          from relay.outbox o
                         where (o.run_at is null and o.key is not null and (o.priority <> 'normal' or o.fair_group is not null)) is true
                           and o.sink = %(sink)s and relay.hash_of(o.key, null) = wanted.key_hash
-                          and o.id > slice.watermark and o.id <= (%(key_uptos)s::jsonb ->> wanted.key_hash::text)::bigint
+                          and o.id > slice.watermark and o.id <= (%(max_id_by_key)s::jsonb ->> wanted.key_hash::text)::bigint
                           and o.shard = slice.shard and o.due_at is null
                         order by o.id
                         limit (%(counts)s::jsonb ->> wanted.key_hash::text)::bigint) indexed)
@@ -190,7 +190,7 @@ select numbered.key_hash, numbered.id,
                  where o.sink = %(sink)s and o.shard = slice.shard and o.run_at is null
                    and o.id > slice.after and o.id <= slice.upto
                    and case when coalesce(o.priority, 'normal') = 'normal' and o.fair_group is null and o.due_at is null
-                            then o.id <= (%(key_uptos)s::jsonb ->> relay.hash_of(o.key, null)::text)::bigint end
+                            then o.id <= (%(max_id_by_key)s::jsonb ->> relay.hash_of(o.key, null)::text)::bigint end
                  order by o.id
                  limit %(most)s)
                 order by id

@@ -26,32 +26,32 @@ def parse(text: str) -> Jid | None:
     return Jid(found[1] + "0" * 8) if found else None
 
 
-def prefix(named: UUID) -> bytes:
+def prefix(message_id: UUID) -> bytes:
     """Return the bytes of a message_id that are its jid."""
-    return named.bytes[:12]
+    return message_id.bytes[:12]
 
 
-def prefixes(named: Sequence[UUID] | None) -> list[bytes]:
-    """Return the `prefix` of each jid in `named`."""
-    return [prefix(one) for one in named or () if isinstance(one, Jid)]
+def prefixes(ids: Sequence[UUID] | None) -> list[bytes]:
+    """Return the `prefix` of each jid in `ids`."""
+    return [prefix(one) for one in ids or () if isinstance(one, Jid)]
 
 
-def resolve(
+def to_message_ids(
     database: Database,
-    named: list[UUID] | None,
-    place: Literal["pending", "dead", "anywhere"],
+    ids: list[UUID] | None,
+    search_in: Literal["pending", "dead", "anywhere"],
     since: str | None = None,
 ) -> list[UUID] | None:
-    """Return `named` with each jid replaced by the message_ids in `place` that have it. An unknown jid stays.
+    """Replace Sidekiq job ids by the ids of their messages. An unknown jid stays.
 
     Args:
         since: timestamp text from which on the history is searched.
     """
-    if named is None or not (jids := prefixes(named)):
-        return named
-    found = [one for (one,) in database.query(statement(f"jids/{place}"), {"jids": jids, "since": since})]
+    if ids is None or not (jids := prefixes(ids)):
+        return ids
+    found = [one for (one,) in database.query(statement(f"jids/{search_in}"), {"jids": jids, "since": since})]
     return [
         resolved
-        for one in named
+        for one in ids
         for resolved in [each for each in found if isinstance(one, Jid) and prefix(each) == prefix(one)] or [one]
     ]

@@ -29,20 +29,24 @@ class BatchSizer:
     def __init__(self, messages: int, size: int) -> None:
         self._messages = messages
         self._size = size
-        self._fits = messages
+        self._limit_by_bytes = messages
         """The most messages that the byte limit is expected to allow."""
-        self._careful: int | None = None
+        self._limit_after_failure: int | None = None
         """The lowered limit after a failed claim; None if there is none."""
 
     @property
     def limit(self) -> int:
         """The most messages of the next claim."""
-        return self._fits if self._careful is None else min(self._fits, self._careful)
+        return (
+            self._limit_by_bytes
+            if self._limit_after_failure is None
+            else min(self._limit_by_bytes, self._limit_after_failure)
+        )
 
     @property
     def without_data(self) -> bool:
         """True if the next claim must take one message, and leave its data for a separate read."""
-        return self._careful == 1
+        return self._limit_after_failure == 1
 
     def took(self, messages: int, size: int) -> None:
         """Adapt `limit` after a claim that returned `messages` messages with `size` bytes in all.
@@ -50,15 +54,17 @@ class BatchSizer:
         If they filled over half of the byte limit, the next claim takes at most twice as many. A limit that `failed`
         lowered doubles, or ends if the claim was empty.
         """
-        if self._careful is not None:
-            self._careful = 2 * self._careful if messages and 2 * self._careful < self._messages else None
+        if self._limit_after_failure is not None:
+            self._limit_after_failure = (
+                2 * self._limit_after_failure if messages and 2 * self._limit_after_failure < self._messages else None
+            )
         if messages:
             by_bytes = size * 2 > self._size
-            self._fits = min(self._messages, 2 * messages) if by_bytes else self._messages
+            self._limit_by_bytes = min(self._messages, 2 * messages) if by_bytes else self._messages
 
     def failed(self) -> None:
         """Lower `limit` to 1 and set `without_data`, because a message may have made the last claim fail."""
-        self._careful = 1
+        self._limit_after_failure = 1
 
 
 class SendTimer:

@@ -41,7 +41,7 @@ class Row(NamedTuple):
     headers: bytes | None
     message_id: UUID
     attempt: int | None
-    """The number of this attempt; None for the first, because each non-null value costs the server 0.1 µs."""
+    """The number of this attempt; None for the first, because each non-null value costs the server time."""
     created_at: int
     """In microseconds since 2000, like the other times of the row."""
     prior_tokens: Sequence[UUID] | None
@@ -49,7 +49,7 @@ class Row(NamedTuple):
     max_attempts: int | None = None
     deaths: int | None = None
     """How often a lease ran out, or a sink crashed, while the message was claimed. None if never."""
-    unread: int | None = None
+    unread_bytes: int | None = None
     """The size in bytes of a message that was claimed alone and without its data. Otherwise None."""
     destination: str | None = None
     """The unavailable destination that this message is a probe of."""
@@ -63,8 +63,8 @@ class Row(NamedTuple):
     """None in an unordered sink."""
     send_limit: int | None = None
     """If the key is stuck, the highest message id of that key that may be sent (`upto` in `relay.stuck_keys`)."""
-    facts: bytes | None = None
-    """None in a message. See `Answer.facts`."""
+    info: bytes | None = None
+    """The column `facts`, which is None in a message. See `ClaimResult.info`."""
 
     @property
     def attempts(self) -> int:
@@ -85,7 +85,7 @@ class Row(NamedTuple):
 
     @property
     def must_wait(self) -> bool:
-        """True if the key is stuck at an earlier message."""
+        """True if the key is stuck at an earlier message. `relay.claim_shards` leaves such a row unclaimed."""
         return self.send_limit is not None and self.id > self.send_limit
 
     def is_exhausted(self, max_attempts: int) -> bool:
@@ -127,27 +127,27 @@ class ClaimInfo(TypedDict):
     has_switch: NotRequired[bool]
 
 
-class Answer(NamedTuple):
+class ClaimResult(NamedTuple):
     """The result of `relay.claim_rows` or `relay.claim_shards`."""
 
     rows: list[Row]
     """The claimed rows, in id order. There is no claim if there are none."""
-    facts: ClaimInfo
+    info: ClaimInfo
     snapshot: Snapshot | None = None
-    """As in `Claim`."""
+    """The watermarks from which the shards were read."""
     shares: NextShares | None = None
-    """As in `Claim`."""
+    """The shares of priorities and groups after this claim, if the sink's limiter has to store them."""
 
     @property
     def has_looked(self) -> bool:
         """False if the function took nothing because it saw a priority or a group, or the settle found no claim."""
-        return not self.facts["has_turns"] and (self.facts["settled"] is None or self.facts["settled"]["ended"])
+        return not self.info["has_turns"] and (self.info["settled"] is None or self.info["settled"]["ended"])
 
 
-def answer_of(found: list[tuple[Any, ...]]) -> Answer:
-    """Read the result of a claim function. It has the messages in the order of the heap, and then its facts."""
-    facts = json.loads(found.pop()[-1])
-    return Answer(sorted(map(partial(tuple.__new__, Row), found), key=attrgetter("id")), facts)
+def result_of(found: list[tuple[Any, ...]]) -> ClaimResult:
+    """Read the result of a claim function. It has the messages in the order of the heap, and then a `ClaimInfo`."""
+    info = json.loads(found.pop()[-1])
+    return ClaimResult(sorted(map(partial(tuple.__new__, Row), found), key=attrgetter("id")), info)
 
 
 def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
@@ -175,7 +175,7 @@ def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
     return messages
 
 
-def size_of(rows: Sequence[Row]) -> int:
+def payload_bytes(rows: Sequence[Row]) -> int:
     """Return the bytes of the payloads and bodies of these rows."""
     return sum([len(row.payload or row.body or b"") for row in rows])
 
@@ -230,20 +230,20 @@ class Claim:
         return [row.id for row in self.rows]
 
     @property
-    def unread(self) -> int | None:
+    def unread_bytes(self) -> int | None:
         """The size in bytes of its only message, if that was claimed without its data. Otherwise None."""
-        return self.rows[0].unread if self.rows else None
+        return self.rows[0].unread_bytes if self.rows else None
 
     @property
     def is_suspect(self) -> bool:
         """True if relays have died twice with its only message. The worker must then have no other."""
-        return self.unread is not None and (self.rows[0].deaths or 0) >= 2
+        return self.unread_bytes is not None and (self.rows[0].deaths or 0) >= 2
 
     def complete(self, **columns: Any) -> None:
         """Set these `Row` fields of the claim's only row, which were read separately, and rebuild its `Message`."""
         self.rows[0] = self.rows[0]._replace(**columns)
         self.messages[:1] = messages_of(self.rows[:1], self.unsent)
-        self.size = size_of(self.rows)
+        self.size = payload_bytes(self.rows)
 
     def drop_messages(self) -> None:
         """Clear `rows`, `messages` and `unsent`, in memory only: the only message was deleted, or has to wait."""
@@ -257,7 +257,7 @@ class LostClaim(Exception):
     """
 
 
-def claim_of(answer: Answer, token: UUID, settings: SinkSettings) -> Claim:
+def claim_of(answer: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
     """Build a claim from an answer with rows. Those that must die without a send are listed in `Claim.unsent`."""
     rows = answer.rows
     unsent: dict[int, str] = {}
@@ -269,7 +269,7 @@ def claim_of(answer: Answer, token: UUID, settings: SinkSettings) -> Claim:
         unsent.update((row.id, too_large(row.size, limit)) for row in rows if row.size > limit)
     unsent.update({row.id: EXPIRED for row in rows if row.expired})
     messages = messages_of(rows, unsent)
-    claim = Claim(token, settings.name, rows, messages, round(answer.facts["at"] * 1e6), size_of(rows), unsent)
+    claim = Claim(token, settings.name, rows, messages, round(answer.info["at"] * 1e6), payload_bytes(rows), unsent)
     claim.ordered, claim.snapshot, claim.shares = settings.ordered, answer.snapshot, answer.shares
     return claim
 

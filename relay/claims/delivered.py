@@ -21,7 +21,7 @@ NO_SETTLE: Final[dict[str, Any]] = {
     "destinations": "",
     "positions": "",
 }
-"""The arguments with which the function does nothing."""
+"""The arguments with which `relay.settle_delivered` does nothing."""
 
 
 def settle_params(claim: Claim, delivered: Sequence[Row], *, has_history: bool) -> dict[str, Any]:

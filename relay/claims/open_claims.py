@@ -27,12 +27,12 @@ class OpenClaims:
         self._reset(None)
 
     def _reset(self, server: str | None) -> None:
-        self._params: dict[str, Any] = {"server": server, "since": 0, "earlier": "{}"}
+        self._params: dict[str, Any] = {"server": server, "since": 0, "older_xids": "{}"}
         self._newest = 0
         """The highest transaction id of a claim that was seen: the next bound."""
 
     def params(self) -> dict[str, Any]:
-        """Return the statement parameters `server`, `since` and `earlier`. Connects, and raises as that does."""
+        """Return the statement parameters `server`, `since` and `older_xids`. Connects, and raises as that does."""
         self._database.connection()
         if self._connections != self._database.connections:
             # The database may have been restored on the same server.
@@ -48,11 +48,11 @@ class OpenClaims:
         self.saw(*self._database.query(statement("claims/open_xids"), self.params())[0])
 
     def saw(self, server: str, claims: Sequence[int], running: Sequence[int], next_xid: int) -> None:
-        """Do what `advance` does, with a result of its statement that the caller got."""
+        """Raise the bound, given a result of the statement `claims/open_xids`."""
         if server != self._params["server"]:
             self._reset(server)
         since = self._newest
-        earlier = ",".join({str(xid) for xid in (*claims, *running) if xid < since})
-        self._params = {"server": server, "since": since, "earlier": f"{{{earlier}}}"}
+        older_xids = ",".join({str(xid) for xid in (*claims, *running) if xid < since})
+        self._params = {"server": server, "since": since, "older_xids": f"{{{older_xids}}}"}
         # A restored claim may have an id that this server has yet to reach.
         self._newest = max([since, *(xid for xid in claims if xid < next_xid)])

@@ -59,13 +59,13 @@ def _validate(outcome: Any) -> Outcome:
             raise TypeError(f"{type(outcome).__name__} is no outcome")
 
 
-def not_sent(claim: Claim, held_back: Mapping[int, Outcome], *, fenced: bool) -> dict[int, Outcome]:
-    """Return the outcomes, by position in the claim, of messages that the sink does not get: those in `held_back`,
+def not_sent(claim: Claim, skipped: Mapping[int, Outcome], *, fenced: bool) -> dict[int, Outcome]:
+    """Return the outcomes, by position in the claim, of messages that the sink does not get: those in `skipped`,
     those that wait for a hold or a sink switch, and those of `Claim.unsent`, which are rejected.
 
     With `fenced`, the sink does get those of `Claim.unsent`, to ask its broker whether an earlier claim delivered them.
     """
-    decided = {**held_back, **_waiting(claim)}
+    decided = {**skipped, **_waiting(claim)}
     if claim.unsent and not fenced:
         reasons = ((at, claim.unsent.get(message.id)) for at, message in enumerate(claim.messages))
         decided.update((at, Reject(sanitize(reason))) for at, reason in reasons if reason is not None)

@@ -17,7 +17,7 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from relay.claims.batch_size import BatchSizer
-from relay.claims.claim import Answer, Claim, LostClaim, Row, Settled, answer_of, claim_of
+from relay.claims.claim import Claim, ClaimResult, LostClaim, Row, Settled, claim_of, result_of
 from relay.claims.ctid import Ctids, lock_rows
 from relay.claims.delivered import NO_SETTLE, settle_params
 from relay.claims.large_messages import read
@@ -27,7 +27,7 @@ from relay.claims.outages.destinations import Destinations
 from relay.claims.outages.parking import unpark_surplus, write_destinations
 from relay.claims.outages.searches import Found
 from relay.claims.outcomes import sanitize
-from relay.claims.priority.turns import Turns
+from relay.claims.priority.scheduler import PriorityScheduler
 from relay.claims.regrouping import columns_of
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
@@ -114,14 +114,14 @@ class Queue(ABC):
         self._sizer = BatchSizer(settings.batch_messages, settings.batch_bytes)
         self._open_claims = OpenClaims(database)
         self._watermarks = self.shared.watermarks
-        self._turns = Turns(database, settings, self._open_claims, self._watermarks)
+        self._scheduler = PriorityScheduler(database, settings, self._open_claims, self._watermarks)
         self._until_upkeep = 0
         """The messages that are left of `UPKEEP_MESSAGES`."""
         self.in_flight: dict[UUID, Claim] = {}
         """This worker's claims that are being sent, by token. A claim of shards skips only their keys."""
-        self._unanswered: UUID | None = None
+        self._unconfirmed_token: UUID | None = None
         """The token of the last claim that a single call tried to settle. A lost response leaves no transaction id."""
-        self._last_end: tuple[UUID, str] | None = None
+        self._last_settle_try: tuple[UUID, str] | None = None
         """The claim token and the transaction id of the last try to end a claim."""
         self._settle_time_by_server: dict[float, float] = {}
         """When the last settle ran. It shows whether a failover lost it."""
@@ -136,12 +136,12 @@ class Queue(ABC):
     @property
     def can_claim_ahead(self) -> bool:
         """True if the next claim takes the oldest messages, so that a plain settle can make it in the same call."""
-        return not (self._turns.is_choosing or self._sizer.without_data)
+        return not (self._scheduler.is_choosing or self._sizer.without_data)
 
     @property
     def has_backlog(self) -> bool:
         """True if the last claim may have left messages for other workers."""
-        return self._turns.has_backlog
+        return self._scheduler.has_backlog
 
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         """Claim up to `limit` due messages, or return None if there are none.
@@ -154,13 +154,13 @@ class Queue(ABC):
         except BaseException:
             self._sizer.failed()
             raise
-        if not (answer.rows or answer.facts["has_turns"]):
-            self._keep_up(0)  # Other workers may be busy meanwhile, and leave dead rows behind.
+        if not (answer.rows or answer.info["has_turns"]):
+            self._count_for_upkeep(0)  # Other workers may be busy meanwhile, and leave dead rows behind.
         return self._take(answer, limit, token)
 
-    def _take(self, answer: Answer, limit: int, token: UUID) -> Claim | None:
-        if answer.facts["has_turns"]:
-            self._turns.enable()
+    def _take(self, answer: ClaimResult, limit: int, token: UUID) -> Claim | None:
+        if answer.info["has_turns"]:
+            self._scheduler.enable()
             return self.claim(limit, token)
         if not answer.rows:
             self._sizer.took(0, 0)
@@ -182,32 +182,32 @@ class Queue(ABC):
         """
 
     @abstractmethod
-    def _claim_chosen(self, limit: int, token: UUID) -> Answer | None:
+    def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
         """Claim the messages that priority and fairness choose. Return None if there is no choice, or none was free."""
 
     @abstractmethod
-    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> Answer:
+    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
         """Claim the oldest messages. The same call first runs the `settle` of a claim that was all `delivered`."""
 
-    def _call(self, name: str, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None) -> Answer:
+    def _call(self, name: str, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None) -> ClaimResult:
         """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
         settings = self._settings
         usual = {"sink": settings.name, "worker": self._worker, "lease": settings.lease, "bytes": settings.batch_bytes}
         params = (
             NO_SETTLE
             | usual
-            | {"without_data": self._sizer.without_data, "watch": False}
+            | {"without_data": self._sizer.without_data, "stop_if_prioritized": False}
             | self._open_claims.params()
             | params
         )
         if conn is None:
-            return answer_of(self._database.query(statement(name), params))
-        return answer_of(conn.execute(statement(name), params, binary=True).fetchall())
+            return result_of(self._database.query(statement(name), params))
+        return result_of(conn.execute(statement(name), params, binary=True).fetchall())
 
-    def _claim_of(self, answer: Answer, token: UUID) -> Claim:
+    def _claim_of(self, answer: ClaimResult, token: UUID) -> Claim:
         return claim_of(answer, token, self._settings)
 
-    def _keep_up(self, messages: int) -> None:
+    def _count_for_upkeep(self, messages: int) -> None:
         """Count a claim of so many messages, and after `UPKEEP_MESSAGES` advance the bounds that skip dead rows."""
         self._until_upkeep -= CLAIM_MESSAGES + messages
         if self._until_upkeep <= 0:
@@ -220,7 +220,7 @@ class Queue(ABC):
         """Set `claim.receipts` to an empty collection for the sink to fill, if the settle will need one: the sink has a
         history, or a cut-over runs and the claim may hold adopted jobs.
         """
-        if claim.unread is not None or any("adopted_from" in message.headers for message in claim.messages):
+        if claim.unread_bytes is not None or any("adopted_from" in message.headers for message in claim.messages):
             found = self._database.query(statement("claims/ledger_name"))
             claim.receipts = Receipts(found[0][0]) if found else None
         if self._has_history and claim.receipts is None:
@@ -256,7 +256,7 @@ class Queue(ABC):
     def is_one_call(self, claim: Claim, settlement: Settlement) -> bool:
         """Return whether `settle` needs one call: all is delivered, no cut-over runs, and it is the first try."""
         has_ledger = claim.receipts is not None and claim.receipts.ledger is not None
-        return settlement.is_plain and not (has_ledger or claim.sources) and self._unanswered != claim.token
+        return settlement.is_plain and not (has_ledger or claim.sources) and self._unconfirmed_token != claim.token
 
     def settle(self, claim: Claim, settlement: Settlement) -> None:
         """End the claim and write its outcomes, in one transaction.
@@ -266,7 +266,7 @@ class Queue(ABC):
         """
         params = self._begin_settle(claim, settlement)
         if self.is_one_call(claim, settlement):
-            self._unanswered = claim.token
+            self._unconfirmed_token = claim.token
             ((settled,),) = self._database.query(statement("settle/settle_delivered"), params)
             self._require_end(claim, json.loads(settled))
         else:
@@ -276,19 +276,19 @@ class Queue(ABC):
     def settle_and_claim(self, claim: Claim, settlement: Settlement, then: NextClaim) -> Claim | None:
         """Do `settle` and `claim` in one call, which `is_one_call` must allow. Return the new claim, if any."""
         params = self._begin_settle(claim, settlement)
-        self._unanswered = claim.token
+        self._unconfirmed_token = claim.token
         answer = self._claim_oldest(min(then.limit, self._sizer.limit), then.token, params, claim)
-        self._require_end(claim, answer.facts["settled"])
+        self._require_end(claim, answer.info["settled"])
         self._after_settle(claim, settlement)
         return self._take(answer, *then)
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
-        self._keep_up(len(claim.rows))  # Here it sees at least this claim.
+        self._count_for_upkeep(len(claim.rows))  # Here it sees at least this claim.
         return settle_params(claim, settlement.delivered, has_history=self._has_history)
 
     def _require_end(self, claim: Claim, settled: Settled | None) -> None:
         if settled is None or not self._note_end(claim.token, settled):
-            self._unanswered = None
+            self._unconfirmed_token = None
             raise LostClaim
 
     def _after_settle(self, claim: Claim, settlement: Settlement) -> None:
@@ -366,12 +366,12 @@ class Queue(ABC):
         ((settled,),) = conn.execute(statement("settle/settle_delivered"), params, binary=True)
         if self._note_end(claim.token, json.loads(settled)):
             return
-        if self._last_end is not None and self._last_end[0] == claim.token:
-            was_committed = conn.execute(statement("settle/was_committed"), {"transaction": self._last_end[1]})
+        if self._last_settle_try is not None and self._last_settle_try[0] == claim.token:
+            was_committed = conn.execute(statement("settle/was_committed"), {"transaction": self._last_settle_try[1]})
             is_done = was_committed.fetchone() == (True,)
         else:
             # If the claim was reaped instead, and another relay dealt with the messages, they are done all the same.
-            is_done = self._unanswered == claim.token and not lock_rows(conn, claim.sink, claim.rows)
+            is_done = self._unconfirmed_token == claim.token and not lock_rows(conn, claim.sink, claim.rows)
             claim.is_inferred = is_done
         if not is_done:
             raise LostClaim
@@ -382,7 +382,7 @@ class Queue(ABC):
         """Keep what `relay.settle_delivered` returned. Return False if it found no claim."""
         if not settled["ended"]:
             return False
-        self._last_end, self._has_history = (token, settled["transaction"]), bool(settled["has_history"])
+        self._last_settle_try, self._has_history = (token, settled["transaction"]), bool(settled["has_history"])
         self._settle_time_by_server = {settled["server"]: settled["at"]}
         return True
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 from typing import Any
 from uuid import UUID
 
-from relay.claims.claim import Claim, Row, size_of
+from relay.claims.claim import Claim, Row, payload_bytes
 from sinks.receipts import Receipts
 
 
@@ -19,7 +19,7 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
     pairs.sort(key=lambda pair: pair[0].id)
     rows, first = [row for row, _ in pairs], parts[0][0]
     new = Claim(
-        token, first.sink, rows, [one for _, one in pairs], first.claimed_us, size_of(rows), ordered=first.ordered
+        token, first.sink, rows, [one for _, one in pairs], first.claimed_us, payload_bytes(rows), ordered=first.ordered
     )
     for claim, ids in parts:
         taken = [row for row in claim.rows if row.id in ids]
@@ -44,7 +44,7 @@ def remove(claim: Claim, ids: Collection[int]) -> None:
     claim.rows = [row for row in claim.rows if row.id not in ids]
     claim.messages = [message for message in claim.messages if message.id not in ids]
     # Not all of them may have been delivered, so the rest must not advance the watermarks.
-    claim.waiting, claim.size, claim.snapshot = [], size_of(claim.rows), None
+    claim.waiting, claim.size, claim.snapshot = [], payload_bytes(claim.rows), None
 
 
 def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:

@@ -6,10 +6,10 @@ from collections.abc import Sequence
 from typing import Any
 from uuid import UUID
 
-from relay.claims.claim import Answer, Claim
+from relay.claims.claim import Claim, ClaimResult
 from relay.claims.ctid import Ctids
 from relay.claims.outages.searches import Found
-from relay.claims.priority.turns import CHOICES
+from relay.claims.priority.scheduler import CHOICES
 from relay.claims.queue import Queue
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import StartHint
@@ -29,36 +29,40 @@ class RowQueue(Queue):
     def until_recheck(self, since: float) -> float | None:
         return self._hint.until_full_scan(since)
 
-    def _claim_chosen(self, limit: int, token: UUID) -> Answer | None:
+    def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
         skip: list[int] = []
         for _ in range(CHOICES):
-            choice = self._turns.choose(limit, skip)
+            choice = self._scheduler.choose(limit, skip)
             if not (choice and (chosen := choice.messages)):
                 break
             answer = self._claim_rows(limit, token, chosen=Ctids([one.ctid for one in chosen]))
             if ids := {row.id for row in answer.rows}:
-                return answer._replace(shares=self._turns.claimed(choice, [one for one in chosen if one.id in ids]))
+                return answer._replace(shares=self._scheduler.claimed(choice, [one for one in chosen if one.id in ids]))
             skip += [one.id for one in chosen]
         return None
 
-    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> Answer:
+    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
         self._watermarks.follow(self._database)
         scan = self._hint.start()
         floor = self._watermarks.snapshot.after[0] if scan.is_full and self._hint.is_busy else 0
-        start = {"after": floor or scan.after, "with_returned": floor > 0, "watch": self._turns.is_watching}
+        start = {
+            "after": floor or scan.after,
+            "with_returned": floor > 0,
+            "stop_if_prioritized": self._scheduler.stop_if_prioritized,
+        }
         try:
             answer = self._claim_rows(limit, token, **start, **settle)
         except BaseException:
             self._hint.failed(scan)
             raise
         if answer.has_looked:
-            self._hint.found(scan, answer.rows[-1].id if answer.rows else None, answer.facts["seconds"])
+            self._hint.found(scan, answer.rows[-1].id if answer.rows else None, answer.info["seconds"])
         else:
             self._hint.failed(scan)
-        self._turns.oldest(answer.rows, limit)
+        self._scheduler.claimed_oldest(answer.rows, limit)
         return answer
 
-    def _claim_rows(self, limit: int, token: UUID, **params: Any) -> Answer:
+    def _claim_rows(self, limit: int, token: UUID, **params: Any) -> ClaimResult:
         usual = {"token": token, "messages": limit, "after": 0, "with_returned": False, "chosen": None}
         answer = self._call("claims/claim_rows", usual | params)
         self._hint.claimed(len(answer.rows))

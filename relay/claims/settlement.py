@@ -100,9 +100,9 @@ class _Decision:
 
     def __init__(self, claim: Claim, settings: SinkSettings, sole: str | None) -> None:
         self.settlement = Settlement(waiting=list(claim.waiting))
-        self._waits: set[str] = set()
+        self._parked_keys: set[str] = set()
         """Keys whose remaining messages are parked."""
-        self._left: set[str] = set()
+        self._ready_keys: set[str] = set()
         """Keys whose remaining messages stay ready, to be claimed again."""
         self._ordered = claim.ordered
         self._settings = settings
@@ -115,16 +115,16 @@ class _Decision:
             self.settlement.unavailable = self.settlement.unavailable or reason
         # In an unordered sink, the key orders nothing.
         key = row.key if self._ordered else None
-        if key in self._waits:
+        if key in self._parked_keys:
             self.settlement.waiting.append(row)
-        elif key in self._left:
+        elif key in self._ready_keys:
             pass
         elif outcome is UNSENT:
             self.settlement.unsent.append(row)
-            self._left.update(() if key is None else [key])
+            self._ready_keys.update(() if key is None else [key])
         elif row.hold:
             self.settlement.on_hold.setdefault(row.hold, []).append(row)
-            self._waits.update(() if key is None else [key])
+            self._parked_keys.update(() if key is None else [key])
         else:
             self._decide(row, key, outcome)
 
@@ -164,7 +164,7 @@ class _Decision:
             # The message stays ready, with the reason as its last error.
             self._uncounted(row, reason, 0.0)
             if key is not None:
-                self._left.add(key)
+                self._ready_keys.add(key)
         elif key is None:
             self.settlement.destinations[name].rows.append(row)
         else:
@@ -178,7 +178,7 @@ class _Decision:
             self._stuck(row, key, reason, blocked=True)
         else:
             # The sink did not send the key's later messages. They stay ready for the next claim.
-            self._left.add(key)
+            self._ready_keys.add(key)
             self._done_with(row, key)
 
     def _done_with(self, row: Row, key: str | None) -> None:
@@ -191,4 +191,4 @@ class _Decision:
 
     def _stuck(self, row: Row, key: str, reason: str, **facts: Any) -> None:
         self.settlement.stuck.append(StuckKey(row, reason, **facts))
-        self._waits.add(key)
+        self._parked_keys.add(key)

@@ -17,12 +17,12 @@ from uuid import UUID
 
 import psycopg
 
-from relay.claims.claim import Answer, Claim
+from relay.claims.claim import Claim, ClaimResult
 from relay.claims.ctid import Ids
 from relay.claims.outages.searches import Found
 from relay.claims.priority.overtaking import Overtaking
+from relay.claims.priority.scheduler import CHOICES
 from relay.claims.priority.shares import Candidate
-from relay.claims.priority.turns import CHOICES
 from relay.claims.queue import Queue, SharedState
 from relay.claims.settlement import Settlement
 from relay.claims.watermarks import Snapshot
@@ -40,11 +40,11 @@ class ShardQueue(Queue):
         self, database: Database, settings: SinkSettings, worker: str, shared: SharedState | None = None
     ) -> None:
         super().__init__(database, settings, worker, shared)
-        self._overtaking = Overtaking(settings, self._turns, self._watermarks)
-        self._wanted = settings.shards
+        self._overtaking = Overtaking(settings, self._scheduler, self._watermarks)
+        self._shards_per_claim = settings.shards
         """The number of shards that the next claim takes."""
-        self._held: set[int] = set()
-        """Shards that others held during the last choice. If they have become free, the next choice gets them."""
+        self._busy_shards: set[int] = set()
+        """Shards that other workers had claimed during the last choice. Once free, they are kept for the next."""
         self._asked_at = 0.0
 
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
@@ -53,7 +53,7 @@ class ShardQueue(Queue):
         for one in found:  # The newest comes first.
             shards.setdefault(one.shard, one.id)
             keys.setdefault(one.key_hash, one.id)
-        only = {"shards": list(shards), "uptos": Ids(shards.values()), "key_uptos": json.dumps(keys)}
+        only = {"shards": list(shards), "max_ids": Ids(shards.values()), "max_id_by_key": json.dumps(keys)}
         self._watermarks.follow(self._database)
         answer = self._claim_shards(len(found), token, self._watermarks.snapshot, only)
         return self._claim_of(answer, token) if answer.rows else None
@@ -61,15 +61,15 @@ class ShardQueue(Queue):
     def until_recheck(self, since: float) -> float | None:
         return None if self._asked_at > since else 0.0
 
-    def _claim_chosen(self, limit: int, token: UUID) -> Answer | None:
-        def claim_ids(wanted: Sequence[Candidate]) -> Answer:
-            only = {"shards": [one.shard for one in wanted], "uptos": Ids([one.id for one in wanted])}
+    def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
+        def claim_ids(wanted: Sequence[Candidate]) -> ClaimResult:
+            only = {"shards": [one.shard for one in wanted], "max_ids": Ids([one.id for one in wanted])}
             return self._claim_shards(len(wanted), token, self._watermarks.snapshot, only, conn)
 
-        self._held = set()
+        self._busy_shards = set()
         for _ in range(0 if self._sizer.without_data else CHOICES):
-            choice = self._turns.choose(limit, held=self._held)
-            self._held = choice.view.held if choice else set()
+            choice = self._scheduler.choose(limit, busy_shards=self._busy_shards)
+            self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
                 break
             with self._database.transaction() as conn:
@@ -78,29 +78,33 @@ class ShardQueue(Queue):
                 return answer
         return None
 
-    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> Answer:
+    def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
         self._watermarks.follow(self._database)
         # Take the watermarks before the read, which may or may not see what commits from here on.
         self._asked_at, snapshot = time.monotonic(), self._watermarks.snapshot
         if delivered is not None and delivered.snapshot is not None:
             # The claim is made only if that settle succeeds.
             snapshot = snapshot.raised(delivered.snapshot, _last_ids(delivered))
-        which = {"wanted": min(self._wanted, limit), "besides": list(self._held), "watch": self._turns.is_watching}
-        self._held = set()
+        which = {
+            "wanted": min(self._shards_per_claim, limit),
+            "skip_shards": list(self._busy_shards),
+            "stop_if_prioritized": self._scheduler.stop_if_prioritized,
+        }
+        self._busy_shards = set()
         own = [claim for claim in self.in_flight.values() if claim.token != settle["ended"]]
         # A choice by priority needs free shards, so then our own must come to an end.
-        skipped = _describe(own) if own and not self._turns.is_choosing else None
-        answer = self._claim_shards(limit, token, snapshot, settle | which | {"key_uptos": skipped})
-        has_left_shards = self._wanted < self._settings.shards and bool(own and answer.rows)
-        deep = sum(count >= answer.facts["each"] for count in Counter([row.shard for row in answer.rows]).values())
+        skipped = _describe(own) if own and not self._scheduler.is_choosing else None
+        answer = self._claim_shards(limit, token, snapshot, settle | which | {"max_id_by_key": skipped})
+        has_left_shards = self._shards_per_claim < self._settings.shards and bool(own and answer.rows)
+        deep = sum(count >= answer.info["each"] for count in Counter([row.shard for row in answer.rows]).values())
         if not deep:
-            self._wanted = self._settings.shards
+            self._shards_per_claim = self._settings.shards
         else:
             # If a few shards hold most of what waits, every other claim takes only so many, and more of each.
-            self._wanted = (
+            self._shards_per_claim = (
                 share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
             )
-        self._turns.oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
+        self._scheduler.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
         return answer._replace(snapshot=None if skipped else snapshot)
 
     def _claim_shards(
@@ -110,23 +114,23 @@ class ShardQueue(Queue):
         snapshot: Snapshot,
         params: dict[str, Any],
         conn: psycopg.Connection[Any] | None = None,
-    ) -> Answer:
-        usual = {"token": token, "messages": limit, "wanted": 0, "besides": None}
-        usual |= dict.fromkeys(("shards", "uptos", "key_uptos"))
+    ) -> ClaimResult:
+        usual = {"token": token, "messages": limit, "wanted": 0, "skip_shards": None}
+        usual |= dict.fromkeys(("shards", "max_ids", "max_id_by_key"))
         watermarks = {"watermarks": Ids(snapshot.after), "watermarks_of": snapshot.server}
         answer = self._call("claims/claim_shards", usual | watermarks | params, conn)
-        self._watermarks.met(answer.facts["server"])
-        if answer.facts["last_id"] < snapshot.commit_horizon:  # The sequence was set back.
+        self._watermarks.met(answer.info["server"])
+        if answer.info["last_id"] < snapshot.commit_horizon:  # The sequence was set back.
             self._watermarks.forget()
         return answer
 
-    def _claim_of(self, answer: Answer, token: UUID) -> Claim:
+    def _claim_of(self, answer: ClaimResult, token: UUID) -> Claim:
         claim = super()._claim_of(answer, token)
         claim.shards = tuple({row.shard or 0 for row in claim.rows})
         claim.stuck = bool([row for row in claim.rows if row.send_limit is not None])
-        if claim.unread is None and (claim.stuck or claim.unsent):
+        if claim.unread_bytes is None and (claim.stuck or claim.unsent):
             _leave_out(claim)
-        if answer.facts["has_switch"]:
+        if answer.info["has_switch"]:
             asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
             claim.switching = dict(self._database.query(statement("sink_switches/waiting"), asked))
         return claim

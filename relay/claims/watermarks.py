@@ -71,28 +71,28 @@ class Watermarks:
     def __init__(self, sink: str, shards: int) -> None:
         self.snapshot = Snapshot((0,) * shards, 0, 0)
         self._sink = sink
-        self._changing = threading.Lock()
+        self._snapshot_lock = threading.Lock()
         """The lock for replacing `snapshot`. Readers need none."""
-        self._moving = threading.Lock()
+        self._advance_lock = threading.Lock()
         """Held by the worker that runs `advance`; the others do not wait for it."""
-        self._candidate = 0
+        self._next_horizon = 0
         """The next commit horizon: the last id that was drawn when `_writers` was read."""
         self._writers: set[str] = set()
-        """The transactions that were writing then, and still are. They may commit ids up to `_candidate`."""
+        """The transactions that were writing then, and still are. They may commit ids up to `_next_horizon`."""
         self._generation = 0
-        """The generation that `_candidate` belongs to."""
+        """The generation that `_next_horizon` belongs to."""
         self._connections: WeakKeyDictionary[Database, int] = WeakKeyDictionary()
         self._advance_at = self._scan_at = 0.0
         self._full_scan_at = time.monotonic() + FULL_SCAN_INTERVAL_S
 
     def acknowledge(self, read_from: Snapshot, last: Mapping[int, int]) -> None:
         """Raise the watermarks as `Snapshot.raised` says. Call it after that settle has committed."""
-        with self._changing:
+        with self._snapshot_lock:
             self.snapshot = self.snapshot.raised(read_from, last)
 
     def forget(self, server: float | None = None) -> None:
         """Reset all watermarks to 0, because the server may have changed. `server` is the new one, if it is known."""
-        with self._changing:
+        with self._snapshot_lock:
             old = self.snapshot
             self.snapshot = Snapshot((0,) * len(old.after), 0, old.generation + 1, server or old.server)
         self._advance_at = self._scan_at = 0.0
@@ -113,11 +113,11 @@ class Watermarks:
         """Advance the commit horizon and the watermarks, if that is due. Call it outside a transaction: each of its
         statements needs a new snapshot.
         """
-        if self._moving.acquire(blocking=False):
+        if self._advance_lock.acquire(blocking=False):
             try:
                 self._advance(database, time.monotonic())
             finally:
-                self._moving.release()
+                self._advance_lock.release()
 
     def _advance(self, database: Database, now: float) -> None:
         if now < self._advance_at:
@@ -129,14 +129,14 @@ class Watermarks:
         self.met(server)
         generation = self.snapshot.generation
         if generation != self._generation:
-            self._candidate, self._writers, self._generation = 0, set(), generation
-        if drawn < max(self.snapshot.commit_horizon, self._candidate):
+            self._next_horizon, self._writers, self._generation = 0, set(), generation
+        if drawn < max(self.snapshot.commit_horizon, self._next_horizon):
             self.forget()
             return
         writing = {row[0] for row in database.query(statement("claims/writers"), {"tables": ["relay.outbox"]})}
         self._writers &= writing
         if not self._writers:
-            over, self._candidate, self._writers = self._candidate, drawn, writing
+            over, self._next_horizon, self._writers = self._next_horizon, drawn, writing
             commit_horizon = over if writing else drawn
             if now >= min(self._scan_at, self._full_scan_at):
                 self._scan(database, commit_horizon, generation, now)
@@ -150,7 +150,7 @@ class Watermarks:
 
     def _limit(self, commit_horizon: int, generation: int) -> None:
         """Set the commit horizon, unless the watermarks were reset meanwhile."""
-        with self._changing:
+        with self._snapshot_lock:
             if generation == self.snapshot.generation:
                 self.snapshot = self.snapshot._replace(commit_horizon=commit_horizon)
 
@@ -161,7 +161,7 @@ class Watermarks:
         after = (0,) * len(self.snapshot.after) if everywhere else self.snapshot.after
         params = {"sink": self._sink, "watermarks": list(after), "highest": commit_horizon}
         found = [row[0] for row in database.query(statement("claims/watermarks"), params)]
-        with self._changing:
+        with self._snapshot_lock:
             if generation != self.snapshot.generation:
                 return
             if not everywhere:

@@ -74,7 +74,9 @@ def _filters_from_options(
 
     ids, message_ids = split(given.pop("ids"))
     first, last = resolve_time(database, since), resolve_time(database, until)
-    return Filters(ids, message_ids=jids.resolve(database, message_ids, "dead"), since=first, until=last, **given)
+    return Filters(
+        ids, message_ids=jids.to_message_ids(database, message_ids, "dead"), since=first, until=last, **given
+    )
 
 
 class GroupWithAliases(click.Group):
@@ -121,7 +123,7 @@ def show(options: Globals, id: int | UUID, sink: str | None, payload: bool, as_j
 
     ids, message_ids = split([id])
     with database_of(options, "relay dead show", SCAN_TIMEOUT_S) as (database, _):
-        message_ids = jids.resolve(database, message_ids, "dead")
+        message_ids = jids.to_message_ids(database, message_ids, "dead")
         matches = named(database, Filters(ids, sink, message_ids=message_ids))
         if copies := describe_copies(matches, message_ids or ()):
             raise UsageError(f"{copies}: choose one by its id, or with --sink")

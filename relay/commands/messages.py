@@ -102,7 +102,7 @@ def _filters_from_options(
     row_ids, message_ids = split(ids)
     return Filters(
         row_ids,
-        jids.resolve(database, message_ids, "pending"),
+        jids.to_message_ids(database, message_ids, "pending"),
         header=header[0] if header else None,
         header_values=header_values(header[1]) if header else None,
         states=list(states) or None,

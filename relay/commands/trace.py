@@ -59,7 +59,7 @@ def trace(
         ids, message_ids = split([] if message is None else [message])
         find = partial(work.find, database, id=ids[0] if ids else None, key=key, sink=sink, since=first)
         # A caller who chooses jids may have given one to several messages.
-        resolved: Sequence[UUID | None] = jids.resolve(database, message_ids, "anywhere", first) or [None]
+        resolved: Sequence[UUID | None] = jids.to_message_ids(database, message_ids, "anywhere", first) or [None]
         traces = [found for one in resolved[: limit + 1] for found in find(message_id=one, limit=limit + 1)]
         if len(traces) > limit:
             del traces[:-limit]

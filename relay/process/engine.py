@@ -17,7 +17,7 @@ from functools import partial
 import structlog
 
 from relay.claims.claim import Claim, LostClaim
-from relay.claims.held_messages import park_ahead
+from relay.claims.holds import park_ahead
 from relay.claims.outcomes import describe_error, error_location, not_sent, sanitize
 from relay.claims.queue import Mismatch, Queue
 from relay.claims.regrouping import regroup
@@ -140,9 +140,11 @@ class Engine:
     def _send(self, active: ActiveClaim, *, is_uploaded: bool) -> bool:
         """Send and settle a claim, or else pass it to slots and return True."""
         claim = active.claim
-        if claim.unread is not None and not is_uploaded and not self._read(active):
+        if claim.unread_bytes is not None and not is_uploaded and not self._read(active):
             return False
-        decided = not_sent(claim, self.queue.shared.destinations.hold_back(claim), fenced=self._sender.sink.fenced)
+        decided = not_sent(
+            claim, self.queue.shared.destinations.skip_unavailable(claim), fenced=self._sender.sink.fenced
+        )
         plan = self._dispatcher.plan(active, decided, is_uploaded=is_uploaded) if self._claims_ahead else None
         if not (is_uploaded or self._may_send(claim, plan.messages if plan else len(claim.messages) - len(decided))):
             self._release(claim, unknown=False, reason="not sent: another worker used up the rate or window")

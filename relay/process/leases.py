@@ -56,7 +56,7 @@ class Leases:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._held: dict[UUID, Lease] = {}
+        self._active: dict[UUID, Lease] = {}
 
     @contextmanager
     def holding(self, claim: Claim, seconds: float, asked_at: float) -> Iterator[Lease]:
@@ -68,16 +68,16 @@ class Leases:
         """
         lease = Lease(claim, seconds, asked_at)
         with self._lock:
-            self._held[claim.token] = lease
+            self._active[claim.token] = lease
         try:
             yield lease
         finally:
             with self._lock:
-                del self._held[claim.token]
+                del self._active[claim.token]
 
-    def held(self) -> list[Lease]:
+    def active(self) -> list[Lease]:
         with self._lock:
-            return list(self._held.values())
+            return list(self._active.values())
 
 
 def extend_claims(database: Database, tokens: Sequence[UUID], lease: float) -> Mapping[UUID, bool]:
@@ -124,7 +124,7 @@ class Heartbeat:
         # A heartbeat that hangs must end in time for the next one, also after a reload has shortened the lease.
         self._database.set_timeout(min(self._max_timeout, self._shortest() / 3))
         by_length: defaultdict[float, list[Lease]] = defaultdict(list)
-        for lease in self._leases.held():
+        for lease in self._leases.active():
             by_length[lease.seconds].append(lease)
         for seconds, leases in by_length.items():
             self._renew(seconds, leases)

@@ -179,7 +179,7 @@ class Service:
         # Only a SimpleQueue is safe here: a handler may interrupt code that holds any lock.
         self._signals.put(number)
         if self._waiting:
-            # Nothing is held yet, and a database that never answers must not keep the process.
+            # Nothing is claimed yet, and a database that never answers must not keep the process.
             self._waiting = False
             raise Stopped
 
@@ -254,8 +254,8 @@ class Service:
         database.close()
 
     def _finish(self) -> None:
-        held = sum(len(lease.claim.messages) for lease in self._context.leases.held())
-        log.info("draining", code="relay_draining", messages=held)
+        claimed = sum(len(lease.claim.messages) for lease in self._context.leases.active())
+        log.info("draining", code="relay_draining", messages=claimed)
         self._shutdown.stop()
         self._parent.stop()
         self._wake()
@@ -275,7 +275,7 @@ class Service:
         """Release the claims that are still being sent, so that another relay need not wait for their leases."""
         self._shutdown.abort()
         database = self._context.database("stop", 2.0)
-        for lease in self._context.leases.held():
+        for lease in self._context.leases.active():
             claim = lease.claim
             lease.lose()
             try:

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim, Row
 from relay.claims.outages.circuit import PROBE_MESSAGES
-from relay.claims.outages.destinations import HeldBack
+from relay.claims.outages.destinations import Skipped
 from relay.claims.surplus import ORDINARY, Share, Surplus
 from relay.config.settings import SinkSettings
 from relay.process.active import USUAL, ActiveClaim, Purpose, Sent
@@ -172,7 +172,7 @@ class Slots:
         known = shares() if surplus else {}
         for name, lane in surplus:
             parked_as = slow[name].surplus.name_for(name, known.get(lane[0].rows[0].id, ORDINARY))
-            lane[0] = lane[0]._replace(outcome=HeldBack(SLOW, parked_as))
+            lane[0] = lane[0]._replace(outcome=Skipped(SLOW, parked_as))
 
     def surpluses(self) -> dict[str, Surplus]:
         """Return what this worker has parked, by destination. Only the worker's thread changes that."""

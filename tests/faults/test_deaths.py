@@ -72,7 +72,7 @@ def test_planned_stops_make_no_message_suspect(relay_database_url: str, order: s
         assert rows == [(3, 0, None)]
         claim = claims.claim(1000)
         assert claim
-        assert (claim.ids, claim.unread) == (ids, None)
+        assert (claim.ids, claim.unread_bytes) == (ids, None)
         claims.close()
 
 
@@ -112,7 +112,7 @@ def test_a_message_that_claims_died_with_is_claimed_alone_and_read_later(
         claim = claims.claim(1000)
         assert claim
         assert claim.ids == ids[:1]
-        assert claim.unread is not None
+        assert claim.unread_bytes is not None
         claims.read(claim, 2**20)
         assert claim.messages[0].payload == b"{}"
         claims.release(claim, unknown=False, reason=None)
@@ -132,7 +132,7 @@ def test_relays_that_die_while_they_read_use_up_its_attempts(relay_database_url:
             claim = claims.claim(1000)
             assert claim
             assert (claim.ids, claim.messages[0].attempts) == ([large], attempt)
-            assert claim.unread is not None
+            assert claim.unread_bytes is not None
             claims.close()
             die(here)
         here.work([large, *others])

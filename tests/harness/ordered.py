@@ -74,7 +74,7 @@ class OrderedSink:
 
     def send(self, worker: Queue, claim: Claim, decide: Decide = deliver) -> list[Outcome]:
         """Hand a claim to the broker, as the engine and a sink that keeps its contract do."""
-        if claim.unread is not None:
+        if claim.unread_bytes is not None:
             worker.read(claim, self.settings.message_bytes)
         outcomes: list[Outcome] = []
         stuck: set[str | None] = set()

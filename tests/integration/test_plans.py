@@ -261,7 +261,7 @@ def walk(database: Database, settings: Settings) -> None:
 def taken(claims: RowQueue | ShardQueue) -> Claim:
     claim = claims.claim(BATCH)
     assert claim
-    if claim.unread is not None:
+    if claim.unread_bytes is not None:
         claims.read(claim, 2**20)
     return claim
 

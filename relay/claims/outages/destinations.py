@@ -47,7 +47,7 @@ class _AnyHeaders(dict[str, str]):
         return "x"
 
 
-class HeldBack(Defer):
+class Skipped(Defer):
     """The outcome of a message that was not sent because its destination is known to be unavailable, or that may
     not have been sent.
     """
@@ -135,25 +135,25 @@ class Destinations:
             return None
         return next((named(name, reason) for name, reason in list(self.unavailable.items()) if name != REFUSED), None)
 
-    def hold_back(self, claim: Claim) -> dict[int, Outcome]:
+    def skip_unavailable(self, claim: Claim) -> dict[int, Outcome]:
         """Return outcomes, by position in the claim, for the messages not to send: those for an unavailable destination
         and, in an ordered sink, the later ones of their keys. Probes and a sink's only destination are exempt.
         """
         unavailable = self.unavailable
         if not unavailable or unavailable.keys() == {self.sole}:
             return {}
-        held: dict[int, Outcome] = {}
+        skipped: dict[int, Outcome] = {}
         stuck: set[str | None] = set()
         for position, (row, message) in enumerate(zip(claim.rows, claim.messages, strict=True)):
             if row.key in stuck:
-                held[position] = BEHIND
+                skipped[position] = BEHIND
             elif not row.may_pass:
                 name = self.name(message)
                 if name is not None and name != self.sole and name in unavailable:
-                    held[position] = HeldBack(unavailable[name], name)
+                    skipped[position] = Skipped(unavailable[name], name)
                     if claim.ordered and row.key is not None:
                         stuck.add(row.key)
-        return held
+        return skipped
 
     def results(self, claim: Claim, outcomes: Sequence[Outcome]) -> dict[str, DestinationResult]:
         """Sum up a claim's outcomes by destination, and update the cache. Destinations without trouble are left out."""
@@ -168,7 +168,7 @@ class Destinations:
                     outcome.destination, DestinationResult(parked=outcome.destination != self.sole)
                 )
                 result.reason = result.reason or outcome.reason
-                if not isinstance(outcome, HeldBack):
+                if not isinstance(outcome, Skipped):
                     result.refused = True
                     result.probes += row.may_pass
             if row.destination is not None and self._has_left(row.destination, outcome):

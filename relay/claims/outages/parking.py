@@ -40,7 +40,7 @@ class _Choice(NamedTuple):
     newest: int = 0
     random: int = 0
     below: int = HIGHEST_ID
-    """The newest are those below this id."""
+    """The id below which the newest messages are looked for."""
 
 
 class Unavailable(NamedTuple):

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from relay.claims.claim import Claim
-from relay.claims.outages.destinations import BEHIND, OTHERS, POOLS, REFUSED, UNTRIED, Destinations, HeldBack, unnamed
+from relay.claims.outages.destinations import BEHIND, OTHERS, POOLS, REFUSED, UNTRIED, Destinations, Skipped, unnamed
 from relay.claims.outages.refusals import Scope
 from sinks.base import DELIVERED, Defer, Outcome
 
@@ -70,7 +70,7 @@ class Pooling:
                 if source == REFUSED or (is_sorted and at in tried):
                     pooled[at] = Defer(reason, REFUSED)
                 elif is_sorted:
-                    pooled[at] = HeldBack(refusal.reason, scope or UNTRIED)
+                    pooled[at] = Skipped(refusal.reason, scope or UNTRIED)
                 elif scope is not None and (scope in known or len(known) < MOST_DESTINATIONS):
                     known.add(scope)
                 elif scope is not None:
@@ -79,7 +79,7 @@ class Pooling:
 
     def _find_scopes(self) -> None:
         for at, (row, outcome) in enumerate(zip(self._claim.rows, self._outcomes, strict=True)):
-            if isinstance(outcome, HeldBack) or outcome is BEHIND or row.hold:
+            if isinstance(outcome, Skipped) or outcome is BEHIND or row.hold:
                 continue
             self._sent[None].append(at)
             if isinstance(outcome, Defer):

@@ -19,7 +19,7 @@ SAME_PROBE_S = 0.4
 QUIET_S = 60.0
 """Seconds without a refusal after which refusals are no longer taken to be selective."""
 OUTAGE_S = 30.0
-"""The same, for seconds in which new messages were refused and none was accepted."""
+"""Seconds of refusing new messages, and accepting none, after which refusals count as an outage."""
 MOST_SCOPES = 1000
 
 Scope = str | None

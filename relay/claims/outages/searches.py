@@ -34,7 +34,7 @@ class Search(NamedTuple):
 
     newest: int
     random: int = 0
-    besides: int = 0
+    skip_id: int = 0
     """The id of a message to leave out."""
     is_probe: bool = False
     """True if the circuit is open."""
@@ -58,7 +58,7 @@ def find(database: Database, sink: str, search: Search, limit: int) -> list[Foun
     """Return up to `limit` ready messages of a sink, the newest first. They may be claimed."""
     wanted = {"sink": sink, "newest": search.newest, "random": search.random, "sampled": SAMPLED}
     found = {Found(*row) for row in database.query(statement("searches/find"), wanted)}
-    return sorted((one for one in found if one.id != search.besides), reverse=True)[:limit]
+    return sorted((one for one in found if one.id != search.skip_id), reverse=True)[:limit]
 
 
 class Searches:
@@ -86,7 +86,7 @@ class Searches:
 
     def after_probe(self, first_id: int, earlier: int) -> None:
         """Plan a search, because a probe that began with this message was refused whole, like `earlier` ones."""
-        self._next = CYCLE[earlier % len(CYCLE)]._replace(besides=first_id, is_probe=True)
+        self._next = CYCLE[earlier % len(CYCLE)]._replace(skip_id=first_id, is_probe=True)
 
     def after_batch(self, search: Search | None, outcomes: Sequence[Outcome]) -> None:
         """Note the outcomes of a batch that left the circuit closed. It is failing if most sends were in vain."""

@@ -42,9 +42,9 @@ class Choice:
         """The messages of a turn if there are more groups than the claim has turns."""
         self._rings: dict[int, deque[int]] = {}
         """For each level, the groups that have the next turns."""
-        self._whole: set[int] = set()
+        self._complete_levels: set[int] = set()
         """The levels whose `_rings` have all their groups."""
-        self._spent: set[Lane] = set()
+        self._exhausted_lanes: set[Lane] = set()
         """The lanes that have no further message for this choice."""
         self._search(range(len(PRIORITIES)), limit // self.quantum + 1)
         self.is_contested = sum(map(len, self._rings.values())) > 1
@@ -72,7 +72,7 @@ class Choice:
             self.memory.ordinary.find(self.view)
         for level, groups in found.items():
             if len(groups) < count:
-                self._whole.add(level)
+                self._complete_levels.add(level)
             groups += [NO_GROUP] if level == NORMAL and self.memory.ordinary.firsts else []
             in_turn = sorted(((self.shares.served[level] - 1 - group) % RING, group) for group in groups)[:count]
             self._rings[level] = deque(group for _, group in in_turn)
@@ -106,9 +106,9 @@ class Choice:
             if is_turn:
                 self.shares.served[level] = group
                 self._rings[level].remove(group)
-                self._rings[level] += [group] if level in self._whole else []
+                self._rings[level] += [group] if level in self._complete_levels else []
             if len(messages) == len(found[group]) < quota:
-                self._spent.update([lane] if is_turn else [])
+                self._exhausted_lanes.update([lane] if is_turn else [])
                 # A lane keeps the rest of its turn only if its messages are in a shard that another worker has.
                 if not (self._is_ordered and firsts.get(group) and firsts[group] not in self.view.skip):
                     del self.shares.owed[lane]
@@ -120,13 +120,13 @@ class Choice:
         """
         turns = -(-room // self.quantum)
         count = min(turns << 2 * read, max(room, MOST_TURNS))
-        spent = {group for of_level, group in self._spent if of_level == level}
-        if level not in self._whole and len(set(self._rings[level]) - spent) < turns:
+        spent = {group for of_level, group in self._exhausted_lanes if of_level == level}
+        if level not in self._complete_levels and len(set(self._rings[level]) - spent) < turns:
             self._search([level], count + len(spent))
         groups = [group for group in self._rings[level] if group not in spent]
-        if level in self._whole and 0 < len(groups) <= room:
+        if level in self._complete_levels and 0 < len(groups) <= room:
             return dict.fromkeys(groups, room // len(groups))
-        return dict.fromkeys(islice(groups, count), 1 if level in self._whole else self.quantum)
+        return dict.fromkeys(islice(groups, count), 1 if level in self._complete_levels else self.quantum)
 
     def _read(self, level: int, quotas: dict[int, int]) -> tuple[dict[int, list[Candidate]], dict[int, int]]:
         """Return the messages of each group, up to its quota, and the id of its very first message."""

@@ -33,14 +33,14 @@ class View:
     watermarks: Snapshot
     returned: int | None
     """The id before the first ready message that came back under an old id."""
-    held: set[int]
+    busy_shards: set[int]
     """The shards that other workers have."""
     skip: set[int] = field(default_factory=set)
     """The ids that are chosen already, or that an earlier try could not claim."""
 
     def leaving_out(self, keys: Collection[int]) -> dict[str, Any]:
         """Return the parameters by which a read leaves out what cannot be chosen, and the messages of these keys."""
-        return {"skip": Ids(self.skip), "held": Ids(self.held), "keys": Ids(keys)}
+        return {"skip": Ids(self.skip), "busy_shards": Ids(self.busy_shards), "keys": Ids(keys)}
 
 
 class Groups:

@@ -56,7 +56,7 @@ class OrdinaryRows:
 
     def read(self, view: View, messages: int, keys: Collection[int]) -> list[Candidate]:
         """Return the oldest ordinary messages that can be chosen, up to this many, but none of these keys."""
-        afters = {one: first - 1 for one, first in self.firsts.items() if one[0] not in view.held}
+        afters = {one: first - 1 for one, first in self.firsts.items() if one[0] not in view.busy_shards}
         found: list[Candidate] = []
         while afters and (left := messages - len(found)) > 0:
             each = min(left, 2 * left // len(afters) + 1)

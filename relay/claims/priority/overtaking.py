@@ -18,11 +18,11 @@ from typing import Any
 
 import psycopg
 
-from relay.claims.claim import Answer
+from relay.claims.claim import ClaimResult
 from relay.claims.ctid import Ids
 from relay.claims.priority.choice import Choice
+from relay.claims.priority.scheduler import PriorityScheduler
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
-from relay.claims.priority.turns import Turns
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.statements import statement
@@ -39,30 +39,30 @@ Chains = Mapping[int, deque[int]]
 
 
 class Overtaking:
-    """The claims of one worker of an ordered sink that follow the choice of `Turns`."""
+    """The claims of one worker of an ordered sink that follow the choice of `PriorityScheduler`."""
 
-    def __init__(self, settings: SinkSettings, turns: Turns, watermarks: Watermarks) -> None:
+    def __init__(self, settings: SinkSettings, scheduler: PriorityScheduler, watermarks: Watermarks) -> None:
         self._settings = settings
-        self._turns = turns
+        self._scheduler = scheduler
         self._watermarks = watermarks
 
     def claim(
-        self, conn: psycopg.Connection[Any], choice: Choice, claim_ids: Callable[[Sequence[Candidate]], Answer]
-    ) -> Answer | None:
+        self, conn: psycopg.Connection[Any], choice: Choice, claim_ids: Callable[[Sequence[Candidate]], ClaimResult]
+    ) -> ClaimResult | None:
         """Lock the free shards of the chosen messages, and claim the first messages of their keys. Return None if there
-        are none. Shards that another worker has locked are added to `choice.view.held`.
+        are none. Shards that another worker has locked are added to `choice.view.busy_shards`.
 
         Args:
             claim_ids: claims these messages in the transaction of `conn`, up to the first that has changed or does
                 not fit.
         """
-        chosen = choice.messages if self._turns.is_exact(choice) else list(self._affordable(choice))
+        chosen = choice.messages if self._scheduler.is_exact(choice) else list(self._affordable(choice))
         shards = list(dict.fromkeys([one.shard for one in chosen]))
         locks = {"sink": self._settings.name, "shards": shards}
         for shard, is_locked, server in conn.execute(statement("claims/lock_shards"), locks, binary=True):
             self._watermarks.met(server)
-            choice.view.held.update(() if is_locked else [shard])
-        chosen = [one for one in chosen if one.shard not in choice.view.held]
+            choice.view.busy_shards.update(() if is_locked else [shard])
+        chosen = [one for one in chosen if one.shard not in choice.view.busy_shards]
         # The lock has shown whether this is still the server whose ids the cursors know.
         if not chosen or self._watermarks.snapshot.generation != choice.view.watermarks.generation:
             return None
@@ -72,7 +72,7 @@ class Overtaking:
         chains, send_limits = self._read_keys(conn, choice, levels)
         for level, of_level in levels.items():
             _note_behind(choice.memory.behind[level], of_level, chains)
-        places = {level: _places(of_level, chains) for level, of_level in levels.items()}
+        places = {level: _with_next_ids(of_level, chains) for level, of_level in levels.items()}
         wanted = list(islice(choice.shares.merge(places), choice.limit))
         if not wanted or not (answer := claim_ids(wanted)).rows:
             return None
@@ -83,20 +83,20 @@ class Overtaking:
             else row._replace(send_limit=upto)
             for row in answer.rows
         ]
-        return answer._replace(rows=rows, shares=self._turns.claimed(choice, wanted[: len(rows)]))
+        return answer._replace(rows=rows, shares=self._scheduler.claimed(choice, wanted[: len(rows)]))
 
     def _affordable(self, choice: Choice) -> Iterator[Candidate]:
         """Yield those of the chosen messages that leave shards for the other workers, and that `MOST_ROWS` allows."""
-        cursors, uptos = choice.memory.ordinary.cursors, dict[int, int]()
+        cursors, max_ids = choice.memory.ordinary.cursors, dict[int, int]()
         ids, most_shards = 0, max(len(cursors) // self._settings.workers, 1)
         for one in choice.messages:
             cursor = cursors[one.shard] if one.shard < len(cursors) else 0
-            read = uptos.get(one.shard, cursor)
+            read = max_ids.get(one.shard, cursor)
             further = 0 if one[-2:] == (NORMAL, NO_GROUP) else max(one.id - read, 0)
             # On average, a shard has one in `len(cursors)` ids. One that is read far anyway may be read a bit further.
             is_cheap = ids <= MOST_ROWS * len(cursors) or 10 * further <= read - cursor
-            if is_cheap and (one.shard in uptos or len(uptos) < most_shards):
-                ids, uptos[one.shard] = ids + further, max(read, one.id)
+            if is_cheap and (one.shard in max_ids or len(max_ids) < most_shards):
+                ids, max_ids[one.shard] = ids + further, max(read, one.id)
                 yield one
 
     def _read_keys(
@@ -117,11 +117,11 @@ class Overtaking:
         params = {
             "sink": self._settings.name,
             "shards": Ids(shards),
-            "uptos": Ids(shards.values()),
+            "max_ids": Ids(shards.values()),
             "cursors": Ids([cursors.get(shard, 0) for shard in shards]),
             "watermarks": Ids([watermarks[shard] if shard in cursors else 0 for shard in shards]),
             "keys": [str(of_shard[shard]) for shard in shards],  # A set of numbers reads as an array.
-            "key_uptos": json.dumps(keys),
+            "max_id_by_key": json.dumps(keys),
             "counts": json.dumps(counts),
             "most": choice.limit + MOST_OF_A_SHARD,
         }
@@ -141,7 +141,7 @@ def _note_behind(behind: set[int], chosen: Sequence[Candidate], chains: Chains) 
             behind.add(key)
 
 
-def _places(chosen: Sequence[Candidate], chains: Chains) -> Iterator[Candidate]:
+def _with_next_ids(chosen: Sequence[Candidate], chains: Chains) -> Iterator[Candidate]:
     """Yield each chosen message with the next id of its key, which it takes from `chains`. Then repeat that with
     those that are still behind.
     """

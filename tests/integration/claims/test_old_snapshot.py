@@ -23,7 +23,7 @@ CLAIM = """
 insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
 values (%s, 'main', 'by hand', now(), now() + interval '1 h', '{}')
 """
-FOUND = "select token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(earlier)s::bigint[])"
+FOUND = "select token from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[])"
 WRITE = "insert into relay.outbox (sink, kind, key, payload) select 'main', 'k', n, '1' from generate_series(1, %s) n"
 
 
@@ -82,7 +82,9 @@ def test_the_bound_of_another_server_is_ignored(conn, database):
     conn.execute(CLAIM, [token := uuid4()])
     xid = conn.execute("select created_xid from relay.claims").fetchone()[0]
     for earlier in ("{}", f"{{{xid}}}"):
-        assert database.query(FOUND, {"server": "2001-01-01 00:00Z", "since": 2**60, "earlier": earlier}) == [(token,)]
+        assert database.query(FOUND, {"server": "2001-01-01 00:00Z", "since": 2**60, "older_xids": earlier}) == [
+            (token,)
+        ]
 
 
 def test_a_restored_claim_with_a_future_id_hides_no_other(conn, database):

@@ -33,7 +33,7 @@ def test_after_a_claim_that_failed_one_is_taken_alone_and_then_twice_as_many_eac
         claims.append(worker.claim())
         worker.settle(claims[-1], *[DELIVERED] * len(claims[-1].messages))
     assert [claim.ids for claim in claims] == [list(ids[:1]), list(ids[1:3]), list(ids[3:7])]
-    assert [claim.unread is not None for claim in claims] == [True, False, False]
+    assert [claim.unread_bytes is not None for claim in claims] == [True, False, False]
 
 
 def test_where_nothing_is_left_a_failure_is_forgotten(worker: Worker) -> None:

@@ -95,7 +95,7 @@ def test_a_message_that_two_claims_died_with_is_taken_alone_and_without_its_data
         claim = worker.claim(100)
         assert (claim.ids if claim else None) == ([suspect] if alone else None)
         if claim:
-            assert claim.unread
+            assert claim.unread_bytes
             assert claim.messages[0].payload is None
             worker.read(claim, 1000)
             assert claim.messages[0].payload == b"{}"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 
 from relay.claims.claim import LostClaim
-from relay.claims.outages.destinations import DestinationResult, HeldBack
+from relay.claims.outages.destinations import DestinationResult, Skipped
 from relay.claims.outages.parking import unpark_due_destinations, write_destinations
 from relay.errors import RelayError
 from relay.maintenance.destinations import DestinationProbes
@@ -110,7 +110,7 @@ def test_message_that_is_held_back_beside_a_delivered_probe_follows_it(worker: W
     assert unpark_due_destinations(worker.database, 1) == 1
     worker.insert(2)
     worker.queue.shared.start_hint.go_back(1)
-    worker.settle(worker.claim(), DELIVERED, HeldBack("missing", "topic"))
+    worker.settle(worker.claim(), DELIVERED, Skipped("missing", "topic"))
     worker.queue.shared.start_hint.go_back(1)
     assert worker.claim().ids == [2]
 

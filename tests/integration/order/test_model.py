@@ -143,7 +143,7 @@ class OrderMachine(RuleBasedStateMachine):
         worker.claim, worker.outcomes, worker.ours = worker.claims.claim(limit), None, True
         if worker.claim is None:
             return
-        if worker.claim.unread is not None:
+        if worker.claim.unread_bytes is not None:
             # As a real worker does: until then the message has no key.
             worker.claims.read(worker.claim, self.sink.settings.message_bytes)
         self.check_beginnings(worker.claim)

@@ -192,7 +192,7 @@ def test_what_is_delivered_is_gone(worker: Make, order: str, monkeypatch: pytest
     assert one.engine.run_once() is None
     assert [message.id for batch in one.broker.batches for message in batch.messages] == ids
     assert (one.state(), one.claimed(), one.engine.claimed) == ([], 0, 1)
-    assert one.leases.held() == []
+    assert one.leases.active() == []
     assert one.metric("relay_messages_total", outcome="delivered") == 3
     assert one.metric("relay_send_seconds_count") == 1
     assert 0 <= (one.metric("relay_send_seconds_sum") or 0) < 600
@@ -304,7 +304,7 @@ def test_a_revoked_claim_is_left_alone(worker: Make, order: str) -> None:
     assert one.metric("relay_lease_lost_total") == 1
     assert [(event["code"], event["count"]) for event in said] == [("claim_lost", 2)]
     assert one.circuit.reason is None
-    assert one.leases.held() == []
+    assert one.leases.active() == []
 
 
 @ORDERS
@@ -338,7 +338,7 @@ def test_a_claim_that_is_gone_at_the_release_is_lost(worker: Make) -> None:
 @pytest.mark.parametrize("answered", [0, 1, 2])
 def test_a_lease_that_ran_out_half_way_settles_only_a_whole_answer(worker: Make, answered: int) -> None:
     def lose(_: Batch) -> Sequence[Outcome]:
-        one.leases.held()[0].lose()
+        one.leases.active()[0].lose()
         return [DELIVERED] * answered
 
     one = worker(lose)

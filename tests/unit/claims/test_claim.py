@@ -6,7 +6,7 @@ from uuid import uuid4
 
 import pytest
 
-from relay.claims.claim import EARLIEST, LATEST, messages_of, size_of
+from relay.claims.claim import EARLIEST, LATEST, messages_of, payload_bytes
 from relay.claims.outages.destinations import DestinationResult
 from relay.claims.settlement import Failed, Settlement, StuckKey
 from relay.database.connection import EPOCH_2000_US
@@ -56,7 +56,7 @@ def test_headers_that_cannot_be_read_are_given_up_unsent() -> None:
 
 
 def test_a_size_is_that_of_payloads_and_bodies() -> None:
-    assert size_of([row(payload=b"123"), row(payload=None, body=b"12"), row(payload=None)]) == 5
+    assert payload_bytes([row(payload=b"123"), row(payload=None, body=b"12"), row(payload=None)]) == 5
 
 
 @pytest.mark.parametrize(("delivered", "refused", "works"), [(0, False, False), (1, False, True), (1, True, False)])

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from uuid import uuid4
 
 from relay.claims.claim import Claim
-from relay.claims.outages.destinations import Destinations, HeldBack
+from relay.claims.outages.destinations import Destinations, Skipped
 from sinks.base import DELIVERED, Batch, Defer, Message, Outcome, Sink, SinkConfig
 from sinks.testing.messages import message
 from tests.unit.claims.rows import row
@@ -47,16 +47,16 @@ def probe_of(name: str, *kinds: str) -> Claim:
 def test_what_goes_to_an_unavailable_destination_is_held_back_until_it_took_a_message() -> None:
     destinations = known()
     first = claim("a", "b", "raises")
-    assert destinations.hold_back(first) == {}
+    assert destinations.skip_unavailable(first) == {}
     found = destinations.results(first, [Defer("missing", "a"), DELIVERED, DELIVERED])
     assert (found["a"].refused, found["a"].news, found["a"].probes) == (True, True, False)
-    held = destinations.hold_back(claim("b", "a", "raises"))
-    assert held == {1: HeldBack("missing", "a")}
+    held = destinations.skip_unavailable(claim("b", "a", "raises"))
+    assert held == {1: Skipped("missing", "a")}
     probe = probe_of("a", "a", "a")
-    assert destinations.hold_back(probe).keys() == {1}
-    found = destinations.results(probe, [DELIVERED, HeldBack("missing", "a")])
+    assert destinations.skip_unavailable(probe).keys() == {1}
+    found = destinations.results(probe, [DELIVERED, Skipped("missing", "a")])
     assert (found["a"].works, found["a"].delivered, found["a"].reason) == (True, 1, "missing")
-    assert destinations.hold_back(claim("a")) == {}
+    assert destinations.skip_unavailable(claim("a")) == {}
 
 
 def test_a_probe_that_failed_is_no_news() -> None:
@@ -70,7 +70,7 @@ def test_a_probe_that_failed_is_no_news() -> None:
 def test_what_is_held_back_says_nothing_of_its_destination() -> None:
     destinations = known()
     destinations.results(claim("a"), [Defer("missing", "a")])
-    found = destinations.results(claim("a"), [HeldBack("missing", "a")])
+    found = destinations.results(claim("a"), [Skipped("missing", "a")])
     assert (found["a"].refused, found["a"].works) == (False, False)
 
 
@@ -78,8 +78,8 @@ def test_a_key_is_not_overtaken_by_its_later_messages() -> None:
     destinations = known()
     destinations.refresh({"a": "missing"}, frozenset())
     mixed = claim("a", "b", "b", keys=["k", "k", "other"], ordered=True)
-    assert destinations.hold_back(mixed).keys() == {0, 1}
-    assert destinations.hold_back(claim("a", "b", "b", keys=["k", "k", "other"])).keys() == {0}
+    assert destinations.skip_unavailable(mixed).keys() == {0, 1}
+    assert destinations.skip_unavailable(claim("a", "b", "b", keys=["k", "k", "other"])).keys() == {0}
 
 
 def test_the_only_destination_is_left_to_the_circuit() -> None:
@@ -87,7 +87,7 @@ def test_the_only_destination_is_left_to_the_circuit() -> None:
     destinations.sole = "a"
     found = destinations.results(claim("a"), [Defer("missing", "a")])
     assert not found["a"].parked
-    assert destinations.hold_back(claim("a")) == {}
+    assert destinations.skip_unavailable(claim("a")) == {}
     destinations.refresh({"a": "missing"}, frozenset({"a"}))
     assert destinations.results(claim("other"), [DELIVERED])["a"].works
 
@@ -111,7 +111,7 @@ def test_what_was_just_learnt_is_not_forgotten_for_an_older_look() -> None:
     destinations.results(claim("a"), [Defer("missing", "a")])
     destinations.results(claim("b"), [DELIVERED])
     destinations.refresh({}, frozenset())
-    assert destinations.hold_back(claim("a")).keys() == {0}
+    assert destinations.skip_unavailable(claim("a")).keys() == {0}
     destinations.results(claim("a"), [Defer("missing", "a")])
     assert destinations.blocked is None
 
@@ -119,7 +119,7 @@ def test_what_was_just_learnt_is_not_forgotten_for_an_older_look() -> None:
 def test_messages_without_a_key_wait_for_nobody() -> None:
     destinations = known()
     destinations.refresh({"a": "missing"}, frozenset())
-    assert destinations.hold_back(claim("a", "b", keys=[None, None], ordered=True)).keys() == {0}
+    assert destinations.skip_unavailable(claim("a", "b", keys=[None, None], ordered=True)).keys() == {0}
 
 
 def test_the_turn_of_a_stuck_key_is_sent_though_its_destination_is_unavailable() -> None:
@@ -127,14 +127,14 @@ def test_the_turn_of_a_stuck_key_is_sent_though_its_destination_is_unavailable()
     destinations.refresh({"a": "missing"}, frozenset())
     turn = claim("a", "a", "a", keys=["k", "other", None], ordered=True)
     turn.rows[0] = turn.rows[0]._replace(send_limit=0)
-    assert destinations.hold_back(turn).keys() == {1, 2}
+    assert destinations.skip_unavailable(turn).keys() == {1, 2}
 
 
 def test_beside_the_only_destination_others_that_it_had_are_known() -> None:
     destinations = known()
     destinations.sole = "a"
     destinations.refresh({"a": "missing", "b": "missing"}, frozenset())
-    assert destinations.hold_back(claim("a", "b")).keys() == {1}
+    assert destinations.skip_unavailable(claim("a", "b")).keys() == {1}
 
 
 def test_of_several_refusals_the_first_reason_is_kept_and_any_may_be_the_probe() -> None:
@@ -142,7 +142,7 @@ def test_of_several_refusals_the_first_reason_is_kept_and_any_may_be_the_probe()
     several = probe_of("a", "a", "a", "a")
     found = destinations.results(several, [Defer("one", "a"), Defer("other", "a"), DELIVERED])
     assert (found["a"].reason, found["a"].probes, found["a"].delivered, found["a"].works) == ("one", True, 1, False)
-    assert destinations.hold_back(claim("a")).keys() == {0}
+    assert destinations.skip_unavailable(claim("a")).keys() == {0}
 
 
 def test_a_delivered_probe_speaks_for_what_it_was_let_go_for() -> None:
@@ -161,7 +161,7 @@ def test_what_is_delivered_says_something_of_unavailable_destinations_only() -> 
     assert found.keys() == {"a"}
     assert found["a"].news
     assert destinations.blocked is None
-    assert destinations.hold_back(claim("a", "b")).keys() == {1}
+    assert destinations.skip_unavailable(claim("a", "b")).keys() == {1}
 
 
 def test_what_the_circuit_probes_is_available_with_the_first_delivery() -> None:
@@ -176,6 +176,6 @@ def test_what_the_circuit_probes_is_available_with_the_first_delivery() -> None:
 def test_what_taught_nothing_new_keeps_no_newer_look_away() -> None:
     destinations = known()
     destinations.refresh({"a": "missing"}, frozenset())
-    destinations.results(claim("a"), [HeldBack("missing", "a")])
+    destinations.results(claim("a"), [Skipped("missing", "a")])
     destinations.refresh({}, frozenset())
-    assert destinations.hold_back(claim("a")) == {}
+    assert destinations.skip_unavailable(claim("a")) == {}

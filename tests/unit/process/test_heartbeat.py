@@ -127,7 +127,7 @@ def test_leases_of_one_length_are_asked_about_together() -> None:
     with leases.holding(first, 30.0, now), leases.holding(other, 5.0, now), leases.holding(second, 30.0, now):
         Heartbeat(database, leases, lambda: 5.0, Shutdown()).beat()
     assert database.asked == [([first.token, second.token], 30.0), ([other.token], 5.0)]
-    assert leases.held() == []
+    assert leases.active() == []
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
-"""Parks held messages before claims reach them.
+"""Parks messages on hold before claims reach them.
 
-A claim parks the held messages that it meets. But a rate or a window keeps claims small, so each of these messages
+A claim parks those that it meets. But a rate or a window keeps claims small, so each of these messages
 could need a claim of its own, and free messages would wait behind them.
 """
 

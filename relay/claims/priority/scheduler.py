@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from relay.claims.claim import NextShares, Row, size_of
+from relay.claims.claim import NextShares, Row, payload_bytes
 from relay.claims.open_claims import OpenClaims
 from relay.claims.priority.choice import Choice, Memory
 from relay.claims.priority.groups import View
@@ -25,9 +25,9 @@ FORGET_EVERY = 4096
 """The number of choices after which all searches begin anew, and so find what somebody made ready by hand."""
 
 
-class Turns:
+class PriorityScheduler:
     """One worker's choice of messages. Call `choose` before each claim. After it, call `claimed` if it took chosen
-    messages, and `oldest` otherwise. Methods raise as `Database.query` does.
+    messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
     """
 
     def __init__(self, database: Database, settings: SinkSettings, open_claims: OpenClaims, marks: Watermarks) -> None:
@@ -36,7 +36,7 @@ class Turns:
         self._open_claims = open_claims
         self._watermarks = marks
         self._is_limited = bool(settings.rate or settings.window)
-        self.is_used = settings.fair_by is not None
+        self.is_enabled = settings.fair_by is not None
         """True once the sink is known to have priorities or groups. Until then, `choose` runs no statement."""
         self.has_backlog = True
         """True if the last claim may have left messages behind."""
@@ -45,14 +45,14 @@ class Turns:
         self._memory = Memory(0, generation=-1)
 
     @property
-    def is_watching(self) -> bool:
-        """True if a claim of the oldest must take nothing when it sees a priority or a group, and call `use`."""
-        return not self.is_used and (self._is_limited or self.has_backlog)
+    def stop_if_prioritized(self) -> bool:
+        """True if a claim of the oldest must take nothing when it sees a priority or a group, and call `enable`."""
+        return not self.is_enabled and (self._is_limited or self.has_backlog)
 
     @property
     def is_choosing(self) -> bool:
         """True if `choose` may return a choice."""
-        return self.is_used and (self._is_limited or self.has_backlog)
+        return self.is_enabled and (self._is_limited or self.has_backlog)
 
     def is_exact(self, choice: Choice) -> bool:
         """Return whether a rate or a window keeps the claim small, so that exact shares matter more than speed."""
@@ -60,13 +60,13 @@ class Turns:
 
     def enable(self) -> None:
         """Choose the next batches by priority and group."""
-        self.is_used = self.has_backlog = True
+        self.is_enabled = self.has_backlog = True
 
-    def choose(self, limit: int, skip: Collection[int] = (), held: Collection[int] = ()) -> Choice | None:
+    def choose(self, limit: int, skip: Collection[int] = (), busy_shards: Collection[int] = ()) -> Choice | None:
         """Return the choice of up to `limit` messages for the next claim, or None if it should take the oldest.
 
         Args:
-            skip, held: ids and shards to leave out, because an earlier try could not claim them.
+            skip, busy_shards: ids and shards to leave out, because an earlier try could not claim them.
         """
         self._is_contested = False
         if not (self.is_choosing and (state := self._query("state", {}))):
@@ -74,7 +74,7 @@ class Turns:
         ((stored, returned, claimed),) = state
         self._watermarks.follow(self._database)
         self._watermarks.advance(self._database)
-        view = View(self._query, self._watermarks.snapshot, returned, {*claimed, *held}, set(skip))
+        view = View(self._query, self._watermarks.snapshot, returned, {*claimed, *busy_shards}, set(skip))
         if self._memory.generation != view.watermarks.generation or self._memory.choices >= FORGET_EVERY:
             self._memory = Memory(len(view.watermarks.after), view.watermarks.generation)
         self._memory.choices += 1
@@ -90,14 +90,14 @@ class Turns:
         self._shares = choice.shares.dumps()
         return NextShares(self._shares, after) if self._is_limited else None
 
-    def oldest(self, rows: Sequence[Row], limit: int, *, more: bool = False) -> None:
+    def claimed_oldest(self, rows: Sequence[Row], limit: int, *, more: bool = False) -> None:
         """Note a claim of up to `limit` of the oldest messages. One that is over half full may have left a backlog.
 
         Args:
             more: it is known to have left messages behind.
         """
-        is_full = bool(rows) and (2 * len(rows) > limit or rows[0].unread is not None)
-        self.has_backlog = self._is_contested or more or is_full or 2 * size_of(rows) > self._settings.batch_bytes
+        is_full = bool(rows) and (2 * len(rows) > limit or rows[0].unread_bytes is not None)
+        self.has_backlog = self._is_contested or more or is_full or 2 * payload_bytes(rows) > self._settings.batch_bytes
 
     def _query(self, name: str, params: dict[str, Any]) -> list[tuple[Any, ...]]:
         sink = {"sink": self._settings.name, "ordered": self._settings.ordered, "priorities": list(PRIORITIES)}
