@@ -4,18 +4,22 @@
 -- The time that lies a duration in the past, by the database's clock.
 select (clock_timestamp() - %(duration)s::interval)::text
 
+-- name: matches
+-- The condition that the dead message `d` fits the filters.
+(%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
+ or d.id = any(%(ids)s) or %(message_ids)s::uuid[] is not null and d.message_id = any(%(message_ids)s))
+and (%(sink)s::text is null or d.sink = %(sink)s)
+and (%(kind)s::text is null or d.kind like relay.like_of(%(kind)s))
+and (%(error)s::text is null or strpos(d.error, %(error)s) > 0)
+and (%(expired)s::boolean is null or d.expired = %(expired)s)
+and (%(since)s::timestamptz is null or d.died_at >= %(since)s::timestamptz)
+and (%(until)s::timestamptz is null or d.died_at < %(until)s::timestamptz)
+
 -- name: count
--- The number of dead messages that match. The filters are the same as in `page`.
+-- The number of dead messages that match.
 select count(*)
   from relay.dead d
- where (%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
-        or d.id = any(%(ids)s) or %(message_ids)s::uuid[] is not null and d.message_id = any(%(message_ids)s))
-   and (%(sink)s::text is null or d.sink = %(sink)s)
-   and (%(kind)s::text is null or d.kind like relay.like_of(%(kind)s))
-   and (%(error)s::text is null or strpos(d.error, %(error)s) > 0)
-   and (%(expired)s::boolean is null or d.expired = %(expired)s)
-   and (%(since)s::timestamptz is null or d.died_at >= %(since)s::timestamptz)
-   and (%(until)s::timestamptz is null or d.died_at < %(until)s::timestamptz)
+ where {dead/matches}
 
 -- name: page
 -- The next page of matching dead messages, without payloads. Text from writers is returned as bytes, because in some database
@@ -24,14 +28,7 @@ select d.id, d.sink, convert_to(d.kind, getdatabaseencoding()), convert_to(d.key
        d.attempts, d.error, d.created_at, d.died_at
   from relay.dead d
  where d.id > %(after)s
-   and (%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
-        or d.id = any(%(ids)s) or %(message_ids)s::uuid[] is not null and d.message_id = any(%(message_ids)s))
-   and (%(sink)s::text is null or d.sink = %(sink)s)
-   and (%(kind)s::text is null or d.kind like relay.like_of(%(kind)s))
-   and (%(error)s::text is null or strpos(d.error, %(error)s) > 0)
-   and (%(expired)s::boolean is null or d.expired = %(expired)s)
-   and (%(since)s::timestamptz is null or d.died_at >= %(since)s::timestamptz)
-   and (%(until)s::timestamptz is null or d.died_at < %(until)s::timestamptz)
+   and {dead/matches}
  order by d.id
  limit %(messages)s
 
