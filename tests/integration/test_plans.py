@@ -12,8 +12,8 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
-from relay.claims import held_messages
 from relay.claims.claim import Claim
+from relay.claims.holds import park_ahead
 from relay.claims.open_claims import OpenClaims
 from relay.claims.outages import parking, searches
 from relay.claims.outages.parking import count_waiting, unpark_due_destinations
@@ -299,13 +299,13 @@ def note_turns(database: Database, settings: Settings) -> None:
     """Claims choose among priorities and groups, and a limited sink looks ahead for held messages."""
     run(settings.database.url, IN_GROUPS)
     windows = patch.multiple(ordinary_rows, WINDOW=5 * BATCH, CATCH_UP=5 * BATCH)
-    with windows, patch.object(held_messages, "MESSAGES", 10 * BATCH):
+    with windows, patch("relay.claims.holds.MESSAGES", 10 * BATCH):
         for kind, name in ((RowQueue, "rows"), (ShardQueue, "keys")):
             claims = kind(database, settings.sinks[name], "a worker")
             for _ in range(2):
                 claim = taken(claims)
                 claims.settle(claim, claims.decide(claim, [DELIVERED] * len(claim.messages)))
-            held_messages.park_ahead(database, settings.sinks[name], 0)
+            park_ahead(database, settings.sinks[name], 0)
 
 
 def note_stuck(database: Database, shards: ShardQueue) -> None:

@@ -1,7 +1,8 @@
 """Decides when a worker chooses messages instead of taking the oldest, and passes the shares from claim to claim.
 
 A sink with a rate or a window keeps its `Shares` in `relay.paces`. They are stored by the statement that allows a
-batch, so all relays together choose as one worker would. In other sinks, each worker keeps its own.
+batch, so all relays together choose as one worker would. In other sinks, each worker keeps its own, because at full
+speed a shared rotation would make workers wait for each other.
 """
 
 from __future__ import annotations

@@ -27,8 +27,8 @@ insert into relay.outbox (sink, kind, payload, message_id, dedupe_key, headers)
 values ('a,b', 'k', '1', '{ID}', 'd', '{{"sidekiq": {{}}, "celery": {{"client": 1}}}}')
 """
 TOO_LATE = {
-    "claimed": "insert into relay.claims (token, sink, worker, locked_until, ids)"
-    " select gen_random_uuid(), sink, 'w', 'infinity', array[id] from relay.outbox where sink = 'b'",
+    "claimed": "insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)"
+    " select gen_random_uuid(), sink, 'w', now(), 'infinity', array[id] from relay.outbox where sink = 'b'",
     "in doubt": "update relay.outbox set prior_tokens = array[gen_random_uuid()] where sink = 'b'",
     "partly delivered": "delete from relay.outbox where sink = 'b'",
     "delivered": "delete from relay.outbox",
@@ -105,7 +105,7 @@ def test_patterns_mean_the_same_in_sql_and_python(conn):
 
 
 def test_sizes_are_the_same_in_sql_and_python(relay_database_url):
-    with ordered_sink(relay_database_url, shards=1) as sink:
+    with closing(ordered_sink(relay_database_url, shards=1)) as sink:
         sink.insert(None, "é", payload='"é"', headers='{"a":"é"}')
         sink.insert("compressed", payload=f'"{"x" * 50_000}"')
         sink.insert("binary", payload=None, body=b"\0\xff")
@@ -120,7 +120,7 @@ def test_sizes_are_the_same_in_sql_and_python(relay_database_url):
 
 
 def test_the_limit_of_a_stuck_key_is_the_same_in_sql_and_python(relay_database_url):
-    with ordered_sink(relay_database_url, shards=1) as sink:
+    with closing(ordered_sink(relay_database_url, shards=1)) as sink:
         ids = sink.insert("k", "k", "k")
         stick = "insert into relay.stuck_keys (sink, key_hash, key, upto) values (%s, relay.hash_of(%s, null), %s, %s)"
         sink.sql(stick, "main", "k", "k", ids[1])
