@@ -1,1 +1,1 @@
-"""Sinks: adapters from a batch of messages to one broker. Nothing here imports `relay`."""
+"""Sinks: adapters from a batch of messages to one broker. Of `relay`, they import only `private_parts`."""

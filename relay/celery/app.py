@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import celery
 from celery import signals
+from celery.backends.base import BaseBackend
 from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
@@ -20,7 +21,12 @@ from relay.celery.producer import OutboxProducer, one_write
 from relay.celery.rows import content_type_problem
 from relay.celery.sends import timeout_of
 from relay.errors import ConfigError, InvalidMessage
+from relay.private_parts import private_parts
 from relay.write.django_threads import track_connections
+
+with private_parts("celery"):
+    # These two are recognized by their names on the stack.
+    _ = celery.group._apply_tasks, BaseBackend.on_chord_part_return
 
 _DEDUPLICATION: Final = ("dedupe_key", "on_duplicate", "max_wait")
 _OPTIONS: Final = ("key", "priority", "sink", "max_attempts", *_DEDUPLICATION)
@@ -41,6 +47,8 @@ class Celery(celery.Celery):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        with private_parts("celery"):
+            _ = self._tasks, type(celery.current_app)._get_current_object
         if uses_django() or "django" in sys.modules:
             track_connections()
 

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 from celery import exceptions
-from celery._state import task_join_will_block
 from celery.backends.rpc import RPCBackend
+from celery.result import AsyncResult
 from kombu.common import maybe_declare
 from kombu.utils.compat import detect_environment
 
@@ -17,6 +18,13 @@ from relay.celery.background import background_of
 from relay.celery.producer import OutboxProducer, is_sending_group
 from relay.celery.rows import message_id_of
 from relay.errors import UsageError
+from relay.private_parts import private_parts
+
+with private_parts("celery"):
+    from celery._state import task_join_will_block
+
+    # With stand-ins, because a real application would load its settings.
+    _ = AsyncResult("", app=object(), backend=SimpleNamespace(remove_pending_result=lambda _: None))._cache
 
 
 class NotCommitted(UsageError, exceptions.TimeoutError):

@@ -20,8 +20,12 @@ from relay.celery.pool import Unreachable
 from relay.celery.rows import message_id_of
 from relay.celery.sends import at_once, log
 from relay.errors import ConfigError
+from relay.private_parts import private_parts
 from relay.statements import statement
 from relay.write.connections import Call, run_sync
+
+with private_parts("celery"):
+    _ = control.Inspect._request
 
 NODE: Final = "outbox"
 """The name under which the outbox appears among the workers."""

@@ -10,9 +10,11 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import cache
+from importlib import import_module
 from typing import Any, Final
 
 from relay.errors import ConfigError
+from relay.private_parts import private_parts
 from relay.write.connections import Call, run_sync
 
 _connect_timeout_s: Final[ContextVar[int | None]] = ContextVar("outbox_connect_timeout_s", default=None)
@@ -127,6 +129,9 @@ class _SqlAlchemyDatabase(Database):
         self.identity = setting
         self.hosts = ",".join(url.normalized_query.get("host", [url.host or ""])).count(",") + 1
         self._is_async = dialect.driver == "asyncpg"
+        if self._is_async:
+            with private_parts("asyncpg"):
+                _ = import_module("asyncpg").Connection._transport
         if is_engine:
             event.listen(setting, "do_connect", _connect_briefly)
 

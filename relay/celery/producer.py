@@ -10,10 +10,16 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
+from kombu.connection import Connection
+
 from relay.celery import transactions
 from relay.celery.background import background_of
 from relay.celery.rows import rows_of
 from relay.celery.sends import Ending, Send, end
+from relay.private_parts import private_parts
+
+with private_parts("kombu"):
+    _ = Connection._reraise_as_library_errors
 
 _group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_group", default=None)
 """The tasks of the group that is being sent, each with its flag `alone`."""

@@ -12,7 +12,6 @@ from typing import Self
 
 import structlog
 import uvicorn
-from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from relay.config.dashboard import read_dashboard
 from relay.config.http import split_address
@@ -20,6 +19,10 @@ from relay.config.settings import Settings
 from relay.dashboard.app import application
 from relay.dashboard.site import Site
 from relay.errors import UsageError
+from relay.private_parts import private_parts
+
+with private_parts("uvicorn"):
+    from uvicorn.protocols.http.h11_impl import H11Protocol
 
 log = structlog.get_logger("relay")
 

@@ -17,6 +17,7 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from relay.__main__ import LIBRARIES
 from relay.errors import UsageError
+from relay.private_parts import private_parts
 
 if TYPE_CHECKING:
     from relay.config.settings import Settings
@@ -37,7 +38,10 @@ def has_outbox(connection: Any) -> bool:
 def is_test_database(connection: Any) -> bool:
     """Return whether Django's test runner or pytest-django has pointed this connection at a test database."""
     # Both call `setup_test_environment`, which leaves no public sign. A name alone could be that of a real database.
-    state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    utils = sys.modules.get("django.test.utils")
+    with private_parts("django"):
+        # Another thread may still be importing that module.
+        state = utils._TestState if utils and hasattr(utils, "setup_test_environment") else None
     prefix = connection.settings_dict["TEST"]["NAME"] or TEST_DATABASE_PREFIX
     return hasattr(state, "saved_data") and str(connection.settings_dict["NAME"]).startswith(prefix)
 

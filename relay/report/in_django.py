@@ -12,6 +12,7 @@ from relay.celery.databases import uses_django
 from relay.celery.joined import is_in_transaction
 from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
+from relay.private_parts import private_parts
 from relay.report.lines import Sent, harmless
 from relay.report.sites import SENDING, Site, call_site, callers, is_sent_by_celery, module_of
 from relay.write.django_threads import orm_thread, track_connections
@@ -24,7 +25,12 @@ _callers_blocks: Final[ContextVar[Mapping[Any, int] | None]] = ContextVar("outbo
 def install() -> None:
     from asgiref.sync import SyncToAsync
     from django.db.backends.base.base import BaseDatabaseWrapper
+    from django.db.transaction import atomic
 
+    with private_parts("django"):
+        _ = atomic()._from_testcase
+    with private_parts("asgiref"):
+        _ = SyncToAsync.thread_handler  # `callers` looks for it on the stack.
     register = BaseDatabaseWrapper.on_commit
     call_in_thread: Any = SyncToAsync.__call__
 

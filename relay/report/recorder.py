@@ -13,12 +13,15 @@ from relay.celery import transactions
 from relay.celery.app import Celery
 from relay.celery.databases import is_alias, uses_django
 from relay.celery.joined import DjangoTasks
+from relay.private_parts import private_parts
 from relay.report import in_django, in_sqlalchemy
 from relay.report.lines import Sent, harmless
 from relay.report.sites import call_site, celery_functions, is_sent_by_celery
 
 
 def install(path: str) -> None:
+    with private_parts("celery"):
+        from celery.app.trace import build_tracer  # noqa: F401 - `callers` looks for it on the stack
     Sent.path = path
     _observe_send_task(celery.Celery)
     _observe_send_task(Celery)

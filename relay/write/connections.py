@@ -15,6 +15,7 @@ from inspect import iscoroutinefunction
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
 from relay.errors import NoTransaction, UsageError
+from relay.private_parts import private_parts
 from relay.write import sessions
 
 Rows = list[tuple[Any, ...]]
@@ -273,6 +274,9 @@ def _sqlalchemy(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
         raise UsageError(
             f"expected SQLAlchemy on PostgreSQL with psycopg, psycopg2 or asyncpg, got {dialect.name}+{dialect.driver}"
         )
+    if dialect.driver == "asyncpg":
+        with private_parts("sqlalchemy"):
+            _ = conn.connection.dbapi_connection._transaction  # `_ended_by_sql` would not miss it.
     commits_at_once = conn.connection.dbapi_connection.autocommit
     _require(not commits_at_once or not required, "on a connection whose isolation level is not AUTOCOMMIT")
     _require(not required or not _ended_by_sql(conn.connection.dbapi_connection), _NOT_BY_SQL)

@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 import threading
 import weakref
+from concurrent.futures import ThreadPoolExecutor
+from inspect import signature
 from typing import Any, Final
+
+from relay.private_parts import private_parts
 
 _ATTRIBUTE: Final = "_outbox_connections"
 
@@ -16,6 +20,7 @@ def track_connections() -> None:
     from django.db import connections
     from django.db.backends.signals import connection_created
 
+    _check_executors()
     connection_created.connect(_note)
     if settings.configured and "settings" in vars(connections):  # The settings may still be loading.
         for connection in connections.all(initialized_only=True):
@@ -24,7 +29,9 @@ def track_connections() -> None:
 
 def orm_thread(alias: str) -> tuple[Any, Any]:
     """Return the executor of the running coroutine's queries and its connection; None for each that is missing."""
-    if asyncio._get_running_loop() is None:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
         return None, None
     from asgiref.sync import AsyncToSync, SyncToAsync
 
@@ -42,5 +49,21 @@ def orm_thread(alias: str) -> tuple[Any, Any]:
     return executor, reference and reference()
 
 
-def _note(connection: Any, **_: Any) -> None:
+def _check_executors() -> None:
+    """Raise `UnsupportedLibrary` if `orm_thread` could not find an executor's thread."""
+    with private_parts("asgiref"):
+        from asgiref.current_thread_executor import CurrentThreadExecutor
+        from asgiref.sync import AsyncToSync, SyncToAsync
+
+        # Newer versions take the enclosing executor.
+        executor = CurrentThreadExecutor(*[None for _ in signature(CurrentThreadExecutor).parameters])
+        _ = executor._broken, executor._work_thread, AsyncToSync.executors
+        _ = SyncToAsync.thread_sensitive_context, SyncToAsync.context_to_thread_executor
+    with private_parts("Python"):
+        _ = ThreadPoolExecutor()._threads
+
+
+def _note(connection: Any, **__: Any) -> None:
+    with private_parts("django"):  # Tasks and the send report follow a transaction by these.
+        _ = connection.savepoint_state, connection.needs_rollback, connection.atomic_blocks
     vars(threading.current_thread()).setdefault(_ATTRIBUTE, {})[connection.alias] = weakref.ref(connection)

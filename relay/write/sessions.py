@@ -2,7 +2,8 @@
 
 A session has one database transaction for each engine that it uses, and commits them one after the other. With `binds`
 or its own `get_bind` (read replicas, shards, Flask-SQLAlchemy), `session.connection()` may not be the one that writes.
-Nothing here is imported from SQLAlchemy before the application passes a session.
+Nothing here is imported from SQLAlchemy before the application passes a session. So its private parts are checked at
+the first write, which raises `UnsupportedLibrary` if they have moved.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from functools import cache
 from typing import Any, Final
 
 from relay.errors import UsageError
+from relay.private_parts import private_parts
 from relay.statements import statement
 
 _CHOSEN: Final = "outbox_relay.connection"
@@ -36,6 +38,8 @@ def write_connection(session: Any, *, atomic: bool) -> Any:
 
     if not _binds(session) and getattr(session.get_bind, "__func__", None) is Session.get_bind:
         return session.connection()
+    with private_parts("sqlalchemy"):
+        _ = session._flushing, session.dispatch.before_commit.listeners
     chosen = _chosen(session)
     # Asked for every time, because a connection joins the session's savepoint only when it is asked for.
     conn = session.connection(bind_arguments={"bind": chosen or _choose_bind(session, atomic=atomic)})
@@ -56,7 +60,9 @@ def mark_changed(conn: Any) -> None:
     if zope is None:
         return
     # keyrefs() is a copy: other threads add their sessions meanwhile.
-    for reference in zope._SESSION_STATE.keyrefs():
+    with private_parts("zope.sqlalchemy"):
+        references = zope._SESSION_STATE.keyrefs()
+    for reference in references:
         if (session := reference()) is not None and conn in _connections(session):
             zope.mark_changed(session)
 
@@ -74,7 +80,8 @@ def _chosen(session: Any) -> Any:
 def _connections(session: Any) -> set[Any]:
     """Return the connections that the session's transaction has used so far."""
     transaction = session.get_transaction()
-    return {entry[0] for entry in list(transaction._connections.values())} if transaction else set()
+    with private_parts("sqlalchemy"):
+        return {entry[0] for entry in list(transaction._connections.values())} if transaction else set()
 
 
 def _choose_bind(session: Any, *, atomic: bool) -> Any:

@@ -12,8 +12,17 @@ import time
 from typing import Any, Final
 
 import aiohttp
-from aiohttp.client_proto import ResponseHandler
-from aiohttp.http import HttpProcessingError
+
+from relay.private_parts import private_parts
+
+with private_parts("aiohttp"):
+    from aiohttp.client_proto import ResponseHandler
+    from aiohttp.http import HttpProcessingError
+
+    _ = ResponseHandler.set_response_params, ResponseHandler.set_exception, ResponseHandler.force_close
+    # There is no connector to look at before an event loop runs.
+    if "_factory" not in aiohttp.BaseConnector.__init__.__code__.co_names:
+        raise AttributeError("BaseConnector._factory")
 
 LARGEST_HEAD: Final = 64 * 1024
 """The most bytes of a response's status line and headers."""

@@ -10,10 +10,14 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
+from relay.private_parts import private_parts
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.options import check_files
 from sinks.redis.errors import describe, refused
 from sinks.redis.url import Address, Location
+
+with private_parts("redis"):
+    _ = redis.Connection()._sock  # This does not connect.
 
 Argument = bytes | str | int
 

@@ -51,3 +51,23 @@ def test_built_gem_installs_and_publishes_without_rails_or_sidekiq(gem):
     """
     output = gem.at(RUBYLIB="", SCRIPT=script)('ruby -e "$SCRIPT"')
     assert output.splitlines()[-2:] == [r'["{\"at\":\"2030-01-01T00:00:00.000Z\"}", nil]', '["activerecord"]']
+
+
+def test_a_private_part_that_has_moved_is_named_with_its_gem(ruby):
+    load = 'require "outbox_relay"; ActiveRecord::Base.name'
+    moved = {
+        ("sidekiq", "raw_push"): f"Sidekiq::Client.remove_method(:raw_push); {load}",
+        ("activerecord", "add_record"): f"""
+            require "active_record/connection_adapters/abstract_adapter"
+            ActiveRecord::ConnectionAdapters::RealTransaction.undef_method(:add_record); {load}
+        """,
+        ("activerecord", "@raw_connection"): f"""
+            {load}
+            pool = Struct.new(:active_connection?).new(ActiveRecord::ConnectionAdapters::AbstractAdapter.allocate)
+            OutboxRelay::Transactions.writable?(pool)
+        """,
+    }
+    for (name, part), script in moved.items():
+        shell = ruby.at("repository/clients/ruby", RUBYLIB="lib", SCRIPT=script)
+        output = shell.run('ruby -r logger -r active_record -r sidekiq -e "$SCRIPT"').stdout
+        assert re.search(rf"{name} \d+\.\d.*{part}.*UnsupportedLibrary", output), output

@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "active_record"
+require "active_support/core_ext/string/filters"
 
 require_relative "outbox_relay/databases"
 require_relative "outbox_relay/errors"
@@ -8,6 +9,7 @@ require_relative "outbox_relay/jobs"
 require_relative "outbox_relay/message"
 require_relative "outbox_relay/outbox"
 require_relative "outbox_relay/own_pool"
+require_relative "outbox_relay/private_parts"
 require_relative "outbox_relay/relay_watch"
 require_relative "outbox_relay/transactions"
 require_relative "outbox_relay/version"
@@ -69,7 +71,10 @@ module OutboxRelay
   end
 end
 
-ActiveSupport.on_load(:active_record) { require_relative "outbox_relay/schema" }
+ActiveSupport.on_load(:active_record) do
+  require_relative "outbox_relay/schema"
+  OutboxRelay::Transactions.check_private_parts
+end
 ActiveSupport.on_load(:active_job) do
   require_relative "active_job/queue_adapters/outbox_relay_adapter"
   require_relative "outbox_relay/job_options"

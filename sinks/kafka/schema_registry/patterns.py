@@ -18,6 +18,7 @@ from typing import Any, Final
 from jsonschema import FormatChecker
 from regress import Regex, RegressError
 
+from relay.private_parts import private_parts
 from sinks.kafka.schema_registry.registry import SchemaUnavailable
 
 _ACTIVE: Final = ContextVar("ecmascript_patterns", default=False)
@@ -72,5 +73,8 @@ class _Re:
         return getattr(re, name)
 
 
-for _module in ("_keywords", "_legacy_keywords", "_utils"):
-    vars(import_module(f"jsonschema.{_module}"))["re"] = _Re()
+with private_parts("jsonschema"):
+    for _name in ("_keywords", "_legacy_keywords", "_utils"):
+        _module = import_module(f"jsonschema.{_name}")
+        _ = _module.re
+        vars(_module)["re"] = _Re()

@@ -14,13 +14,16 @@ from types import SimpleNamespace
 from typing import Any, Final, NamedTuple
 
 from bullmq import Job
-from bullmq.backends import RedisBackend
-from bullmq.redis_connection import SCRIPT_DEFINITIONS, loadScript
 from pydantic import ValidationError
 
+from relay.private_parts import private_parts
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, JobOptions, is_queue_name
 from sinks.wire import destination_of, digits_kept, idempotency_key
+
+with private_parts("bullmq"):
+    from bullmq.backends import RedisBackend
+    from bullmq.redis_connection import SCRIPT_DEFINITIONS, loadScript
 
 HEADER: Final = "bullmq"
 _SCRIPTS: Final = ("addStandardJob", "addPrioritizedJob")
@@ -62,6 +65,10 @@ def _queue(prefix: str, name: str) -> SimpleNamespace:
     """Return what a `Job` needs of its queue."""
     backend = RedisBackend(name, _CONNECTION, prefix=prefix)
     return SimpleNamespace(backend=backend, qualifiedName=backend.qualifiedName)
+
+
+with private_parts("bullmq"):
+    _ = [getattr(_queue("bull", "probe").backend.scripts, name) for name in _SCRIPTS]
 
 
 class JobMaker:

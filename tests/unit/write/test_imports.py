@@ -32,7 +32,7 @@ def test_no_library_is_loaded_before_it_is_needed() -> None:
     drivers = {"psycopg", "psycopg2", "asyncpg", "sqlalchemy", "django"}
     others = {"pydantic", "click", "rich", "structlog", "tenacity", "prometheus_client", "redis", "confluent_kafka"}
     network = {"boto3", "botocore", "http", "socket", "ssl", "asyncio"}
-    assert imported() & (drivers | others | network) == set()
+    assert imported() & (drivers | others | network | {"sinks"}) == set()
 
 
 @pytest.mark.parametrize("conn", [None, 42, object()])

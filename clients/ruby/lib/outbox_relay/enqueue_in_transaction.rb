@@ -10,6 +10,8 @@ module OutboxRelay
       def install
         return unless ActiveJob::Base.respond_to?(:enqueue_after_transaction_commit)
 
+        deferral = DEFERRAL.safe_constantize || PrivateParts.missing("activejob", DEFERRAL)
+        PrivateParts.check("activejob", deferral, :raw_enqueue)
         ActiveJob::Base.prepend(OneJob)
         ActiveJob.singleton_class.prepend(ManyJobs)
       end

@@ -13,6 +13,9 @@ module OutboxRelay
   # Sidekiq's API was asked to change a job that a relay is sending, or may have sent.
   class TooLate < Error; end
 
+  # The installed version of another gem lacks a private part that this gem uses.
+  class UnsupportedLibrary < Error; end
+
   # An option is wrong, or cannot work with the outbox.
   class UsageError < Error; end
 end

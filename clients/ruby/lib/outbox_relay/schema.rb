@@ -87,7 +87,10 @@ end
 ActiveRecord::Migration.include(OutboxRelay::Schema::Statements)
 begin
   require "active_record/connection_adapters/postgresql_adapter"
-  ActiveRecord::ConnectionAdapters::PostgreSQL::SchemaDumper.prepend(OutboxRelay::Schema::Dumper)
+  dumper = ActiveRecord::ConnectionAdapters::PostgreSQL::SchemaDumper
+  OutboxRelay::PrivateParts.check("activerecord", dumper, :extensions)
+  OutboxRelay::PrivateParts.check("activerecord", dumper, :schemas) if ActiveRecord.version >= Gem::Version.new("7.1")
+  dumper.prepend(OutboxRelay::Schema::Dumper)
 rescue LoadError
   # Without the gem pg, the application has no PostgreSQL database to dump.
 end

@@ -14,6 +14,7 @@ require_relative "sidekiq/other_gems"
 require_relative "sidekiq/skip_duplicates"
 require_relative "sidekiq/results"
 
+OutboxRelay::PrivateParts.check("sidekiq", Sidekiq::Client, :normalize_item, :raw_push)
 Sidekiq::Client.prepend(OutboxRelay::SidekiqClient)
 if defined?(Sidekiq::TransactionAwareClient)
   Sidekiq::TransactionAwareClient.prepend(OutboxRelay::SidekiqClient::TransactionAware)

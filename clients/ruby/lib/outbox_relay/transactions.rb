@@ -13,6 +13,12 @@ module OutboxRelay
     end
 
     class << self
+      def check_private_parts
+        adapters = ActiveRecord::ConnectionAdapters
+        PrivateParts.check("activerecord", adapters::AbstractAdapter, :current_transaction)
+        PrivateParts.check("activerecord", adapters::RealTransaction, :add_record, :joinable?, :open?)
+      end
+
       # Yields true when the work of `transaction` is committed, or false when it is rolled back.
       def at_end(transaction, &block) = transaction.add_record(Listener.new(block))
 
@@ -43,11 +49,17 @@ module OutboxRelay
       def read_only?(connection) = connection.execute("show transaction_read_only", "SCHEMA").getvalue(0, 0) == "on"
 
       # In a transactional test, all threads share the pinned connection.
-      def connection(pool) = pool.active_connection? || pool.instance_variable_get(:@pinned_connection)
+      def connection(pool)
+        pool.active_connection? ||
+          (PrivateParts.read("activerecord", pool, :@pinned_connection) if pool.respond_to?(:pin_connection!))
+      end
 
       # Not by `raw_connection`, which connects, and turns lazy transactions off.
       def status?(pool, name)
-        raw = %i[@raw_connection @connection].filter_map { |one| connection(pool).instance_variable_get(one) }.first
+        adapter = connection(pool)
+        return false unless adapter.is_a?(ActiveRecord::ConnectionAdapters::AbstractAdapter)
+
+        raw = PrivateParts.read("activerecord", adapter, :@raw_connection, :@connection)
         defined?(PG::Connection) && raw.is_a?(PG::Connection) && !raw.finished? &&
           raw.transaction_status == PG.const_get(name)
       end

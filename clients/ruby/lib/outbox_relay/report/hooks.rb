@@ -21,6 +21,7 @@ module OutboxRelay
         def watch_active_record
           ActiveRecord::ConnectionAdapters::AbstractAdapter.prepend(Connection)
           ActiveRecord::ConnectionAdapters::TransactionManager.name # loads the class Transaction
+          PrivateParts.check("activerecord", ActiveRecord::ConnectionAdapters::Transaction, :commit_records)
           ActiveRecord::ConnectionAdapters::Transaction.prepend(Transaction)
         end
 

@@ -104,7 +104,7 @@ module OutboxRelay
       end
 
       def write_to_outbox(jobs, &to_redis)
-        own_redis = SidekiqClient.own_pool?(@redis_pool)
+        own_redis = SidekiqClient.own_pool?(redis_pool)
         messages = jobs.map { |job| JobMessage.build(job, own_redis:) }
         push = JobWriter::Push.new(messages, jobs.any? { |job| JobMessage.needs_outbox?(job, own_redis:) }, to_redis)
         batch = Thread.current[:outbox_relay_batch]
@@ -124,7 +124,8 @@ module OutboxRelay
       def push(item)
         item = SidekiqClient.with_job_options(item)
         if SidekiqClient.outbox?(item)
-          return @redis_client.push(item) if Databases.in_transaction? || !Transactions.anywhere?
+          client = PrivateParts.read("sidekiq", self, :@redis_client)
+          return client.push(item) if Databases.in_transaction? || !Transactions.anywhere?
 
           # The job waits for a database without an outbox, and the adapter's batch has ended by then.
           item[OPTION] = SidekiqClient.options_of(item).fetch(OPTION, true)

@@ -33,10 +33,14 @@ module OutboxRelay
       end
 
       def unique_jobs
+        PrivateParts.check("sidekiq-unique-jobs", ::SidekiqUniqueJobs::Middleware::Client, :lock)
         ::SidekiqUniqueJobs::Middleware::Client.prepend(Replace)
         [SidekiqApi::QueuedJob, SidekiqApi::ScheduledJob].each { |entry| entry.prepend(Unlock) }
         # The class of version 8, and that of version 9.
-        %w[RubyReaper Reaper].each { |name| "SidekiqUniqueJobs::Orphans::#{name}".safe_constantize&.prepend(Reaper) }
+        reapers = %w[RubyReaper Reaper].filter_map { |name| "SidekiqUniqueJobs::Orphans::#{name}".safe_constantize }
+        PrivateParts.missing("sidekiq-unique-jobs", "Orphans::Reaper") if reapers.empty?
+        PrivateParts.check("sidekiq-unique-jobs", reapers.first, :belongs_to_job?)
+        reapers.each { |reaper| reaper.prepend(Reaper) }
       end
     end
 

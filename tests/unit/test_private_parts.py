@@ -1,0 +1,77 @@
+"""A release of a library that has moved a private part is refused, with the library's name and version."""
+
+import subprocess
+import sys
+from importlib import import_module
+from importlib.metadata import version
+from pathlib import Path
+
+import pytest
+
+from relay.private_parts import UnsupportedLibrary, private_parts
+
+RENAME = """
+import re, sys
+from importlib.machinery import SourceFileLoader
+library, part, start = sys.argv[1:]
+get_code = SourceFileLoader.get_code
+def renamed(loader, name):
+    if name.partition(".")[0] == library and part in (source := loader.get_source(name)):
+        return compile(re.sub(rf"\\b{part}\\b", f"{part}_moved", source), loader.path, "exec")
+    return get_code(loader, name)
+SourceFileLoader.get_code = renamed
+exec(start)
+"""
+"""A program that renames a part all over a library as that is imported, and then starts our code."""
+CELERY = "import django, relay.celery; relay.celery.Celery()"
+SESSION = """
+import relay, sqlalchemy.orm
+relay.publish(sqlalchemy.orm.Session(binds={object: sqlalchemy.create_engine("sqlite://")}).begin().session, "k", 1)
+"""
+MOVED = [
+    ("aiohttp", "_factory", "import sinks.http.sink"),
+    ("asgiref", "_work_thread", CELERY),
+    ("bullmq", "SCRIPT_DEFINITIONS", "import sinks.redis.bullmq.sink"),
+    ("celery", "_apply_tasks", CELERY),
+    ("celery", "_cache", CELERY),
+    ("celery", "_request", CELERY),
+    ("celery", "_tasks", CELERY),
+    ("django", "_from_testcase", "from relay.report import in_django; in_django.install()"),
+    ("kombu", "_reraise_as_library_errors", CELERY),
+    ("redis", "_sock", "import sinks.redis.stream"),
+    ("sqlalchemy", "_flushing", SESSION),
+    ("uvicorn", "H11Protocol", "import relay.dashboard.server"),
+]
+
+
+def python(program, *arguments):
+    argv = [sys.executable, "-c", program, *arguments]
+    return subprocess.run(argv, capture_output=True, text=True, check=False, timeout=120)
+
+
+@pytest.mark.parametrize(("library", "part", "start"), MOVED, ids=[f"{one[0]}.{one[1]}" for one in MOVED])
+def test_a_moved_part_is_named(library, part, start):
+    error = python(RENAME, library, part, start).stderr.splitlines()[-1]
+    assert error.startswith(f"relay.private_parts.UnsupportedLibrary: {library} {version(library)} ")
+    assert part in error
+
+
+def test_the_check_of_the_configuration_names_the_library(tmp_path: Path):
+    file = tmp_path / "relay.toml"
+    file.write_text("""
+        database.url = "postgresql://127.0.0.1:1/none"
+        [sinks.a]
+        type = "kafka"
+        client = { "bootstrap.servers" = "127.0.0.1:1" }
+        schema_registry = { url = "http://127.0.0.1:1" }
+    """)
+    program = "import jsonschema._utils; del jsonschema._utils.re; from relay.cli import main; main()"
+    done = python(program, "--config", str(file), "config", "check")
+    assert (done.returncode, f"jsonschema {version('jsonschema')} " in done.stderr) == (2, True), done.stderr
+
+
+def test_a_moved_module_differs_from_a_missing_library():
+    with pytest.raises(UnsupportedLibrary, match=r"redis\.moved"), private_parts("redis"):
+        import_module("redis.moved")
+    with pytest.raises(ModuleNotFoundError), private_parts("not_installed"):
+        import_module("not_installed.part")
