@@ -140,7 +140,8 @@ def release(relay_database_url, tmp_path, monkeypatch):
     """Gives a function that adds a migration to this release. The first one, `ADDED`, is there already."""
     files = tmp_path / "release" / "migrations"
     shutil.copytree(folder() / "migrations", files)
-    shutil.copy(folder() / "grants.sql", files.parent)
+    for file in folder().glob("*.sql"):
+        shutil.copy(file, files.parent)
     monkeypatch.setattr("relay.database.migrations.folder", lambda: files.parent)
 
     def add(text):

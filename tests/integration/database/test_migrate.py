@@ -77,7 +77,8 @@ def second_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Migration:
     """A release that has one more file: a column."""
     files = tmp_path / "release" / "migrations"
     files.mkdir(parents=True)
-    shutil.copy(folder() / "grants.sql", files.parent)
+    for file in folder().glob("*.sql"):
+        shutil.copy(file, files.parent)
     for migration in migrations():
         (files / f"{migration}.sql").write_text(migration.text)
     added = Migration(NEWEST.version + 1, "more", "alter table relay.outbox add column more integer;\n")

@@ -604,7 +604,7 @@ def test_a_claim_that_came_with_a_lost_response_is_given_back_at_once(worker: Ma
 
     def deliver(batch: Batch) -> Sequence[Outcome]:
         one.insert()
-        monkeypatch.setattr(one.claims, "_keep_up", lambda _: None)
+        monkeypatch.setattr(one.claims, "_count_for_upkeep", lambda _: None)
         monkeypatch.setattr(one.claims.database, "query", unanswered)
         return [DELIVERED]
 

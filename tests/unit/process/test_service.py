@@ -39,7 +39,7 @@ def test_an_error_of_the_drain_check_ends_in_a_graceful_stop(service):
 @pytest.mark.parametrize(("error", "tries"), [(DatabaseUnavailable("away"), 1), (ActionRequired("denied"), 3)])
 def test_an_abort_during_an_outage_waits_for_one_claim_and_not_for_each(service, error, tries):
     service._context.sinks["main"] = Mock()
-    service._context.leases = Mock(held=lambda: [Mock(claim=Mock(sink="main", messages=[1]))] * 3)
+    service._context.leases = Mock(active=lambda: [Mock(claim=Mock(sink="main", messages=[1]))] * 3)
     with patch.object(module, "new_queue") as new_queue, capture_logs() as events:
         new_queue().release.side_effect = error
         service._give_back()
