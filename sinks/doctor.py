@@ -26,6 +26,10 @@ class Kind(NamedTuple):
     """The remedy."""
     page: str
     """The page that explains the finding: a path in the documentation, or a URL."""
+    when: str = ""
+    """The condition under which the doctor reports it, as Markdown for the manual."""
+    check: str = ""
+    """What to look at before the remedy, as Markdown for the manual."""
 
     def found(self, what: str, command: str | None = None) -> Finding:
         return Finding(self, what, command)
@@ -51,6 +55,8 @@ NOT_CHECKED: Final = Kind(
     "A problem that this check would find may be there.",
     "Provide what is missing, or check it by hand.",
     "docs/reference/doctor/general.md#not_checked",
+    when="The doctor skipped a check, for example because it lacks an [optional "
+    "permission](index.md#optional-permissions).",
 )
 
 

@@ -41,7 +41,10 @@ class SinkCounters(Collector):
             return dict(self._sinks)
 
     def collect(self) -> Iterator[HistogramMetricFamily]:
-        text = "Time from the insert of a message, or from its run_at, to the broker's acknowledgement."
+        text = (
+            "Time from the insert of a message to the broker's acknowledgement, by the database's clock. For a "
+            "scheduled message that has had no failed attempt, the time starts at `run_at`."
+        )
         family = HistogramMetricFamily("relay_delivery_latency_seconds", text, labels=["sink"])
         bounds = [*(str(float(bound)) for bound in BOUNDS_S), "+Inf"]
         for sink, counters in self.totals().items():
@@ -60,19 +63,28 @@ class Metrics:
         sink = ["sink"]
         self.counters = SinkCounters()
         self.registry.register(self.counters)
-        self._messages = counter("relay_messages", "Messages whose outcome was written.", ["sink", "outcome"])
+        self._messages = counter(
+            "relay_messages",
+            "Messages by outcome: `delivered`, `arrived_before` (the broker already had the message), `retried`, "
+            "`held` (put back without using an attempt), `dead` or `expired`.",
+            ["sink", "outcome"],
+        )
         self.lost = counter("relay_lease_lost", "Claims that were lost before their settle.", sink)
         self.reaped = counter("relay_reaped", "Messages freed from expired claims.", sink)
         self.clients_replaced = counter(
             "relay_clients_replaced", "Clients of brokers that failed for good and were replaced.", sink
         )
-        self.messages_dropped = counter("relay_unroutable_dropped", "Events dropped for lack of a subscriber.", sink)
+        self.messages_dropped = counter(
+            "relay_unroutable_dropped", "Events that RabbitMQ had no queue for. They also count as `delivered`.", sink
+        )
         self._steps = {
             step: histogram(f"relay_{step}_seconds", f"Time that it took to {step} one batch.", sink)
             for step in ("claim", "send", "settle")
         }
         self.ready = gauge("relay_ready", "1 while /readyz answers 200.")
-        self.stuck = gauge("relay_stuck_threads", "Threads that have overrun their time limit.")
+        self.stuck = gauge(
+            "relay_stuck_threads", "Threads that have overrun their time limit, which makes /livez fail."
+        )
         self._success = gauge(
             "relay_last_delivery_timestamp_seconds", "When a message was last delivered, in seconds since 1970.", sink
         )
@@ -80,13 +92,22 @@ class Metrics:
         self.listener_up = gauge("relay_listener_up", "1 while notifications arrive.")
         self.notify_queue_usage = gauge("relay_notify_queue_usage", "Part of the notification queue that is in use.")
         self.unsettled = gauge("relay_unsettled_claims", "Claims whose outcome the database refuses to take.", sink)
-        self.limited = counter("relay_paced_seconds", "Time that workers waited for a rate or window.", ["sink", "by"])
-        self.rate = gauge("relay_rate_limit", "Messages a second that all relays together may send now.", sink)
+        self.limited = counter(
+            "relay_paced_seconds", "Time that workers waited for the `rate` or `window`.", ["sink", "by"]
+        )
+        self.rate = gauge(
+            "relay_rate_limit",
+            "Messages a second that all relays together may send now. During a slow start, this is below the sink's "
+            "`rate`.",
+            sink,
+        )
         self._window = {
             "depth": gauge("relay_window_depth_messages", "Messages in the broker that no consumer has taken.", sink),
             "age": gauge("relay_window_age_seconds", "Age of the oldest message that no consumer has taken.", sink),
             "memory": gauge("relay_window_memory_ratio", "Part of its memory that the broker uses.", sink),
-            "blind": gauge("relay_window_blind", "1 while a window is open because it has no signal.", sink),
+            "blind": gauge(
+                "relay_window_blind", "1 while a window limits nothing, because it cannot measure the broker.", sink
+            ),
         }
 
     def begin(self, sink: str) -> None:

@@ -17,20 +17,44 @@ Sample = tuple[str, tuple[str, ...], float | None]
 """The name of a metric, the values of its labels, and its value; None: it has no series."""
 
 METRICS: Final = {
-    "relay_backlog_messages": ("Messages in the outbox and dead messages, by state.", "sink", "state"),
-    "relay_backlog_keys": ("Keys whose first message is not delivered.", "sink", "state"),
+    "relay_backlog_messages": (
+        "Messages by state: `due`, `later`, `retrying`, `held`, `keys`, `claimed`, `dead` or `expired`. Messages that "
+        "wait for a route have the sink and the state `unrouted`.",
+        "sink",
+        "state",
+    ),
+    "relay_backlog_keys": (
+        "Keys that are `stuck` until their next attempt or the end of a hold, or `blocked` until an operator acts.",
+        "sink",
+        "state",
+    ),
     "relay_backlog_estimated": ("1 while some number of the backlog comes from a sample.", "sink"),
     "relay_backlog_estimated_state": ("Present while this number of the backlog comes from a sample.", "sink", "state"),
-    "relay_backlog_oldest_due_seconds": ("Age of the oldest due message.", "sink"),
+    "relay_backlog_oldest_due_seconds": (
+        "The delivery lag: the time since the oldest due message became due, or 0. Claimed messages do not count, nor "
+        "do those that wait for a retry, a hold, their key or an unavailable destination.",
+        "sink",
+    ),
     "relay_sink_paused": ("1 while the sink is paused.", "sink"),
     "relay_sink_circuit_open": ("1 while a relay finds the sink unavailable.", "sink"),
     "relay_sink_circuit_open_seconds": ("Time for which the sink has been unavailable.", "sink"),
     "relay_sink_relays": ("Relays that serve the sink.", "sink"),
     "relay_sink_unavailable_destinations": ("Destinations of the sink that are unavailable.", "sink"),
     "relay_holds": ("Holds that are in force.",),
-    "relay_oldest_hold_seconds": ("Age of the oldest hold that is in force.",),
-    "relay_ramp_state": ("1 for the state of the last ramp of a cut-over.", "adoption", "state", "checks"),
-    "relay_destination_waiting_messages": ("Messages that wait for an unavailable destination.", "sink", "destination"),
+    "relay_oldest_hold_seconds": ("Age of the oldest hold that is in force, or 0.",),
+    "relay_ramp_state": (
+        "1 for the state of the last ramp of a cut-over: `running`, `unattended`, `done`, `stepped_back` or "
+        "`overridden`. `checks` names the health checks that made the ramp step back.",
+        "adoption",
+        "state",
+        "checks",
+    ),
+    "relay_destination_waiting_messages": (
+        "Messages that wait for an unavailable destination. The count omits the messages of a probe, which are the "
+        "few that a relay is sending to test the destination.",
+        "sink",
+        "destination",
+    ),
     "relay_destination_waiting_capped": ("1 while more messages may wait than were counted.", "sink", "destination"),
     "relay_destination_unavailable_seconds": (
         "Time for which a destination has been unavailable.",
@@ -42,10 +66,15 @@ METRICS: Final = {
     "relay_table_size_bytes": ("Size of a table with its indexes.", "table"),
     "relay_table_last_autovacuum_timestamp_seconds": ("When autovacuum last finished a table.", "table"),
     "relay_database_oldest_snapshot_xids": ("Transaction ids since the oldest snapshot that holds vacuum back.",),
-    "relay_database_oldest_snapshot_seconds": ("Least age of the oldest snapshot that holds vacuum back.",),
-    "relay_database_oldest_transaction_seconds": ("Age of the oldest transaction that holds vacuum back.",),
-    "relay_database_rewind_timestamp_seconds": ("When a relay last found that the database had lost commits.",),
-    "relay_database_monitor_granted": ("1 if the relay may see the sessions of other roles.",),
+    "relay_database_oldest_snapshot_seconds": (
+        "Time since a relay first saw the oldest snapshot that holds vacuum back. Standbys and slots count too.",
+    ),
+    "relay_database_oldest_transaction_seconds": ("Age of the primary's oldest transaction that blocks vacuum.",),
+    "relay_database_rewind_timestamp_seconds": ("When a relay last found that commits were lost, or 0.",),
+    "relay_database_monitor_granted": (
+        "1 if the relay's role has `pg_read_all_stats`. Without it, the replication lag has no series, and the "
+        "transactions of other roles have no age.",
+    ),
     "relay_database_connections": ("Connections to the server.",),
     "relay_database_max_connections": ("Connections that the server allows to ordinary roles.",),
     "relay_database_wal_bytes_total": ("WAL that the server has written.",),

@@ -21,8 +21,8 @@ from sinks.options import tls_context
 MOST_CONNECTIONS: Final = 64
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/http.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/http.md#{code}", when, check)
 
 
 UNREACHABLE: Final = _kind(
@@ -30,24 +30,31 @@ UNREACHABLE: Final = _kind(
     "problem",
     "The messages for this endpoint wait in the outbox.",
     "Correct its url, start its server, or name the issuer of its certificate in ca_file.",
+    when="The host name does not resolve, the connection fails, or the certificate is not trusted.",
 )
 UNKNOWN: Final = _kind(
     "http_endpoint_unknown",
     "problem",
     "These messages wait in the outbox until the endpoint is configured.",
     "Add it to the sink's endpoints, or cancel its messages.",
+    when="Messages name an endpoint that is not configured.",
+    check="Compare the name in the finding with the sink's `endpoints` in `relay config show`.",
 )
 UNENCRYPTED: Final = _kind(
     "http_unencrypted",
     "advice",
     "Anybody on the way can read the payloads and the credentials.",
     "Use an https:// URL.",
+    when="An endpoint on another host has an `http://` URL.",
+    check="Find out whether your network encrypts the traffic, as a service mesh or a VPN may do.",
 )
 ANONYMOUS: Final = _kind(
     "http_anonymous",
     "advice",
     "The receiver cannot tell the relay's requests from anybody else's.",
     "Set signing_secrets, secret_headers or cert_file.",
+    when="Requests carry no signature or credentials.",
+    check="If the endpoint's URL contains a secret, you can ignore this advice.",
 )
 
 

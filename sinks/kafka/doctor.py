@@ -19,63 +19,84 @@ if TYPE_CHECKING:
     from sinks.kafka.schema_registry.encoder import RecordEncoder
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/kafka.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/kafka.md#{code}", when, check)
 
 
 MISSING: Final = _kind(
     "kafka_topic_missing",
     "problem",
     "The messages for this topic wait in the outbox until it exists.",
-    "Create the topic, or correct the sink's topic template.",
+    "Create the topic, or correct the sink's topic template. Adding partitions later can break the order of keys.",
+    when="A topic does not exist, and the cluster does not report that it creates topics automatically.",
+    check="Compare the name in the finding with the output of `kafka-topics.sh --list`.",
 )
 DENIED: Final = _kind(
     "kafka_denied",
     "problem",
     "The messages that need this permission wait in the outbox until it is granted.",
     "Add the ACL for the sink's user.",
+    when="Kafka does not let the sink's user write to a topic. With `exactly_once`, the missing permission can also be "
+    "for the claims topic or for the transactional ids.",
+    check="If the user has no permission at all on a topic, Kafka does not reveal whether the topic exists, so check "
+    "the name too. The doctor can check transactional ids only for a SASL user with `Describe` on the cluster.",
 )
 OFFLINE: Final = _kind(
     "kafka_partition_offline",
     "problem",
     "A partition without a leader takes no records, so the messages of its keys wait.",
-    "Start the brokers that hold its replicas.",
+    "Start the brokers that hold its replicas. An unclean leader election can lose acknowledged records.",
+    when="A partition has no leader.",
+    check="`kafka-topics.sh --describe --topic TOPIC` shows which brokers hold the partition's replicas.",
 )
 NOT_IN_SYNC: Final = _kind(
     "kafka_not_in_sync",
     "problem",
     "Kafka refuses writes to these partitions, or keeps fewer copies than the topic asks for.",
     "Start the missing brokers. If the topic has fewer replicas than min.insync.replicas, add replicas or lower it.",
+    when="A partition has fewer in-sync replicas than `min.insync.replicas` demands.",
+    check="Run `kafka-topics.sh --describe --topic TOPIC`, and compare `Isr` with `Replicas`.",
 )
 ONE_COPY: Final = _kind(
     "kafka_one_copy",
     "advice",
     "Kafka may acknowledge a message that only one broker has. If that broker loses it, nobody has it.",
     "Use three replicas and min.insync.replicas = 2.",
+    when="A topic has `min.insync.replicas = 1`. On a development broker, you can ignore this advice.",
 )
 EXPIRES: Final = _kind(
     "kafka_expires_on_arrival",
     "problem",
     'With timestamp = "written", retention counts from the insert. Kafka may delete these records unread.',
-    'Raise retention.ms until consumers have caught up, or set timestamp = "sent".',
+    'Raise retention.ms until consumers have caught up, or set timestamp = "sent". Pause the sink until you have done '
+    "so.",
+    when="A topic uses the time of the insert as its timestamp, and a due message is already older than half of "
+    "`retention.ms`.",
 )
 RETENTION: Final = _kind(
     "kafka_retention",
     "advice",
     "The backlog arrives at once. If consumers need longer for it than the retention, they miss records.",
     "Raise retention.ms until consumers have caught up, or give the sink a window.",
+    when="A due message is older than half of a topic's `retention.ms`.",
+    check="Compare the retention in the finding with the time that your consumers need for the backlog in `relay "
+    "status`.",
 )
 CLAIMS: Final = _kind(
     "kafka_claims_topic",
     "problem",
     "If Kafka removes the record of a claim too early, its messages may arrive twice after a crash.",
     "Give the topic the settings with which the relay creates it.",
+    when="The claims topic of a sink with `exactly_once` is compacted, has a size limit, keeps records for less than "
+    "seven days, or does not use `LogAppendTime`.",
 )
 SCHEMA: Final = _kind(
     "kafka_schema_unavailable",
     "problem",
     "The messages that need this schema wait in the outbox until the relay can fetch and use it.",
     "Register the schema, or correct the sink's schema_registry table.",
+    when="The [Schema Registry](../../sinks/schema-registry.md) cannot be reached, lacks the subject, or returns a "
+    "schema that the relay cannot load.",
 )
 
 

@@ -15,8 +15,8 @@ _ARCHIVES: Final = ("GLACIER", "DEEP_ARCHIVE")
 """The storage classes whose objects cannot be read without a restore."""
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/large-payloads.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/large-payloads.md#{code}", when, check)
 
 
 UNAVAILABLE: Final = _kind(
@@ -24,18 +24,26 @@ UNAVAILABLE: Final = _kind(
     "problem",
     "Large messages wait in the outbox, and so do the later messages of their keys.",
     "Create the bucket, allow s3:PutObject and the use of its KMS key, or correct large_payloads.client or .upload.",
+    when="Nothing can be stored in the bucket.",
 )
 NO_EXPIRY: Final = _kind(
     "storage_no_expiry",
     "advice",
     "The relay cannot know when a payload has been consumed, so the objects stay for ever.",
     "Add a lifecycle rule that expires the objects later than the broker deletes its messages.",
+    when="No lifecycle rule expires the objects.",
+    check="`aws s3api get-bucket-lifecycle-configuration --bucket BUCKET` lists the rules. The rule needs an "
+    "`Expiration` in days and no filter by tag. If the bucket keeps versions, the rule also needs "
+    "`NoncurrentVersionExpiration`.",
 )
 EARLY_EXPIRY: Final = _kind(
     "storage_early_expiry",
     "advice",
     "A consumer that lags, or reads a dead-letter queue, may get a reference whose payload is gone.",
     "Keep the objects readable for longer than the broker keeps its messages.",
+    when="The objects expire or are archived less than 14 days after their upload.",
+    check="Compare the days in the finding with your broker's retention. The doctor does not read that retention. It "
+    "uses 14 days because SQS keeps a message for at most that long.",
 )
 
 

@@ -18,8 +18,8 @@ LEASES_IN_WINDOW: Final = 2
 """The least duplicate window, in leases. A message is sent again when its lease has run out and the claim is reaped."""
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/nats.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/nats.md#{code}", when, check)
 
 
 MISSING: Final = _kind(
@@ -27,43 +27,59 @@ MISSING: Final = _kind(
     "problem",
     "The messages for this subject wait in the outbox until a stream stores it.",
     "Enable JetStream and create the stream, or correct the sink's subject, account or domain.",
+    when="Either no stream has the subject, or JetStream is not enabled for the account.",
+    check="Run `nats stream ls` and `nats account info`. The doctor does not follow subject mappings or imports from "
+    "other accounts, so the finding can be wrong if you use those.",
 )
 DENIED: Final = _kind(
     "nats_denied",
     "problem",
     "The relay may not publish these messages, so they wait in the outbox.",
     "Allow the sink's user to publish to the subject.",
+    when="The sink's user may not publish to a subject. The doctor can check this only with NATS 2.10 or later.",
 )
 DUPLICATE_WINDOW: Final = _kind(
     "nats_duplicate_window",
     "problem",
     "The stream may have forgotten a message when it is sent again after a relay's crash, and then stores it twice.",
     "Make the stream's duplicate window at least twice the sink's lease, and longer than the outages that you expect.",
+    when="The stream's duplicate window is shorter than twice the sink's `lease`.",
+    check="Look at the stream's `max_age`, because the window cannot be longer than that.",
 )
 REFUSES: Final = _kind(
     "nats_stream_refuses",
     "problem",
     "The stream acknowledges no message, so they wait in the outbox.",
     "Turn no_ack off. Give a full stream room. Replace a sealed one.",
+    when="The stream has `no_ack`, is sealed, or is full and has the discard policy `new`.",
+    check="`nats stream info STREAM` shows the settings and the size.",
 )
 DROPS: Final = _kind(
     "nats_no_interest",
     "problem",
     "A stream with interest retention acknowledges a message that no consumer wants, and deletes it at once.",
-    "Create the durable consumers before the relay sends.",
+    "Create the durable consumers before the relay sends. If the sink keeps a history, replay what they missed.",
+    when="A stream with interest retention has no consumer.",
+    check="`nats stream info STREAM` shows the retention and the number of consumers.",
 )
 VOLATILE: Final = _kind(
     "nats_stream_may_lose",
     "advice",
     "The stream can lose messages that it has acknowledged, and that the relay has deleted from the outbox.",
-    "Use file storage. With a limit on messages or bytes, use the discard policy new, or give the sink a window. "
-    "A limit for each subject also needs discard_new_per_subject.",
+    "Use file storage. With a limit on messages or bytes, use the discard policy new, or give the sink a window. A "
+    "limit for each subject also needs discard_new_per_subject. Make max_age longer than any outage of a consumer.",
+    when="The stream is kept in memory, deletes its oldest messages when it is full, or has `max_msgs_per_subject`. Or "
+    "it has `max_age` together with work-queue or interest retention.",
+    check="`nats stream info STREAM` shows the settings.",
 )
 SIZE: Final = _kind(
     "nats_size_limit",
     "problem",
     "A message that is larger than the limit becomes dead.",
     "Raise the server's max_payload or the stream's max_msg_size, or give the sink large_payloads.",
+    when="One of the first due messages exceeds the server's `max_payload` or the stream's `max_msg_size`. The doctor "
+    "checks `max_msg_size` only if the sink's subjects lead to a single stream.",
+    check="`relay dead list` shows the messages that are already dead. Requeue them after the fix.",
 )
 
 

@@ -12,8 +12,8 @@ from sinks.rabbitmq.errors import NOT_FOUND
 from sinks.rabbitmq.options import RabbitMqOptions
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/rabbitmq.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/rabbitmq.md#{code}", when, check)
 
 
 EXCHANGE_MISSING: Final = _kind(
@@ -21,30 +21,42 @@ EXCHANGE_MISSING: Final = _kind(
     "problem",
     "The messages for this exchange wait in the outbox until it exists.",
     "Declare the exchange, or correct the sink's exchange or virtual host.",
+    when="The exchange does not exist.",
+    check="Run `rabbitmqctl list_exchanges --vhost=VHOST`.",
 )
 QUEUE_MISSING: Final = _kind(
     "rabbitmq_queue_missing",
     "problem",
     "The messages for this queue wait in the outbox until it exists.",
     "Declare the queue, or correct the sink's routing_key or virtual host.",
+    when="The sink uses the default exchange, where the routing key is the name of a queue. No queue has that name, or "
+    "the queue's node is down.",
+    check="Run `rabbitmqctl list_queues --vhost=VHOST`. Celery workers declare their queues when they start.",
 )
 DENIED: Final = _kind(
     "rabbitmq_denied",
     "problem",
     "The relay may not publish these messages, so they wait in the outbox.",
     "Give the sink's user write permission on the exchange, and on the routing key if it has topic permissions.",
+    when="The sink's user lacks the `write` permission on the exchange, or a topic permission for a routing key. Or "
+    "the exchange is internal.",
+    check="`rabbitmqctl list_permissions --vhost=VHOST` shows the permissions.",
 )
 BLOCKED: Final = _kind(
     "rabbitmq_blocked",
     "problem",
     "RabbitMQ takes no messages while a memory or disk alarm lasts, so they wait in the outbox.",
     "Free memory or disk space, or let consumers catch up. A window keeps the relay from filling the broker.",
+    when="A node is short of memory or disk space.",
+    check="`rabbitmq-diagnostics alarms` names the node and the resource.",
 )
 NO_CONSUMERS: Final = _kind(
     "rabbitmq_no_consumers",
     "advice",
     "Messages collect in the queue, and can raise an alarm that blocks all publishers.",
     "Start the consumers, or give the sink a window.",
+    when="A queue has messages and no consumer. The doctor checks this only for the default exchange.",
+    check="Run `rabbitmqctl list_queues --vhost=VHOST name messages consumers`.",
 )
 
 

@@ -17,8 +17,8 @@ OVERHEAD_BYTES: Final = 150
 """The approximate size of a message beside its payload: an entry's id, kind and time, or a job's attributes."""
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/redis.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/redis.md#{code}", when, check)
 
 
 EVICTION: Final = _kind(
@@ -26,30 +26,46 @@ EVICTION: Final = _kind(
     "problem",
     "The relay deletes a message when Redis has acknowledged it. If Redis evicts it, nobody has it.",
     "Set maxmemory-policy to noeviction, also in redis.conf. Keep caches on another server.",
+    when="`maxmemory-policy` is not `noeviction`. When Redis is full, an `allkeys-*` policy can evict messages. A "
+    "`volatile-*` policy can evict the [fence records](../../start/concepts.md) that prevent duplicates.",
+    check="`redis-cli info memory` shows `maxmemory_policy`.",
 )
 PERSISTENCE: Final = _kind(
     "redis_persistence",
     "advice",
     "After a crash, Redis has lost the messages since its last snapshot, and the relay has deleted them.",
     "Turn the append-only file on, also in redis.conf.",
+    when="`appendonly` is off.",
+    check="`redis-cli info persistence` shows `aof_enabled:0`. Even with `appendfsync everysec`, a crash can lose "
+    "about a second of writes. To survive the loss of a host, add [replicas](../../sinks/redis.md).",
 )
 SAVE_FAILED: Final = _kind(
     "redis_save_failed",
     "problem",
     "Redis refuses writes while it cannot save, or loses them at its next restart.",
     "Read the log of Redis. Free its disk or correct the permissions of its folder, then save again.",
+    when="The last snapshot, or the last write to the append-only file, failed. If Redis already rejects commands for "
+    "this reason, the doctor reports `broker_unreachable` with the error `MISCONF` instead.",
+    check="Look at the free disk space, at the permissions of the data folder, and at whether the host has enough "
+    "memory for Redis to fork.",
 )
 MEMORY: Final = _kind(
     "redis_memory",
     "problem",
     "A full Redis refuses writes, also those of consumers, or evicts messages.",
     "Raise maxmemory if the host has the memory, add consumers, or give the sink a window.",
+    when="The used memory plus the estimated size of the sink's due messages exceeds 90% of `maxmemory`. Without "
+    "`maxmemory`, the limit is the host's memory. If the sink has a window, only the used memory counts.",
+    check="Without the sink's key `maxlen`, a stream also keeps the entries that were consumed. With it, Redis trims "
+    "the oldest entries, even unread ones.",
 )
 REPLICA: Final = _kind(
     "redis_replica",
     "problem",
     "A replica refuses writes, or loses them at its next synchronization.",
     "Point the sink's url at the primary, or at the sentinels.",
+    when="The sink points at a replica. This is common after a failover, if the sink's URL has a fixed address.",
+    check="Run `redis-cli role`.",
 )
 
 

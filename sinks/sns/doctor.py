@@ -15,8 +15,8 @@ from sinks.sns.client import DEFAULT_LIMIT, SnsClient, size_limit
 from sinks.sns.options import SnsOptions
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/sns.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/sns.md#{code}", when, check)
 
 
 MISSING: Final = _kind(
@@ -24,18 +24,27 @@ MISSING: Final = _kind(
     "problem",
     "The messages for this topic wait in the outbox until it exists.",
     "Create the topic, or correct the sink's topic.",
+    when="A topic does not exist.",
+    check="Compare the ARN in the sink's `topic` with the output of `aws sns list-topics`.",
 )
 SIZE: Final = _kind(
     "sns_size_limit",
     "problem",
     "A message that is larger than the topic's limit becomes dead.",
     "Give the sink large_payloads, or raise MaximumMessageSize if the topic allows that. Remove a higher size_limit.",
+    when="One of the first due messages, or the sink's `size_limit`, exceeds the topic's `MaximumMessageSize`. If the "
+    "sink sends to several topics, the doctor reports only messages above 1 MiB.",
+    check="A topic's limit can be up to 1 MiB. SNS allows more than 256 KiB only if the topic has at most 100 "
+    "subscriptions, and all of them are SQS, Firehose or Lambda.",
 )
 NO_SUBSCRIPTION: Final = _kind(
     "sns_no_subscription",
     "problem",
     "SNS accepts the messages and drops them, and the relay deletes them.",
     "Subscribe a queue before messages are sent, or pause the sink.",
+    when="A topic has no confirmed subscription and no archive.",
+    check="Run `aws sns list-subscriptions-by-topic --topic-arn ARN`. A subscription that is still pending does not "
+    "count.",
 )
 
 

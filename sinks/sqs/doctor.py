@@ -21,8 +21,8 @@ SHORTEST_VISIBILITY_S: Final = 5
 LONGEST_RETENTION_S: Final = 14 * 86_400
 
 
-def _kind(code: str, level: Level, why: str, fix: str) -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/sqs.md#{code}")
+def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
+    return Kind(code, level, why, fix, f"docs/reference/doctor/sqs.md#{code}", when, check)
 
 
 MISSING: Final = _kind(
@@ -30,54 +30,76 @@ MISSING: Final = _kind(
     "problem",
     "The messages for this queue wait in the outbox until it exists.",
     "Create the queue, or correct the sink's queue, region or account.",
+    when="SQS does not know the queue, or hides it from the sink's AWS identity.",
+    check="Run `aws sqs list-queues` in the sink's region and account.",
 )
 DENIED: Final = _kind(
     "sqs_denied",
     "problem",
     "The relay cannot find the queue, so its messages wait in the outbox.",
     "Allow sqs:GetQueueUrl for the sink's identity, or give the sink the queue's URL.",
+    when="SQS denies `GetQueueUrl`.",
+    check="`aws sts get-caller-identity` shows which AWS identity you are using.",
 )
 SIZE: Final = _kind(
     "sqs_size_limit",
     "problem",
     "A message that is larger than the queue's limit becomes dead.",
     "Raise MaximumMessageSize, up to 1 MiB. Give the sink large_payloads for more. Remove a higher size_limit.",
+    when="One of the first due messages, or the sink's `size_limit`, exceeds the queue's `MaximumMessageSize`. If the "
+    "sink sends to several queues, the doctor reports only messages above 1 MiB.",
+    check="`relay dead list` shows the messages that are already dead. Requeue them after the fix.",
 )
 IN_FLIGHT: Final = _kind(
     "sqs_in_flight",
     "problem",
     "At this quota, consumers receive no more messages.",
     "Let consumers delete the messages that they have processed, or ask AWS for a higher quota.",
+    when="A message is in flight when a consumer has received it but not yet deleted it. AWS allows 120,000 such "
+    "messages in a queue, and this queue has over 90% of that.",
+    check="Watch `ApproximateNumberOfMessagesNotVisible`. Also look at `VisibilityTimeout`, because a long timeout "
+    "keeps the messages of crashed consumers in flight.",
 )
 RETENTION: Final = _kind(
     "sqs_retention",
     "advice",
     "The backlog arrives at once. If consumers need longer for it than the retention, SQS deletes messages.",
     "Raise MessageRetentionPeriod, or give the sink a window.",
+    when="A message that is next in line was written more than half of the queue's `MessageRetentionPeriod` ago. Its "
+    "time in the outbox does not count towards the retention.",
+    check="Compare the retention in the finding with the time that your consumers need for the backlog in `relay "
+    "status`.",
 )
 VISIBILITY: Final = _kind(
     "sqs_visibility",
     "problem",
     "If a consumer needs longer for a message, SQS gives it to another consumer too.",
     "Set VisibilityTimeout above the longest time that a consumer needs.",
+    when="The queue's `VisibilityTimeout` is below 5 seconds.",
+    check="Find out whether your consumers set their own timeout on each receive. If they do, you can ignore this "
+    "finding.",
 )
 NO_DEAD_LETTERS: Final = _kind(
     "sqs_no_dead_letter_queue",
     "advice",
     "A message on which consumers fail returns until SQS deletes it. In a FIFO queue it blocks its group.",
-    "Create a dead-letter queue, and name its ARN in the queue's RedrivePolicy.",
+    "Create a dead-letter queue, and name its ARN in the queue's RedrivePolicy. A FIFO queue needs a FIFO one.",
+    when="The queue has no `RedrivePolicy`. The relay's own dead messages cover only failed sends.",
 )
 DEAD_LETTERS: Final = _kind(
     "sqs_dead_letter_policy",
     "problem",
     "Failed messages are not kept, or one lost receive is enough to give a message up.",
-    "Create the dead-letter queue, and allow several receives.",
+    "Create the dead-letter queue, with a longer retention than the source queue has. Allow several receives.",
+    when="The `RedrivePolicy` names a queue that does not exist, or its `maxReceiveCount` is 1.",
 )
 UNORDERED: Final = _kind(
     "sqs_unordered",
     "advice",
     "The relay sends the messages of a key in order, but a standard queue does not keep that order.",
     'Use a FIFO queue, or remove order = "key".',
+    when="An ordered sink sends to a standard queue.",
+    check="Find out whether your consumers need the messages of a key in order.",
 )
 
 

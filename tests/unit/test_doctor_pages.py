@@ -6,26 +6,9 @@ from relay.commands.docs import find_text, read_pages, sections
 from relay.doctor.checks import CATALOG_TOPICS, TABLE_TOPIC
 from relay.doctor.kinds import KINDS
 from relay.statements import statement_names
-from sinks.doctor import Kind
-from sinks.http import doctor as http
-from sinks.kafka import doctor as kafka
-from sinks.large_payloads import doctor as storage
-from sinks.nats import doctor as nats
-from sinks.rabbitmq import doctor as rabbitmq
-from sinks.redis import doctor as redis
-from sinks.redis.bullmq import doctor as bullmq
-from sinks.sns import doctor as sns
-from sinks.sqs import doctor as sqs
+from release.reference.doctor import all_kinds
 
-ALL = {
-    *KINDS.values(),
-    *(
-        one
-        for module in (redis, kafka, rabbitmq, nats, sqs, http, sns, bullmq, storage)
-        for one in vars(module).values()
-        if type(one) is Kind
-    ),
-}
+ALL = all_kinds()
 
 
 def test_codes_are_unique() -> None:
@@ -43,7 +26,9 @@ def test_each_code_has_its_section_and_each_section_its_code() -> None:
 
 
 def test_each_section_gives_the_level_of_its_code() -> None:
-    assert [kind.code for kind in ALL if f"({kind.level})" not in find_text(kind.page)] == []
+    for kind in ALL:
+        assert kind.when, kind.code
+        assert f"**{kind.level.capitalize()}.** {kind.when}" in find_text(kind.code)
 
 
 def test_each_statement_is_named_as_its_code() -> None:

@@ -16,6 +16,9 @@ OLD_VERSION: Final = Kind(
     "Before version 6, resuming a paused queue overwrites the list of the jobs that the relay has added meanwhile.",
     "Upgrade the programs that pause and resume this queue to BullMQ 6, or use `relay pause` instead.",
     "docs/reference/doctor/redis.md#bullmq_version",
+    when="A BullMQ queue was last opened or paused by a version before 6.",
+    check="Look up the BullMQ version of each program that pauses the queue. Only the `Queue` class for Node records "
+    "its version in Redis, and only since 4.18 and 5.20.",
 )
 
 
