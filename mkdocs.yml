@@ -1,4 +1,5 @@
 # The configuration of Zensical. `make docs` builds the site in build/site; `.venv/bin/python -m zensical serve` previews it.
+INHERIT: release/redirects.yml
 site_name: Outbox Relay
 site_dir: build/site
 strict: true
@@ -9,9 +10,9 @@ theme:
   features: [content.code.copy, navigation.footer, search.highlight]
 
 plugins:
-  - search:
-      # Also split at punctuation, so that a part of `relay.outbox` or `dead-letter` matches.
-      separator: '[\s\-,:;!=\[\]()"/]+|\.(?!\d)'
+  search:
+    # Also split at punctuation, so that a part of `relay.outbox` or `dead-letter` matches.
+    separator: '[\s\-,:;!=\[\]()"/]+|\.(?!\d)'
 
 markdown_extensions:
   - release.command_reference:CommandReference
@@ -30,10 +31,10 @@ nav:
   - Getting started:
       - Installation: start/install.md
       - Concepts: start/concepts.md
+      - Examples: start/examples.md
       - An existing application: start/existing-application.md
       - Tasks to Celery: start/tasks-to-celery.md
       - Events to Kafka: start/events-to-kafka.md
-      - First relay with alerts: start/first-relay.md
       - Guarantees: start/guarantees.md
       - Alternatives: start/alternatives.md
   - Writing messages:
@@ -41,11 +42,7 @@ nav:
       - Python: writing/python.md
       - Celery: writing/celery.md
       - Django: writing/django.md
-      - FastAPI and Flask: writing/fastapi-and-flask.md
       - Rails and Sidekiq: writing/rails.md
-      - TypeScript: writing/typescript.md
-      - Go: writing/go.md
-      - Java: writing/java.md
       - Other languages: writing/other-languages.md
       - Scheduling and deduplication: writing/scheduling.md
       - Testing: writing/testing.md
@@ -80,20 +77,14 @@ nav:
       - Replace Debezium: guides/debezium.md
   - Operations:
       - Production: operations/deploy.md
-      - Docker: operations/docker.md
-      - Rails: operations/rails.md
       - Kubernetes: operations/kubernetes.md
-      - Argo CD and Flux: operations/gitops.md
-      - Roles: operations/roles.md
-      - Poolers: operations/poolers.md
-      - Managed PostgreSQL: operations/managed-postgres.md
+      - PostgreSQL: operations/postgres.md
       - Managed Kafka and Redis: operations/managed-brokers.md
       - Monitoring: operations/monitoring.md
       - Dashboard: operations/dashboard.md
-      - Troubleshooting: operations/troubleshooting.md
-      - Runbooks: operations/runbooks.md
-      - Vacuum: operations/vacuum.md
-      - Watchdog: operations/watchdog.md
+      - Troubleshooting and runbooks: operations/troubleshooting.md
+      - Tuning: operations/tuning.md
+      - Vacuum and watchdog: operations/vacuum.md
       - Upgrades: operations/upgrading.md
       - Backup and restore: operations/backup-restore.md
   - Migrating:
@@ -101,7 +92,6 @@ nav:
       - Tutorial: migrating/tutorial.md
       - Cut-over and rollback: migrating/cutover.md
       - Ramp: migrating/ramp.md
-      - Verify: migrating/verify.md
       - Libraries:
           - Your own table: migrating/libraries/table.md
           - Delayed Job: migrating/libraries/delayed_job.md
@@ -122,6 +112,7 @@ nav:
   - Reference:
       - Commands: reference/cli.md
       - Configuration: reference/configuration.md
+      - Python API: reference/python.md
       - Input formats and limits: reference/input.md
       - Metrics: reference/metrics.md
       - Log events: reference/log-events.md

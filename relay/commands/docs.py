@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 import click
 
+from relay.commands.docs_aliases import ALIASES
 from relay.commands.output import print_json, print_text
 from relay.errors import UsageError
 from relay.statements import shipped_folder
@@ -72,16 +73,39 @@ def find_text(reference: str) -> str:
     path, _, anchor = reference.strip().lower().partition("#")
     name = re.sub(r"^(\.+/)*(docs/)?|\.md$", "", path)
     pages = read_pages()
-    named = [name] if name in pages else [page for page in pages if page.endswith(f"/{name}")]
-    if named and not anchor:
-        found = {page: pages[page].rstrip() for page in named}
-    else:
-        # Searching all pages finds a bare code or alert name, and the links that earlier releases printed.
+    named = [name] if name in pages or name in ALIASES else _ending_in(name, pages) or _ending_in(name, ALIASES)
+    places = [_place(page, anchor) for page in named]
+    found = {page: text for page, wanted in places if (text := _text(pages[page], wanted))}
+    if not found:
+        # Searching all pages finds a bare code or alert name, and a section that has moved with its heading.
         wanted = anchor or name.rpartition("/")[2]
-        matches = {page: one.text for page, text in pages.items() for one in sections(text) if one.anchor == wanted}
-        found = {page: matches[page] for page in named if page in matches} or matches
+        found = {page: text for page in pages if wanted and (text := _text(pages[page], wanted))}
+    if not found and len(places) == 1:
+        page = places[0][0]
+        anchors = ", ".join(one.anchor for one in sections(pages[page]))
+        raise UsageError(f'the manual has no page or section "{reference}"; the sections of {page} are: {anchors}')
     if not found:
         raise UsageError(f'the manual has no page or section "{reference}"; to list the pages, run: relay docs')
     if len(found) > 1:
         raise UsageError(f'"{reference}" matches several pages; choose one of: {", ".join(found)}')
     return next(iter(found.values()))
+
+
+def _ending_in(name: str, pages: Iterable[str]) -> list[str]:
+    return [page for page in pages if page.endswith(f"/{name}")]
+
+
+def _place(page: str, anchor: str) -> tuple[str, str]:
+    """Return today's page and anchor for a page and an anchor that may have moved."""
+    if moved := ALIASES.get(f"{page}#{anchor}"):
+        page, _, anchor = moved.partition("#")
+        return page, anchor
+    page, _, section = ALIASES.get(page, page).partition("#")
+    return page, anchor or section
+
+
+def _text(page_text: str, anchor: str) -> str | None:
+    """Return the text of a section, or None if the page lacks it. An empty anchor stands for the whole page."""
+    if not anchor:
+        return page_text.rstrip()
+    return next((one.text for one in sections(page_text) if one.anchor == anchor), None)

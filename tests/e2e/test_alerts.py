@@ -249,5 +249,7 @@ def test_the_rules_are_valid_and_each_has_its_runbook() -> None:
     code, said = promtool("check", "rules", "--lint-fatal", str(SHIPPED / "alerts.yml"))
     assert code == 0, said
     names = re.findall(r"alert: (\w+)", RULES)
-    assert re.findall(r"runbook: relay docs operations/runbooks.md#(\w+)", RULES) == [name.lower() for name in names]
-    assert re.findall(r"^## (Relay\w+)$", (ROOT / "docs/operations/runbooks.md").read_text(), re.MULTILINE) == names
+    anchors = re.findall(r"runbook: relay docs operations/troubleshooting.md#(\w+)", RULES)
+    assert anchors == [name.lower() for name in names]
+    page = (ROOT / "docs/operations/troubleshooting.md").read_text()
+    assert re.findall(r"^## (Relay\w+)$", page, re.MULTILINE) == names

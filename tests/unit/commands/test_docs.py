@@ -2,7 +2,8 @@
 
 import pytest
 
-from relay.commands.docs import read_pages, sections
+from relay.commands.docs import find_text, read_pages, sections
+from relay.commands.docs_aliases import ALIASES
 from tests.unit.commands.test_cli import call
 
 
@@ -35,11 +36,25 @@ def test_a_page_or_section_is_printed(reference, heading, capsys):
 
 @pytest.mark.parametrize(
     ("reference", "error"),
-    [("", "no page"), ("../README.md", "no page"), ("ordering#nothing", "no page"), ("kafka", "sinks/kafka")],
+    [
+        ("", "no page"),
+        ("../README.md", "no page"),
+        ("ordering#nothing", "no page"),
+        ("ordering#nothing", "ordering-by-key"),
+        ("nats", "sinks/nats"),
+    ],
 )
 def test_an_unknown_or_ambiguous_reference_is_a_usage_error(reference, error, capsys):
     assert call("docs", reference) == 2
     assert error in capsys.readouterr().err
+
+
+def test_each_alias_leads_from_a_place_that_is_gone_to_one_that_exists():
+    places = {}
+    for page, text in read_pages().items():
+        places |= {page: text.rstrip()} | {f"{page}#{one.anchor}": one.text for one in reversed([*sections(text)])}
+    assert [old for old, new in ALIASES.items() if old in places or new not in places] == []
+    assert [old for old, new in ALIASES.items() if find_text(old) != places[new]] == []
 
 
 def test_a_section_has_its_subsections_and_ignores_comments_in_code():

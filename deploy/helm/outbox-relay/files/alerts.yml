@@ -13,7 +13,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No relay reports figures: none runs, none reaches the database, or Prometheus scrapes none."
-          runbook: relay docs operations/runbooks.md#relaynofigures
+          runbook: relay docs operations/troubleshooting.md#relaynofigures
 
       - alert: RelayStuck
         expr: relay_stuck_threads > 0
@@ -21,7 +21,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A loop of relay {{ $labels.instance }} is stuck."
-          runbook: relay docs operations/runbooks.md#relaystuck
+          runbook: relay docs operations/troubleshooting.md#relaystuck
 
       - alert: RelayNotReady
         expr: relay_ready == 0
@@ -29,7 +29,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Relay {{ $labels.instance }} can deliver to none of its sinks."
-          runbook: relay docs operations/runbooks.md#relaynotready
+          runbook: relay docs operations/troubleshooting.md#relaynotready
 
       - alert: RelayCannotSettle
         expr: relay_unsettled_claims > 0
@@ -37,7 +37,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The database refuses the outcomes of sink {{ $labels.sink }}."
-          runbook: relay docs operations/runbooks.md#relaycannotsettle
+          runbook: relay docs operations/troubleshooting.md#relaycannotsettle
 
       - alert: RelayClaimsLost
         expr: |-
@@ -47,7 +47,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Claims of sink {{ $labels.sink }} ran out: a relay crashed, or was cut off."
-          runbook: relay docs operations/runbooks.md#relayclaimslost
+          runbook: relay docs operations/troubleshooting.md#relayclaimslost
 
       - alert: RelayFiguresIncomplete
         expr: max by (job) (last_over_time(relay_figures_missing_parts[1m])) > 0
@@ -55,7 +55,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Some figures cannot be read, so other alerts may stay silent."
-          runbook: relay docs operations/runbooks.md#relayfiguresincomplete
+          runbook: relay docs operations/troubleshooting.md#relayfiguresincomplete
 
   - name: relay-sinks
     rules:
@@ -67,7 +67,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A message of sink {{ $labels.sink }} has been due for {{ $value | humanizeDuration }}."
-          runbook: relay docs operations/runbooks.md#relaydeliverylate
+          runbook: relay docs operations/troubleshooting.md#relaydeliverylate
 
       - alert: RelaySinkUnavailable
         expr: max by (job, sink) (last_over_time(relay_sink_circuit_open[1m])) == 1
@@ -75,7 +75,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Sink {{ $labels.sink }} is unavailable."
-          runbook: relay docs operations/runbooks.md#relaysinkunavailable
+          runbook: relay docs operations/troubleshooting.md#relaysinkunavailable
 
       - alert: RelayDestinationUnavailable
         expr: max by (job, sink) (last_over_time(relay_destination_unavailable_seconds[1m])) > 5 * 60
@@ -83,7 +83,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A destination of sink {{ $labels.sink }} has been unavailable for {{ $value | humanizeDuration }}."
-          runbook: relay docs operations/runbooks.md#relaydestinationunavailable
+          runbook: relay docs operations/troubleshooting.md#relaydestinationunavailable
 
       - alert: RelaySinkNotServed
         expr: |-
@@ -93,7 +93,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "No relay serves sink {{ $labels.sink }}."
-          runbook: relay docs operations/runbooks.md#relaysinknotserved
+          runbook: relay docs operations/troubleshooting.md#relaysinknotserved
 
       - alert: RelaySinkPaused
         expr: max by (job, sink) (last_over_time(relay_sink_paused[1m])) == 1
@@ -101,7 +101,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Sink {{ $labels.sink }} has been paused for an hour."
-          runbook: relay docs operations/runbooks.md#relaysinkpaused
+          runbook: relay docs operations/troubleshooting.md#relaysinkpaused
 
       - alert: RelayHoldOld
         expr: max by (job) (last_over_time(relay_oldest_hold_seconds[1m])) > 1440 * 60
@@ -109,7 +109,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A hold has stopped messages for {{ $value | humanizeDuration }}."
-          runbook: relay docs operations/runbooks.md#relayholdold
+          runbook: relay docs operations/troubleshooting.md#relayholdold
 
       - alert: RelayManyRetries
         expr: |-
@@ -119,7 +119,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "More than one in five attempts of sink {{ $labels.sink }} fails."
-          runbook: relay docs operations/runbooks.md#relaymanyretries
+          runbook: relay docs operations/troubleshooting.md#relaymanyretries
 
       - alert: RelayDeadMessages
         expr: max by (job, sink) (last_over_time(relay_backlog_messages{state="dead"}[1m])) > 0
@@ -127,7 +127,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Sink {{ $labels.sink }} has {{ $value }} dead messages."
-          runbook: relay docs operations/runbooks.md#relaydeadmessages
+          runbook: relay docs operations/troubleshooting.md#relaydeadmessages
 
       - alert: RelayKeysBlocked
         expr: max by (job, sink) (last_over_time(relay_backlog_keys{state="blocked"}[1m])) > 0
@@ -135,7 +135,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $value }} keys of sink {{ $labels.sink }} wait for an operator."
-          runbook: relay docs operations/runbooks.md#relaykeysblocked
+          runbook: relay docs operations/troubleshooting.md#relaykeysblocked
 
       - alert: RelayMessagesWithoutSink
         expr: max by (job, sink) (last_over_time(relay_backlog_messages{sink=~"unrouted|[(]unknown[)]"}[1m])) > 0
@@ -143,7 +143,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Messages match no route, or name a sink that does not exist."
-          runbook: relay docs operations/runbooks.md#relaymessageswithoutsink
+          runbook: relay docs operations/troubleshooting.md#relaymessageswithoutsink
 
       - alert: RelayWindowBlind
         expr: max by (job, sink) (relay_window_blind) == 1
@@ -151,7 +151,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The window of sink {{ $labels.sink }} has no signal and limits nothing."
-          runbook: relay docs operations/runbooks.md#relaywindowblind
+          runbook: relay docs operations/troubleshooting.md#relaywindowblind
 
   - name: relay-cutovers
     rules:
@@ -161,7 +161,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The ramp of {{ $labels.adoption }} stepped back, because of these checks: {{ $labels.checks }}."
-          runbook: relay docs operations/runbooks.md#relayrampsteppedback
+          runbook: relay docs operations/troubleshooting.md#relayrampsteppedback
 
       - alert: RelayRampUnattended
         expr: max by (job, adoption) (last_over_time(relay_ramp_state{state="unattended"}[1m])) > 0
@@ -169,7 +169,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No command drives the ramp of {{ $labels.adoption }}, so it can neither go on nor step back."
-          runbook: relay docs operations/runbooks.md#relayrampunattended
+          runbook: relay docs operations/troubleshooting.md#relayrampunattended
 
   - name: relay-database
     rules:
@@ -179,7 +179,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The database went back in time {{ $value | humanizeDuration }} ago: commits were lost."
-          runbook: relay docs operations/runbooks.md#relaydatabaserewound
+          runbook: relay docs operations/troubleshooting.md#relaydatabaserewound
 
       - alert: RelayVacuumHeldBack
         expr: max by (job) (last_over_time(relay_database_oldest_snapshot_seconds[1m])) > 15 * 60
@@ -187,7 +187,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A snapshot has held vacuum back for {{ $value | humanizeDuration }}."
-          runbook: relay docs operations/runbooks.md#relayvacuumheldback
+          runbook: relay docs operations/troubleshooting.md#relayvacuumheldback
 
       - alert: RelayTableNotVacuumed
         expr: |-
@@ -198,7 +198,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Table relay.{{ $labels.table }} has {{ $value }} dead rows, and autovacuum does not finish it."
-          runbook: relay docs operations/runbooks.md#relaytablenotvacuumed
+          runbook: relay docs operations/troubleshooting.md#relaytablenotvacuumed
 
       - alert: RelayConnectionsHigh
         expr: |-
@@ -208,7 +208,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the database's connections are in use."
-          runbook: relay docs operations/runbooks.md#relayconnectionshigh
+          runbook: relay docs operations/troubleshooting.md#relayconnectionshigh
 
       - alert: RelayReplicationLag
         expr: max by (job, standby) (last_over_time(relay_database_replication_lag_seconds[1m])) > 5 * 60
@@ -216,7 +216,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Standby {{ $labels.standby }} is {{ $value | humanizeDuration }} behind."
-          runbook: relay docs operations/runbooks.md#relayreplicationlag
+          runbook: relay docs operations/troubleshooting.md#relayreplicationlag
 
       - alert: RelaySlotInactive
         expr: max by (job, slot) (last_over_time(relay_database_slot_active[1m])) == 0
@@ -224,7 +224,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Replication slot {{ $labels.slot }} has no consumer and keeps WAL."
-          runbook: relay docs operations/runbooks.md#relayslotinactive
+          runbook: relay docs operations/troubleshooting.md#relayslotinactive
 
       - alert: RelayNotificationQueueFilling
         expr: max by (job) (last_over_time(relay_database_notification_queue_ratio[1m])) > 0.5
@@ -232,4 +232,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The notification queue is {{ $value | humanizePercentage }} full."
-          runbook: relay docs operations/runbooks.md#relaynotificationqueuefilling
+          runbook: relay docs operations/troubleshooting.md#relaynotificationqueuefilling
