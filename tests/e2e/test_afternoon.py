@@ -1,17 +1,15 @@
-"""The story of a migration, followed as it stands, with real Sidekiq: every command prints what the page shows."""
+"""The example of a migration, with real Sidekiq: every command prints what the tutorial shows."""
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
 import psycopg
 import pytest
 
+from tests.harness.examples import BLOCK, REDIS_URL, Example
 from tests.servers.base import wait_until
 from tests.servers.redis import run_redis
 from tests.servers.sidekiq import sidekiq_at
@@ -25,22 +23,17 @@ def timeless(text: str) -> list[str]:
 
 @pytest.mark.full
 def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:
-    blocks = re.findall(r"^```(\w+)\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)
-    files = dict(blocks)
-    (tmp_path / "relay.toml").write_text(files["toml"])
-    with psycopg.connect(database_url) as conn:
-        conn.execute(files["sql"])
+    blocks = BLOCK.findall(PAGE.read_text())
     with run_redis("redis:7.0") as redis, sidekiq_at("8.1", redis.url) as sidekiq, redis.client() as client:
+        example = Example("leave-a-table-queue", tmp_path, {REDIS_URL: redis.url}, RELAY_DATABASE_URL=database_url)
+        with psycopg.connect(database_url) as conn:
+            conn.execute((example.folder / "jobs.sql").read_bytes())
         with (sidekiq.root / sidekiq.files.lstrip("/") / "workers.rb").open("a") as workers:
-            workers.write(files["ruby"])
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-        env = {**os.environ, "PATH": path, "RELAY_DATABASE_URL": database_url, "RELAY_SINKS__SIDEKIQ__URL": redis.url}
+            workers.write((example.folder / "workers.rb").read_text())
         with sidekiq.running():
             for step in "".join(text for language, text in blocks if language == "console").split("$ ")[1:]:
                 command, _, shown = step.partition("\n")
-                done = subprocess.run(
-                    command, shell=True, env=env, cwd=tmp_path, capture_output=True, text=True, check=False
-                )
+                done = example.attempt(command)
                 assert done.returncode == (3 if "Error:" in shown else 0), done.stderr
                 assert timeless(done.stderr if done.returncode else done.stdout) == timeless(shown), command
             wait_until(lambda: client.llen("receipts") == 800)

@@ -1,61 +1,34 @@
-"""The tutorials for Celery and Kafka, followed as they stand, with the addresses of the tests' servers."""
+"""The examples of the tutorials for Celery and Kafka, run as their READMEs say."""
 
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
+from uuid import uuid4
 
-import psycopg
 import pytest
 
-from tests.servers.base import run_server
+from tests.harness.examples import REDIS_URL, Example
+from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.full
-
-PAGES = Path(__file__).parents[2] / "docs" / "start"
-ENV = {"PATH": os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])}
-
-
-def blocks(page, language):
-    return re.findall(rf"^```{language}\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-
-
-def commands(page, programs):
-    return re.findall(rf"^\$ ((?:{programs}) .*)$", page, re.MULTILINE)
-
-
-def run(folder, *lines):
-    subprocess.run(["bash", "-ec", "\n".join(lines)], cwd=folder, env=ENV, check=True, timeout=100)
+pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
 
 def test_a_worker_runs_the_committed_task(database_url, redis_url, redis_client, tmp_path):
-    page = (PAGES / "tasks-to-celery.md").read_text().replace("redis://localhost:6379/0", redis_url)
-    page = page.replace("://localhost/shop", "://" + database_url.partition("://")[2])
-    for source in blocks(page, "python"):
-        (tmp_path / source.split()[1]).write_text(source)
-    (tmp_path / "relay.toml").write_text(*blocks(page, "toml"))
-    run(tmp_path, *commands(page, "relay|python"))
+    env = {"RELAY_DATABASE_URL": database_url, "DATABASE_URL": database_url.replace("://", "+psycopg://")}
+    example = Example("fastapi-and-flask", tmp_path, {REDIS_URL: redis_url}, **env)
+    *deliver, work, _ = example.commands
+    example.run(*deliver)
     assert redis_client.llen("celery") == 1
-
-    (worker,) = commands(page, "celery")
-    log = tmp_path / "worker.log"
-    argv = ["bash", "-c", f"exec {worker} --logfile {log}"]
-    with run_server(argv, ready=lambda: "receipt of order" in log.read_text(), env=ENV, cwd=tmp_path):
-        assert re.findall(r"receipt of order (\d+)", log.read_text()) == ["42"]
+    with example.start(work) as worker:
+        assert wait_until(lambda: re.findall(r"receipt of order (\d+)", worker.tail(1000)), timeout=90) == ["2"]
 
 
 def test_the_topic_gets_the_committed_event(database_url, kafka, tmp_path):
-    topic = kafka.new_topic()
-    page = (PAGES / "events-to-kafka.md").read_text().replace("postgresql://localhost/shop", database_url)
-    page = page.replace("localhost:9092", kafka.bootstrap).replace('topic = "orders"', f'topic = "{topic}"')
-    (tmp_path / "relay.toml").write_text(*blocks(page, "toml"))
-    *setup, deliver = commands(page, "relay")
-    run(tmp_path, *setup)
-    with psycopg.connect(database_url, autocommit=True) as conn:
-        for statement in blocks(page, "sql")[0].split(";"):
-            conn.execute(statement)
-    run(tmp_path, deliver)
+    topic = f"orders-{uuid4().hex}"
+    addresses = {"localhost:9092": kafka.bootstrap, '"orders"': f'"{topic}"', "sinks.orders": f"sinks.{topic}"}
+    example = Example("events-to-kafka", tmp_path, addresses, RELAY_DATABASE_URL=database_url)
+    *deliver, consume = example.commands
+    example.run(*deliver)
+    with example.start(consume) as consumer:
+        wait_until(lambda: 'order.paid 42 {"id": 42}' in consumer.tail(1000), timeout=90)
 
     (record,) = kafka.read(topic)
     assert (record.key, record.value) == (b"42", b'{"id": 42}')

@@ -1,9 +1,9 @@
-"""The examples of docs/writing/, each run as it stands."""
+"""The programs of docs/writing/ and examples/plain-drivers/, each run as it stands."""
 
 from __future__ import annotations
 
 import os
-import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -14,14 +14,15 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from tests.harness.examples import BLOCK, REDIS_URL, ROOT, Example
+from tests.redis_sinks import entries
 from tests.servers.base import ServerUnavailable, cache_dir
 from tests.servers.debian import chrooted, debian_root
 from tests.servers.node import npm_package
 from tests.servers.packages import apt_install, maven_jars
 
 PAGES = Path(__file__).parents[2] / "docs" / "writing"
-DOCUMENT = "".join((PAGES / name).read_text() for name in ("sql.md", "python.md", "other-languages.md"))
-BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+DOCUMENT = "".join((PAGES / name).read_text() for name in ("sql.md", "python.md"))
 EXAMPLES = [(language, text) for language, text in BLOCK.findall(DOCUMENT) if "order.paid" in text]
 
 DJANGO = """
@@ -34,15 +35,6 @@ info = conninfo_to_dict(os.environ["DATABASE_URL"])
 place = {"NAME": info["dbname"], "USER": info["user"], "HOST": info["host"], "PORT": info["port"]}
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **place}})
 django.setup()
-"""
-GO_MODULE = """
-module example
-go 1.21
-require github.com/jackc/pgx/v5 v5.7.2
-"""
-RUBY_START = """
-require "active_record"
-ActiveRecord::Base.establish_connection(ENV.fetch("DATABASE_URL"))
 """
 
 
@@ -76,7 +68,8 @@ def run(*argv: str | os.PathLike[str], cwd: Path, **env: str) -> None:
 
 
 def test_no_language_is_forgotten() -> None:
-    assert {language for language, _ in EXAMPLES} == {"sql", "plpgsql", "python", "ruby", "go", "java", "js"}
+    assert {language for language, _ in EXAMPLES} == {"sql", "plpgsql", "python"}
+    assert {file.suffix for file in ROOT.glob("examples/plain-drivers/[Pp]ay.*")} == {".rb", ".go", ".java", ".js"}
 
 
 @pytest.mark.parametrize("text", examples("sql") + examples("plpgsql"))
@@ -102,51 +95,59 @@ def test_the_schema(database_url: str, tmp_path: Path) -> None:
         conn.execute("insert into relay.outbox (kind, payload) values ('k', '1')")
 
 
+@pytest.fixture
+def drivers(database_url, redis_url, tmp_path):
+    return Example("plain-drivers", tmp_path, {REDIS_URL: redis_url}, DATABASE_URL=database_url)
+
+
+@pytest.fixture
+def check_delivers(drivers, database_url, redis_client):
+    """Gives a function that follows the README with the command of one program."""
+
+    def follow(command, **env):
+        *prepare, deliver = drivers.commands
+        drivers.env |= env
+        with psycopg.connect(database_url, autocommit=True) as conn:
+            conn.execute((drivers.folder / "orders.sql").read_bytes())
+            drivers.run(*prepare, command)
+            check(conn)
+        drivers.run(deliver)
+        assert [entry["kind"] for entry in entries(redis_client, "shop")] == [b"order.paid"]
+
+    return follow
+
+
 @pytest.mark.full
 @pytest.mark.timeout(900)  # the first time it downloads and compiles
-@pytest.mark.parametrize("text", examples("js"))
-def test_node(conn: psycopg.Connection, relay_database_url: str, tmp_path: Path, text: str) -> None:
-    (tmp_path / "example.js").write_text(text)
-    environment = {"DATABASE_URL": relay_database_url, "NODE_PATH": str(npm_package("pg", "8"))}
-    run("node", "example.js", cwd=tmp_path, **environment)
-    check(conn)
+def test_node(check_delivers) -> None:
+    check_delivers("node pay.js", NODE_PATH=str(npm_package("pg", "8")))
 
 
 @pytest.mark.timeout(900)  # the first time it downloads and compiles
-@pytest.mark.parametrize("text", examples("go"))
 @pytest.mark.long
-def test_go(conn: psycopg.Connection, relay_database_url: str, tmp_path: Path, text: str) -> None:
+def test_go(check_delivers) -> None:
     if not shutil.which("go"):
         apt_install("golang-go")
-    (tmp_path / "go.mod").write_text(GO_MODULE)
-    (tmp_path / "main.go").write_text(text)
     caches = {"GOMODCACHE": str(cache_dir() / "go" / "mod"), "GOCACHE": str(cache_dir() / "go" / "build")}
-    run("go", "run", "-mod=mod", ".", cwd=tmp_path, DATABASE_URL=relay_database_url, **caches)
-    check(conn)
+    check_delivers("go run -mod=mod .", **caches)
 
 
 @pytest.mark.timeout(900)  # the first time it downloads and compiles
-@pytest.mark.parametrize("text", examples("java"))
 @pytest.mark.long
-def test_java(conn: psycopg.Connection, relay_database_url: str, tmp_path: Path, text: str) -> None:
+def test_java(check_delivers, database_url: str) -> None:
     jars = maven_jars("org.postgresql:postgresql:42.7.4")
-    (tmp_path / "Pay.java").write_text(text)
-    info = conninfo_to_dict(relay_database_url)
+    info = conninfo_to_dict(database_url)
     url = f"jdbc:postgresql://{info['host']}:{info['port']}/{info['dbname']}?user={info['user']}"
-    run("java", "-cp", f"{jars}/*", "Pay.java", cwd=tmp_path, JDBC_URL=url)
-    check(conn)
+    check_delivers("java Pay.java", CLASSPATH=f"{jars}/*", JDBC_URL=url)
 
 
 @pytest.mark.timeout(900)  # the first time it downloads and compiles
-@pytest.mark.parametrize("text", examples("ruby"))
 @pytest.mark.long
-def test_rails(conn: psycopg.Connection, relay_database_url: str, tmp_path: Path, text: str) -> None:
+def test_rails(check_delivers) -> None:
     root = debian_root("bookworm", "ruby-activerecord", "ruby-pg")
     if os.geteuid() != 0:
         raise ServerUnavailable("Rails' ActiveRecord", "a run as root", "only root can chroot")
-    program = ["ruby", "-e", RUBY_START + text]
-    run(*chrooted(root, *program), cwd=tmp_path, DATABASE_URL=relay_database_url)
-    check(conn)
+    check_delivers(f"{shlex.join(chrooted(root, 'ruby'))} < pay.rb")
 
 
 def test_page_on_testing(database_url: str, tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
-"""Follows the section "Quick start" of the docs page, step by step.
+"""Follows the README of the example for Rails, step by step.
 
-It departs from the page only where the tests' machine must: gems come from Debian, so `rails new` leaves out the parts
-whose gems are not unpacked; the servers are the tests' own; and `relay` runs outside the suite's root,
+It departs from the README only where the tests' machine must: gems come from Debian, so `rails new` leaves out the
+parts whose gems are not unpacked; the servers are the tests' own; and `relay` runs outside the suite's root,
 with the arguments and variables that `bin/relay` gave to a stand-in.
 """
 
@@ -10,14 +10,13 @@ import re
 import shlex
 from contextlib import ExitStack
 from dataclasses import dataclass
-from pathlib import Path
 
 from tests.command import Command
+from tests.harness.examples import BLOCK, commands
 from tests.rails.relay_process import running
 from tests.servers.base import LOCALHOST, free_port
 from tests.servers.rails import NEWEST, OLDEST, Ruby
 
-PAGE = Path(__file__).parents[2] / "docs" / "writing" / "rails.md"
 SKIPPED = "git action-mailbox action-text active-storage action-cable javascript jbuilder system-test bootsnap"
 SKIPPED_IN = {NEWEST: "asset-pipeline", OLDEST: "sprockets spring listen webpack-install"}
 STAND_IN = """#!/usr/bin/ruby
@@ -34,17 +33,15 @@ class Step:
     path: str | None = None
 
 
-def steps():
-    """The steps that install the gem, and those that use it."""
-    section = PAGE.read_text().partition("## Quick start\n")[2].partition("\n## ")[0]
+def steps(section):
+    """The steps in a section of the README. The gem comes from git, as it does in a real application."""
     found = []
-    for language, text in re.findall(r"^```(\w+)\n(.*?)^```$", section, re.MULTILINE | re.DOTALL):
-        if language == "console":
-            found += [Step(line.removeprefix("$ ")) for line in text.splitlines()]
-        else:
-            found.append(Step(text, path=text.partition("\n")[0].removeprefix("# ")))
-    first_use = next(number for number, step in enumerate(found) if step.text == "bin/dev &")
-    return found[:first_use], found[first_use:]
+    for language, text in BLOCK.findall(section):
+        if language == "ruby":
+            from_git = text.replace('path: "../../../clients/ruby"', 'git: "REPO_URL", glob: "clients/ruby/*.gemspec"')
+            found.append(Step(from_git, path="Gemfile"))
+        found += map(Step, commands(text))
+    return found
 
 
 class Terminal(ExitStack):
@@ -96,6 +93,9 @@ class Terminal(ExitStack):
             case ["bin/relay", *_, ">", path]:
                 arguments, variables = self.binstub(command.partition(">")[0])
                 (self.shell.folder / path).write_text(self.relay(*arguments, **variables))
+            case ["bin/relay", *_]:
+                arguments, variables = self.binstub(command)
+                self.output = self.relay(*arguments, **variables)
             case ["bin/dev", "&"]:
                 self.enter_context(self.shell.at(PORT=str(free_port()), BINDING=LOCALHOST).sidekiq("bin/dev"))
             case _:

@@ -1,4 +1,4 @@
-"""An application from `rails new`, made as the docs page says."""
+"""An application from `rails new`, made as the README of the example says."""
 
 import json
 import re
@@ -12,17 +12,18 @@ import redis
 from psycopg.conninfo import conninfo_to_dict
 
 from relay.database.migrations import migrations
-from tests.rails.quick_start import PAGE, Step, Terminal, steps
+from tests.harness.examples import EXAMPLES, ROOT
+from tests.rails.quick_start import Step, Terminal, steps
 from tests.rails.relay_process import running
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import new_cluster, with_database
 from tests.servers.rails import NEWEST, POSTGRES_VERSIONS
 from tests.servers.redis import run_redis
 
-INSTALL, USE = steps()
-*_, TEST_FILE, RUN_TESTS = USE
+EXAMPLE = EXAMPLES / "rails-sidekiq"
+INSTALL, USE, WITH_A_RELAY, [RUN_TESTS] = map(steps, (EXAMPLE / "README.md").read_text().split("\n## ")[1:])
 PASSED = "2 runs, 2 assertions, 0 failures, 0 errors"
-DEPLOY = PAGE.parents[1] / "operations" / "rails.md"
+DEPLOY = ROOT / "docs" / "operations" / "deploy.md"
 WARNING = "outbox_relay: jobs or events wait"
 VERSION = migrations()[-1].version
 
@@ -38,6 +39,8 @@ def installed(ruby) -> Iterator[Terminal]:
     ruby.at("repository")(
         "git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -qm gem"
     )
+    for folder in ("app", "test"):
+        shutil.copytree(EXAMPLE / folder, ruby.folder / folder)
     # A cluster of its own: the application chooses the names of its databases.
     with new_cluster(POSTGRES_VERSIONS[ruby.suite]) as cluster, cluster.run(), run_redis("redis:7.0") as server:
         shell = ruby.at(PGHOST=LOCALHOST, PGPORT=str(cluster.port), PGUSER="postgres", REDIS_URL=server.url)
@@ -90,14 +93,21 @@ def order(shop, name):
     shop.shell(f"""bin/rails runner 'Order.create!(email: "{name}@example.com")'""")
 
 
+@pytest.mark.timeout(300)
 def test_quick_start_sends_the_committed_mail_with_only_ruby_also_after_a_reset(shop):
-    for step in USE:
+    for step in (*USE, RUN_TESTS):
         shop.take(step)
     assert PASSED in shop.output
     wait_until(lambda: mails(shop) == {"yes": 1}, what="the mail of the committed order")
+    shop.close()
+    for step in WITH_A_RELAY:
+        shop.take(step)
+    assert execute(shop.database_url, "select kind from relay.outbox") == []
+    shop.take(Step("bin/dev &"))
+    wait_until(lambda: mails(shop) == {"yes": 1, "relayed": 1}, what="the mail that the relay has delivered")
     shop.shell("bin/rails db:reset")
     order(shop, "reset")
-    wait_until(lambda: mails(shop) == {"yes": 1, "reset": 1}, what="the mail after the reset")
+    wait_until(lambda: mails(shop) == {"yes": 1, "relayed": 1, "reset": 1}, what="the mail after the reset")
     assert WARNING not in log(shop)
 
 
@@ -180,7 +190,7 @@ def test_tests_pass_on_a_database_from_structure_sql(shop):
     configure(shop, "config.active_record.schema_format = :sql")
     (shop.shell.folder / "db" / "outbox_relay.sql").unlink()
     (shop.shell.folder / "db" / "schema.rb").unlink()
-    for step in (Step("bin/rails db:schema:dump"), TEST_FILE, RUN_TESTS):
+    for step in (Step("bin/rails db:schema:dump"), RUN_TESTS):
         shop.take(step)
     assert PASSED in shop.output
 
@@ -216,7 +226,6 @@ def test_schema_loads_twice_and_migrations_roll_back(shop):
 
 @pytest.mark.long
 def test_parallel_tests_get_the_schema_in_each_database(shop):
-    shop.take(TEST_FILE)
     shop.take(Step('gem "minitest", "< 6"\n', path="Gemfile"))  # The workers of Rails 7.2 fail with Minitest 6.
     assert PASSED in shop.shell.at(PARALLEL_WORKERS="2")("bundle update minitest && bin/rails test")
     assert execute(with_database(shop.database_url, "shop_test-1"), "select relay.schema_version()") == [VERSION]

@@ -1,0 +1,2 @@
+-- +goose Up
+create table orders (id bigint primary key, status text not null);

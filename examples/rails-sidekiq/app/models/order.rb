@@ -1,0 +1,4 @@
+class Order < ApplicationRecord
+  # Not after_commit: the job belongs inside the transaction.
+  after_create { OrderMailer.receipt(self).deliver_later }
+end

@@ -1,0 +1,8 @@
+import type { Prisma } from "./generated/client.js";
+
+export async function pay(tx: Prisma.TransactionClient, id: number) {
+  await tx.order.update({ where: { id }, data: { status: "paid" } });
+  await tx.$executeRaw`select relay.publish('order.paid', ${JSON.stringify({ id })}::text::json, key => ${String(id)})`;
+  await tx.$executeRaw`select relay.enqueue('SendReceipt', ${JSON.stringify([id])}::text::json,
+    run_at => now() + interval '5 minutes', dedupe_key => ${`receipt-${id}`})`;
+}
