@@ -14,7 +14,10 @@ class ActionRequired(RelayError):
 
 
 class UsageError(RelayError):
-    """Wrong usage or configuration: nothing was changed."""
+    """Wrong usage or configuration: nothing was changed.
+
+    In a write, the connection is not supported, an `await` is missing, or a session writes on several connections.
+    """
 
     exit_code = 2
 
@@ -34,7 +37,10 @@ class ConfigError(UsageError):
 
 
 class SchemaMismatch(ActionRequired):
-    """The database's schema is older or newer than this release understands."""
+    """The database's schema is older or newer than this release understands.
+
+    If the schema is missing, `publish` and `enqueue` raise the driver's own error instead.
+    """
 
 
 class DatabaseUnavailable(RelayError):
@@ -46,8 +52,19 @@ class DatabaseTooSlow(DatabaseUnavailable):
 
 
 class InvalidMessage(RelayError, ValueError):
-    """A field of a message is invalid. The error begins with the field's path: `payload.items[3]`."""
+    """A field of a message is invalid. The error begins with the field's path: `payload.items[3]`.
+
+    For example, the field has a NUL character, half of a surrogate pair, NaN, Infinity, or a type that JSON lacks.
+    """
 
 
 class NoTransaction(RelayError):
-    """The connection would commit at once, so the write would not be part of the caller's transaction."""
+    """The connection would commit at once, so the write would not be part of the caller's transaction.
+
+    To write without a transaction on purpose, pass `require_transaction=False`. The error has these causes:
+
+    - psycopg is in autocommit mode outside a transaction, or SQLAlchemy's isolation level is `AUTOCOMMIT`.
+    - asyncpg or Django is outside a transaction.
+    - An SQL `COMMIT` has ended psycopg2's transaction.
+    - An asynchronous write is awaited after its transaction has ended.
+    """

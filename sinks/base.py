@@ -176,7 +176,8 @@ class Batch:
     def stopping(self) -> bool:
         """Return True once the relay is shutting down, or this send has had its time. A sink that spends long on each
         message checks this before each one, starts no further message, and returns `Defer` without a destination for
-        the rest."""
+        the rest. The relay does not take that for an outage. A send's time is usually up two seconds after the first
+        call of this method."""
         return self.cancellation.stopping()
 
 
@@ -310,14 +311,14 @@ class Sink(ABC, Generic[OptionsT_co]):
     @property
     def sole_destination(self) -> str | None:
         """The name of the topic, queue or stream that gets all of this sink's messages; None if it depends on the
-        message."""
+        message. If that destination is unavailable, the relay treats the whole sink as unavailable."""
         return None
 
     def destination(self, message: Message) -> str | None:
         """Return a message's topic, queue or stream, named as in `Defer.destination`; None if unknown before the send.
 
-        The relay uses this to withhold messages for an unavailable destination. It calls it from any thread, also
-        before `open`.
+        The relay uses this to withhold messages for an unavailable destination, except for a few that test it. It calls
+        this method from any thread, also before `open`.
         """
         return None
 
@@ -344,6 +345,12 @@ class Sink(ABC, Generic[OptionsT_co]):
     @abstractmethod
     def send(self, batch: Batch) -> Sequence[Outcome]:
         """Send a batch to the broker; return one outcome for each message, in order.
+
+        If `config.ordered` is true, never send a message if an earlier one of the batch with the same key was not
+        delivered. `sinks.key_order.BatchOutcomes` tracks this.
+
+        Do not retry or back off. A refusal by the broker must not change how the sink handles the next batch. The relay
+        relies on that to keep healthy messages moving.
 
         Raises:
             SinkUnavailable: the whole broker is unavailable.

@@ -36,10 +36,10 @@ def forget(sink: str) -> None:
 
 
 class MemoryOptions(SinkOptions):
-    """Configuration keys of `type = "memory"`."""
+    """This sink is meant for tests. It sends nothing."""
 
     keep: bool = True
-    """True keeps delivered messages for `delivered()`. False discards them, so that a benchmark's memory stays flat."""
+    """If true, messages are kept for `sinks.memory.delivered`. If false, they are discarded, so memory stays flat."""
 
 
 class MemorySink(Sink[MemoryOptions], Examined):

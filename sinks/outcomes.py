@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """The broker confirmed the message."""
+    """The broker confirmed the message. `DELIVERED` is a ready-made instance."""
 
     before: bool = field(default=False, compare=False)
     """True if an earlier claim had delivered the message, so it was not sent again."""
@@ -66,7 +66,8 @@ class SinkUnavailable(Exception):
     """The whole broker is unreachable or refuses this client; nothing in the batch is known to be delivered.
 
     `unknown` is True if the batch may have been delivered all the same (a time-out or a reset after the request left).
-    A refused connection is known: nothing was sent.
+    A refused connection is known: nothing was sent. Either way, the relay sends the messages again later, and counts no
+    attempt.
     """
 
     def __init__(self, reason: str, *, unknown: bool) -> None:

@@ -1,7 +1,7 @@
 """An optional part of the contract: receipts for sent messages, and reading them back from the broker.
 
 During a cut-over a batch has `Receipts`, and the relay keeps them in its ledger. `relay verify` compares the ledger
-with the broker if the sink is `Readable` or `Counting`. A sink switch can wait for the consumers of a `Consumed` sink.
+with the broker if the sink is `Readable` or `Counting`. A hand-over can wait for the consumers of a `Consumed` sink.
 A sink with a history always gets `Receipts`, and `relay trace` asks a `Traceable` one about their positions.
 A ramp asks a `Tracked` sink which of the ledger's jobs have finished.
 The methods of these classes are called on an object that was not opened and sends nothing; it is closed afterwards.
@@ -52,7 +52,7 @@ class Receipts:
     in_doubt: set[int] = field(default_factory=set)
     """Ids of messages that the broker may have although it did not confirm them; a sink without a fence fills it in.
 
-    A cut-over's rollback does not return them to the source table. If it is empty, `SinkUnavailable(unknown=True)` puts
+    A cut-over's rollback does not return them to the native table. If it is empty, `SinkUnavailable(unknown=True)` puts
     the whole batch in doubt.
     """
 
@@ -99,11 +99,11 @@ class Counting(ABC):
 
 
 class Consumed(ABC):
-    """A mixin for a sink whose broker knows its consumers' progress, so that a sink switch can wait for them."""
+    """A mixin for a sink whose broker knows its consumers' progress, so that a hand-over can wait for them."""
 
     @classmethod
     def consumer_groups(cls, options: Any) -> Sequence[str]:
-        """Return the consumer groups that a sink switch waits for; by default the option `consumer_groups`."""
+        """Return the consumer groups that a hand-over waits for; by default the option `consumer_groups`."""
         return tuple(options.consumer_groups)
 
     @abstractmethod

@@ -39,7 +39,10 @@ def reference_of(message: Message) -> Reference | None:
 
 
 class Referring(ABC):
-    """A mixin for a sink whose consumers can fetch a body from storage."""
+    """A mixin for a sink whose consumers can fetch a body from storage. It enables the key `large_payloads`.
+
+    The sink must pass a message's headers on. When it rejects a message for its size, it sets `Reject.too_large`.
+    """
 
     inline_bytes: ClassVar[int] = 1_000_000
     """The default size in bytes above which a message is sent by reference."""

@@ -1,15 +1,16 @@
-"""`relay config check` and `relay config show`."""
+"""`relay config check`, `relay config show` and `relay config schema`."""
 
 from __future__ import annotations
 
 import json
 import os
+from importlib import resources
 from typing import Any
 
 import click
 
 from relay.commands import Globals
-from relay.commands.output import print_result
+from relay.commands.output import print_result, print_text
 from relay.errors import CheckFailed
 from relay.terminal import print_table
 
@@ -48,6 +49,17 @@ def show(options: Globals, as_json: bool) -> None:
         click.echo(json.dumps([setting._asdict() for setting in settings], indent=2, ensure_ascii=False, default=str))
         return
     print_table(("KEY", "VALUE", "ORIGIN"), [(key, _text(value), origin) for key, value, origin in settings])
+
+
+@config.command()
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+def schema(as_json: bool) -> None:
+    """Print the JSON Schema of relay.toml, for editors.
+
+    Save it beside relay.toml, and make "#:schema ./relay.schema.json" the first line of relay.toml.
+    """
+    text = resources.files("relay.config").joinpath("relay.schema.json").read_text(encoding="utf-8")
+    print_text("text", text, as_json=as_json)
 
 
 def _text(value: Any) -> str:

@@ -10,6 +10,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "init": ["relay init", "relay init --config /etc/relay.toml"],
     "config check": ["relay config check"],
     "config show": ["relay config show"],
+    "config schema": ["relay config schema > relay.schema.json"],
     "migrate": ["relay migrate", "relay migrate --sql --after 22 > upgrade.sql"],
     "grants": ["relay grants --sql | psql app"],
     "apply": ["relay apply --dry-run", "relay apply --yes --reason 'new sink for invoices'"],
@@ -70,7 +71,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
         "relay completion bash > ~/.local/share/bash-completion/completions/relay",
         "relay completion fish > ~/.config/fish/completions/relay.fish",
     ],
-    "demo": ["relay demo --messages 1000"],
+    "demo": ["relay demo --messages 1000", "relay demo --keep-running"],
 }
 """Command lines by the command's words after `relay`."""
 

@@ -21,64 +21,103 @@ Text = Annotated[str, Field(min_length=1)]
 
 
 class AdoptKeys(Frozen):
-    """The keys that every `[adopt.NAME]` has."""
+    """An adoption moves the jobs in another library's table, the *native table*, to a sink.
+
+    That library's own workers are the *native workers*. A *skipped* job stays in the native table. See
+    docs/migrating/overview.md.
+
+    Every adoption has these keys. Its other keys depend on its `library`.
+    """
 
     library: Annotated[str, Field(description="a library")]
+    """The library that owns the native table. It is built in or comes from a plug-in."""
     schema_: Identifier | None = Field(default=None, alias="schema")
+    """The schema of the native table. The default is the library's usual one."""
     table: Identifier | None = None
+    """The name of the native table. The default is the library's usual one. `library = "table"` requires this key."""
     queues: tuple[Text, ...] | None = None
+    """The queues whose jobs move. By default, those of all queues do."""
     kinds: tuple[Text, ...] | None = None
-    """Patterns of the kinds to move, as in a route; None: all."""
+    """Patterns of the kinds to move, as in a route. By default, all kinds move."""
     sink: str | None = None
-    """The sink that all jobs go to; None: the routes choose it."""
+    """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this key."""
     ahead: Count = 1000
-    """The maximum number of the adoption's messages that may wait in the outbox."""
+    """The most jobs of this adoption that may wait in the outbox.
+
+    Jobs that wait for their scheduled time do not count.
+    """
     scheduled: Literal["due", "now"] = "due"
+    """When a scheduled job moves: when it is due, or at once. Either way, the job keeps its time."""
     otherwise: Literal["leave", "raw"] = "leave"
-    """What to do with a job that cannot be translated: "leave" it in its table, or send its body "raw", as bytes."""
+    """What happens to a job that cannot be translated for the sink.
+
+    `"leave"` skips it, and `"raw"` sends its body unchanged, as bytes.
+    """
     stay_if: tuple[Identifier, ...] = ()
-    """Names of columns of the source table. A job with a value in one of them is skipped."""
+    """Names of columns of the native table. A job with a value in one of them is skipped."""
     native_workers: Literal["stop", "remain"] = "stop"
-    """Whether legacy workers "stop" or "remain" after the cut-over.
+    """Whether native workers stop or remain after the cut-over.
 
     If they remain, skipped jobs do not block `relay cutover finish`, and the gates `quiet` and `deployed` are off.
     """
     shared_rate: CountOrZero = 500
-    """The most jobs per second that one relay takes while legacy workers run; 0: no limit.
+    """The most jobs that each relay moves in a second while native workers run.
 
-    Jobs with a head start do not count.
+    Jobs with a head start do not count. 0 means no limit.
     """
     batch_messages: Count = 200
+    """The most jobs that one transaction moves."""
     batch_bytes: Size = 4 * 2**20
+    """The most bytes that one transaction moves."""
     message_bytes: Size = 64 * 2**20
+    """The size above which a job is skipped."""
 
 
 class Gates(Frozen):
-    """`[cutover.NAME.gates]`: the conditions for `relay cutover finish`. 0 turns off `verified`, `quiet`, `horizon`."""
+    """A *gate* is a condition for `relay cutover finish`.
+
+    Besides these gates, some are fixed, such as a share of 100% and no dead jobs.
+
+    If producers will keep writing to the native table, set `quiet = "0s"`, and set `lag` above zero. Otherwise their
+    new jobs keep those two gates from passing.
+    """
 
     verified: Seconds = 86_400.0
-    """The period in seconds that clean runs of `relay verify` must cover without a gap, at the current share."""
-    quiet: Seconds = 86_400.0
-    """Seconds for which no client other than relays may have used the source table; 0 turns this gate off."""
-    horizon: Seconds = 0.0
-    """Seconds from now within which no scheduled job of the source table may become due; 0 turns this gate off."""
-    lag: Seconds = 0.0
-    """Seconds that a job in the source table may have been due without blocking `relay cutover finish`.
+    """The period that clean runs of `relay verify` must cover without a gap, at a share of 100%.
 
-    With 0, no job may be due. A higher value allows for applications that still write there.
+    The period must reach into the last hour. 0 turns this gate off.
     """
+    quiet: Seconds = 86_400.0
+    """The time for which only relays may have used the native table, and the share must not have changed. 0 turns this
+    gate off.
+    """
+    horizon: Seconds = 0.0
+    """The time from now within which no scheduled job of the native table may become due. 0 turns this gate off."""
+    lag: Seconds = 0.0
+    """The longest time for which a job in the native table may have been due. With 0, no job there may be due."""
     deployed: bool = True
-    """If true, every client of the source table must have reconnected since the last change of share."""
+    """If true, every client of the native table must have reconnected since the last change of share."""
 
 
 class CutoverSettings(Frozen):
-    """The settings of one `[cutover.NAME]` section, which makes the adoption NAME gradual."""
+    """This section turns the adoption of the same name into a cut-over.
+
+    You then raise the relay's share of the jobs step by step. See docs/migrating/cutover.md.
+    """
 
     shadow: Literal["apart", "marked"] = "apart"
-    """"apart": shadow copies go to separate destinations. "marked": they only carry the header `relay.shadow`."""
+    """Where test copies of jobs (shadow copies) go.
+
+    With `"apart"`, they go to separate destinations. With `"marked"`, they go to the real ones, with the header
+    `relay.shadow`.
+    """
     head_start: Seconds = 3.0
-    """The most seconds for which a new job in the relay's share is hidden from legacy workers; 0: no head start."""
+    """The longest time for which a new job in the relay's share is hidden from native workers.
+
+    A relay can then take it first. 0 turns the head start off.
+    """
     gates: Gates = Gates()
+    """The conditions for ending the cut-over."""
 
 
 class AdoptionSettings(AdoptKeys):
@@ -87,7 +126,7 @@ class AdoptionSettings(AdoptKeys):
     name: str = Field(exclude=True)
     options: SerializeAsAny[BaseModel]
     at: Any = Field(exclude=True, repr=False)
-    """The adapter for this adoption's source table: an instance of `relay.adopt.library.Library`.
+    """The adapter for this adoption's native table: an instance of `relay.adopt.library.Library`.
 
     Its type is `Any`, because this package may not import that one.
     """

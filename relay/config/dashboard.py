@@ -45,37 +45,60 @@ Secret = Annotated[str, Field(min_length=32)]
 
 
 class User(Frozen):
-    """One `[dashboard.users.NAME]`: a dashboard user's password, role, and access to payloads."""
+    """A user of the dashboard."""
 
     password: Annotated[str, Field(min_length=12)] | None = Field(default=None, repr=False)
-    """The password for signing in. None means that only the trusted proxy can sign this user in."""
+    """The password for signing in. A user without one can sign in only through single sign-on."""
     role: Literal["viewer", "operator"] = "viewer"
+    """The user's rights. A `"viewer"` can only look. An `"operator"` may also run actions."""
     payloads: Literal["none", "masked", "unmasked"] = "none"
+    """What the user sees of payloads and headers: nothing, all but the values in `masks`, or everything."""
 
 
 class DashboardSettings(Frozen):
-    """The `[dashboard]` section: the dashboard's address, database connections, secrets and users."""
+    """The dashboard. Only the process that serves it needs these secrets. See docs/operations/dashboard.md."""
 
     address: Annotated[str, AfterValidator(_address)] = "127.0.0.1:8090"
+    """The address on which the dashboard listens. In a container, use `"0.0.0.0:8090"`."""
     with_run: bool = False
+    """If true, `relay run` also serves the dashboard."""
     hosts: tuple[Annotated[str, AfterValidator(_host)], ...] = ("localhost", "127.0.0.1", "[::1]")
-    """The host names that browsers may use. Any other `Host` header is refused, which stops DNS rebinding."""
+    """The host names that browsers may use. Any other `Host` header is refused, which stops DNS rebinding.
+
+    If a proxy sends another name in that header, list both names.
+    """
     path_prefix: Annotated[str, AfterValidator(_prefix)] = ""
-    """The path under which a proxy serves the dashboard, such as `/relay`. The proxy may strip it or pass it on."""
+    """The path under which a proxy serves the dashboard, such as `/relay`. The proxy may strip it or pass it on.
+
+    Without this key, the dashboard uses the header `X-Forwarded-Prefix`.
+    """
     https: bool = False
     """True if browsers connect through a TLS proxy. The session cookie is then sent over HTTPS only."""
     url: Url | None = None
-    """The PostgreSQL connection string with which the dashboard reads. None uses `database.url`."""
+    """The connection to the primary, as a member of `relay_viewer`.
+
+    The dashboard only reads through it. The default is `database.url`.
+    """
     standby_url: Url | None = None
+    """A connection to a standby, as a member of `relay_viewer`. Lists and statistics are then read there."""
     operator_url: Url | None = None
-    """The PostgreSQL connection string for actions and for reading payloads. None disables both."""
+    """A connection to the primary, as a member of `relay_operator`. Actions and payloads need it."""
     timeout: Seconds = 2.0
+    """The time limit of one statement."""
     secret: Secret | None = Field(default=None, repr=False)
-    """The key that signs cookies. None uses a random key for each start."""
+    """The key that signs cookies.
+
+    By default it is random, so a restart signs everybody out. If several processes serve one URL, give all of them the
+    same value.
+    """
     proxy_secret: Secret | None = Field(default=None, repr=False)
+    """A secret which proves that a request comes from your proxy."""
     proxy_header: str | None = None
+    """For single sign-on, the header in which the proxy sends the user's name. It requires `proxy_secret`."""
     masks: tuple[Annotated[str, AfterValidator(_mask)], ...] = ()
+    """The paths of the values to hide in payloads and headers, such as `"payload.card.number"`."""
     users: dict[str, User] = Field(default_factory=dict)
+    """The users, by name. The dashboard needs at least one."""
 
     @field_validator("proxy_header")
     @classmethod

@@ -27,9 +27,12 @@ def _checked(address: str) -> str:
 
 
 class HttpSettings(Frozen):
-    """The `[http]` section: the server for a relay's `/livez`, `/readyz` and `/metrics`."""
+    """The server for a relay's `/livez`, `/readyz` and `/metrics`. See docs/operations/monitoring.md."""
 
     address: Annotated[str, AfterValidator(_checked)] | None = Field(default=None, description="HOST:PORT")
-    """The `HOST:PORT` at which health checks and metrics are served. None disables that server."""
+    """The address to listen on, as `HOST:PORT` or `[::1]:PORT`.
+
+    Without it, there is no server. The option `--http` overrides this key.
+    """
     stuck_after: Seconds = 120.0
-    """Seconds by which one of the relay's threads may overrun its time limit before `/livez` fails."""
+    """The time by which one of the relay's threads may overrun its time limit before `/livez` fails."""

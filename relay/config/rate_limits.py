@@ -49,26 +49,35 @@ def _parse_percentage(value: object) -> float:
 
 
 Rate = Annotated[float, BeforeValidator(parse_rate), PlainSerializer(format_rate)]
+"""A number of messages per second."""
 Percentage = Annotated[float, BeforeValidator(_parse_percentage), PlainSerializer(lambda part: f"{part * 100:g}%")]
+"""A fraction from 0 to 1, which is written as a percentage."""
 
 
 class Window(BaseModel):
-    """A sink's `window`: limits on the backlog in the broker, above which relays stop sending.
+    """Limits on the backlog in the broker, above which relays stop sending.
 
-    `depth` is in messages and `age` in seconds. The object is false if none of `depth`, `age` and `memory` is set.
+    Set at least one of `depth`, `age` and `memory`. For the keys that each sink type supports, see
+    docs/guides/rate-limits.md.
     """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     depth: Count | None = None
+    """The most messages that may wait in the broker or be on their way there."""
     age: Seconds | None = None
+    """The longest time that a message may wait in the broker before a consumer takes it."""
     memory: Percentage | None = None
-    """The fraction of the broker's memory that may be in use, from 0 to 1."""
+    """The part of Redis's `maxmemory` that may be in use, such as `"70%"`.
+
+    If Redis has no `maxmemory`, it refers to the host's memory.
+    """
     queues: tuple[Annotated[str, Field(min_length=1)], ...] = ()
+    """The queues to measure. Their backlogs are added together."""
     unacked: bool = False
     """True if `depth` also counts messages that consumers have taken and not yet acknowledged."""
     open_after: Seconds = 60.0
-    """Seconds without a measurement from the broker after which the window stops limiting."""
+    """The time without a measurement from the broker after which the window stops limiting."""
 
     def __bool__(self) -> bool:
         return bool(self.depth or self.age or self.memory)

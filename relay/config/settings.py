@@ -44,29 +44,39 @@ UNROUTED: Final = "unrouted"
 
 
 class DatabaseSettings(Frozen):
-    """The `[database]` section: how to connect to the PostgreSQL database that has the outbox."""
+    """The connection to the PostgreSQL database that has the outbox."""
 
     url: Url
-    listen_url: Url | None = None
-    """A direct connection string for LISTEN, needed if `url` goes through a pooler in transaction mode.
+    """A libpq connection string, as a URL or as `key=value` pairs.
 
-    Setting it also makes the relay treat `url` as pooled.
+    For TLS (SSL), add `sslmode=verify-full` and `sslrootcert`.
+    """
+    listen_url: Url | None = None
+    """A direct connection, on which the relay receives notifications.
+
+    Set it only if `url` goes through a pooler in transaction mode, which cannot deliver them. The relay then treats
+    `url` as pooled.
     """
     standbys: tuple[Url, ...] = ()
-    """The connection strings of the standbys, whose sessions can block vacuum on the primary."""
+    """The connection strings of the standbys.
+
+    `relay doctor`, the dashboard and the watchdog look there for sessions that block vacuum on the primary.
+    """
     notify: bool = True
     """If true, an idle relay asks writers to send NOTIFY, and listens for it. If false, it only polls."""
     timeout: Seconds = 30.0
-    """Seconds that one statement may take, measured by the client."""
+    """The time limit of one statement, measured by the relay."""
     aws_iam_region: Annotated[str, AfterValidator(check_region)] | None = None
     """Log in with RDS IAM tokens that are signed for this AWS region, wherever a connection string has no password."""
 
 
 class LogSettings(Frozen):
-    """The `[log]` section: the format and the lowest level of log lines."""
+    """The relay's log. See docs/reference/log-events.md."""
 
     format: Literal["json", "human"] = Field(default_factory=lambda: "human" if sys.stderr.isatty() else "json")
+    """The format of log lines. The default is `"human"` on a terminal, and `"json"` elsewhere."""
     level: Annotated[Literal["debug", "info", "warning", "error"], Lower] = "info"
+    """The lowest level that is logged."""
 
     @field_validator("level", mode="before")
     @classmethod
@@ -75,20 +85,22 @@ class LogSettings(Frozen):
 
 
 class RunSettings(Frozen):
-    """The `[run]` section: how `relay run` uses the machine."""
+    """The processes that one `relay run` starts."""
 
     processes: Annotated[Count, Field(le=MAX_PROCESSES)] = 1
-    """The number of relay processes. Each uses about one core at most, and has its own workers and connections."""
+    """The number of relay processes. Each uses about one core at most, and has its own workers and connections.
+
+    The option `--processes` overrides this key.
+    """
 
 
 class Backoff(Frozen):
-    """The delay between a message's attempts, in seconds.
-
-    It is random, up to a bound that grows exponentially from `base` to `max`.
-    """
+    """The delay before a retry is random (full jitter), up to a bound that grows exponentially."""
 
     base: Seconds = 1.0
+    """The bound for the first retry."""
     max: Seconds = 600.0
+    """The highest bound. It must be at least `base`."""
 
     @field_validator("max")
     @classmethod
@@ -100,43 +112,85 @@ class Backoff(Frozen):
 
 
 class SinkKeys(Frozen):
-    """The keys that every `[sinks.NAME]` has. The order of the fields matters: validators read earlier ones."""
+    """The keys that every sink has. Its other keys depend on its `type`.
 
+    A sink's name has 1 to 63 characters from `a-z`, `0-9`, `_` and `-`. The name `unrouted` is reserved.
+    """
+
+    # The order of the fields matters: validators read earlier ones.
     type: Annotated[str, Field(description="a sink type")]
+    """The sink's type, which is built in or comes from a plug-in. See docs/sinks/custom-sinks.md."""
     order: Literal["none", "key"] = "none"
+    """With `"key"`, the sink is ordered: it delivers the messages of each key in order. See docs/guides/ordering.md."""
     workers: Count = 1
+    """The number of threads in each process that claim and send for this sink."""
     batch_messages: Count = 1000
-    batch_bytes: Size = 4 * 2**20
-    message_bytes: Size = 64 * 2**20
-    """The largest allowed message, in bytes. A larger one becomes dead.
+    """The most messages in one batch.
 
-    If it also exceeds `batch_bytes`, it is not even read, as that might exhaust the relay's memory.
+    The default is 5000 for `kafka`, 500 for `http`, and the value of `concurrency` for `local`. For `http`, it is the
+    most requests of one worker that a crash repeats.
+    """
+    batch_bytes: Size = 4 * 2**20
+    """The most bytes in one batch. A single larger message is still sent, up to `message_bytes`."""
+    message_bytes: Size = 64 * 2**20
+    """The largest message, counting its payload, headers and key. A larger one becomes dead.
+
+    If it also exceeds `batch_bytes`, it is not even read, as that might exhaust the relay's memory. Brokers often allow
+    less: SQS and NATS 1 MiB, Kafka 1 MB, RabbitMQ 16 MiB. Redis allows 512 MiB.
     """
     send_timeout: Seconds = 10.0
+    """The time limit for sending one batch.
+
+    For `http`, it limits one request, from the DNS lookup to the last response header.
+    """
     lease: Seconds = 30.0
+    """The time for which a claim lasts unless its relay renews it. It must be at least twice `send_timeout`."""
     max_attempts: Count = 20
+    """The number of attempts after which a message becomes dead, which is the maximum of retries plus one.
+
+    A message's own limit takes precedence.
+    """
     backoff: Backoff = Field(default_factory=Backoff)
+    """The delay between a message's attempts."""
     after_dead: Literal["skip", "block"] = "skip"
+    """In an ordered sink, what happens to a key after one of its messages has become dead.
+
+    With `"skip"`, the later messages are sent. With `"block"`, they wait for an operator.
+    """
     client: dict[str, Any] = Field(default_factory=dict)
+    """Options that the relay passes unchanged to the client library: redis-py, librdkafka or boto3.
+
+    A `kafka` sink requires `bootstrap.servers`. For boto3, there are also `profile_name`, and a table `config` for
+    `botocore.config.Config`. The types `http`, `rabbitmq`, `nats` and `local` refuse client options.
+    """
     shards: Shards = SHARDS
-    """The number of shards. It applies only if `order` is `"key"`."""
+    """In an ordered sink, the number of partitions that the keys are spread over. Change it with `relay reshard`."""
     strict: bool = False
     """If true, transactions that write the same key wait for each other, so the key's messages are in commit order.
 
     It applies only to ordered sinks.
     """
     rate: Rate | None = None
-    """The most messages per second, for all relays together."""
+    """The rate limit for all relays together, such as `"500/s"`. See docs/guides/rate-limits.md."""
     burst: Count | None = None
-    """The most messages that `rate` allows at once. None means one second's worth."""
+    """With `rate`, the most messages that may be sent at once. The default is what `rate` allows in one second."""
     slow_start: Seconds = 30.0
+    """With `rate`, the time that the sink takes to return to its full rate after an outage."""
     window: Window = Field(default_factory=Window)
+    """Backpressure: limits on what may wait in the broker, such as `{ depth = 5000, age = "30s" }`."""
     history: Seconds | None = None
-    """Seconds for which delivered messages stay in the sink's history, at least. None keeps no history."""
+    """The least time for which delivered messages are kept, such as `"7d"`.
+
+    By default, none are kept. With a history, `batch_bytes` must be at most 128 MiB. See
+    docs/guides/history-and-replay.md.
+    """
     fair_by: str | None = None
-    """A template that gives each message its group, such as `"{header.tenant}"`. Groups take turns."""
+    """A template that gives each message its group, such as `"{header.tenant}"`.
+
+    Groups take turns. It cannot use `{sink}` or `{message_id}`. See docs/guides/priority-and-fairness.md.
+    """
     large_payloads: LargePayloads | None = None
-    """The storage for payloads that the broker gets by reference. With None, a message that is too large is dead."""
+    """The storage for payloads that the broker gets by reference. Without it, a message that is too large is dead."""
 
     @field_validator("fair_by")
     @classmethod
@@ -190,7 +244,7 @@ class SinkSettings(SinkKeys):
 
     @property
     def awaits_consumers(self) -> bool:
-        """True if a sink switch away from this sink also waits until its consumer groups have read its messages."""
+        """True if a hand-over away from this sink also waits until its consumer groups have read its messages."""
         return issubclass(self.sink_class, Consumed) and bool(self.sink_class.consumer_groups(self.options))
 
     @property
@@ -210,15 +264,20 @@ class SinkSettings(SinkKeys):
 
 
 class Route(Frozen):
-    """One `[[routes]]`: messages whose kind matches the pattern `kind` go to `sink`.
-
-    `share` limits it to the buckets `[low, high)` of 100. `shadow` has no effect.
-    """
+    """A route sends the messages of some kinds to a sink. See docs/guides/routing.md."""
 
     kind: Annotated[str, Field(min_length=1)]
+    """A pattern for the message's kind. `*` matches any characters, and `?` matches one character."""
     sink: str
+    """The name of a configured sink."""
     share: tuple[Bucket, Bucket] = (0, 100)
+    """The part of the messages that the route takes.
+
+    Each message falls into one of 100 buckets. The route takes the buckets from the first number up to, but not
+    including, the second.
+    """
     shadow: bool = False
+    """It has no effect, and is accepted for the configurations of earlier releases."""
 
     @field_validator("share")
     @classmethod

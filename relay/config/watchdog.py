@@ -17,31 +17,40 @@ Pattern = Annotated[str, Field(min_length=1)]
 
 
 class Rule(Frozen):
-    """One `[[watchdog.rules]]`: matching sessions may block vacuum for at most `limit` seconds."""
+    """The first rule that matches a session sets that session's limit.
+
+    In a pattern, `*` matches any characters, and `?` matches one character.
+    """
 
     limit: Seconds
+    """The longest time for which a matching session may block vacuum."""
     role: Pattern = "*"
+    """A pattern for the role that logged in."""
     application: Pattern = "*"
+    """A pattern for `application_name`. A session chooses that name itself."""
     state: Literal["any", "active", "idle in transaction"] = "any"
+    """The session's state. An `"active"` session is running a statement."""
     database: Pattern | None = None
-    """A pattern for the session's database. None matches only the outbox's, as others may belong to other people."""
+    """A pattern for the session's database. The default is the outbox's, as others may belong to other people."""
 
 
 class WatchdogSettings(Frozen):
-    """The `[watchdog]` section. The watchdog ends database sessions that block vacuum for too long."""
+    """The watchdog ends database sessions that block vacuum for too long. See docs/operations/vacuum.md."""
 
     dry_run: bool = True
+    """If true, the watchdog only reports sessions. If false, it terminates them."""
     with_run: bool = False
-    """True makes `relay run` run the watchdog too."""
+    """If true, `relay run` also runs the watchdog."""
     interval: Seconds = 10.0
+    """The time between two checks of the sessions."""
     url: Url | None = None
-    """The connection string with which the watchdog connects to the primary. None uses `database.url`."""
+    """The connection to the outbox's database, with the watchdog's role. The default is `database.url`."""
     standbys: tuple[Url, ...] | None = None
-    """The connection strings of the standbys. None uses `database.standbys`."""
+    """The connections to the standbys, with the watchdog's role. The default is `database.standbys`."""
     spare: tuple[Pattern, ...] = ()
     """Patterns of the database roles whose sessions the watchdog never ends."""
     rules: tuple[Rule, ...] = Field(default=(), description='a list of tables such as [{ role = "app", limit = "5m" }]')
-    """The rules in order. The first that matches a session applies."""
+    """The rules, in order. The watchdog needs at least one rule to run."""
 
 
 def read_watchdog(sources: Sources) -> WatchdogSettings | None:

@@ -13,7 +13,9 @@ from relay.write.connections import Call, run_sync
 def migrate(conn: Any) -> list[str]:
     """Create or upgrade the schema "relay" in the transaction that is open on a connection; nothing is committed.
 
-    If the schema is up to date, the role needs only to read `relay.migrations`. Otherwise it must own the database.
+    If the schema is up to date, the role needs only to read `relay.migrations`. To create the schema, it must own the
+    database. To upgrade the schema, it must own the schema.
+
     Locks are held until the transaction ends, and the call fails if it cannot lock a table within 200 ms.
     An upgrade that builds an index blocks writers for a time that grows with the backlog, and logs a warning.
     `relay migrate` builds such an index without blocking them.

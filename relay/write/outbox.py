@@ -75,10 +75,25 @@ def publish(
 def publish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = True, **fields: Any) -> Any:
     """Write an event to the outbox; return its message id, or None if it is dropped as a duplicate (`dedupe_key`).
 
+    The message joins the open transaction of psycopg, psycopg2, asyncpg, SQLAlchemy or Django. Nothing is committed.
+
+    With SQLAlchemy, pass the session or its `Connection`, never the driver's connection inside them. SQLAlchemy does
+    not see statements there, and may roll them back. For `zope.sqlalchemy`, a message marks the session as changed.
+
+    A session with several engines (`binds`, `get_bind`, sharding, bind keys) has one transaction for each. The message
+    goes to the connection on which the session has written, or is about to flush. Without changes, it goes to the one
+    that `get_bind` returns for an `INSERT`. Changes in a database without the schema `relay` do not count for this
+    choice, and do not commit together with the message.
+
+    If changes and messages would be on different connections, this function or `session.commit()` raises `UsageError`,
+    unless the session uses two-phase commit. To avoid that, add your objects before you publish, or pass
+    `session.connection(bind_arguments={"mapper": Order})`.
+
     Args:
         conn: a connection, session or cursor whose transaction the message joins; for Django an alias, too.
         kind: the event's type, 1 to 255 characters: `order.created`. Routes match it to choose the sinks.
         payload: any JSON value. A `RawJson` is delivered byte for byte. Use `bytes` for data that is not JSON.
+            Integers keep all their digits. For `UUID`, `datetime` and `Decimal`, see `set_json_default`.
         key: the entity that the message is about; used for ordering and partitioning.
         headers: metadata for the consumer, as JSON values by name.
         message_id: the idempotency key, the same on every copy that is ever sent. Default: a random UUID.
@@ -112,7 +127,11 @@ def apublish(
     conn: Any, kind: str, payload: Any, *, require_transaction: bool = ..., **fields: Unpack[DedupedFields]
 ) -> Pending[UUID | None]: ...
 def apublish(conn: Any, kind: str, payload: Any, *, require_transaction: bool = True, **fields: Any) -> Pending[Any]:
-    """The form of `publish` for an asynchronous connection. An invalid field raises before the `await`."""
+    """The form of `publish` for an asynchronous connection. An invalid field raises before the `await`.
+
+    If you forget to await an asynchronous write, the message is not written, and "`await` is missing" is printed. Your
+    data does not commit either: a psycopg or asyncpg connection is closed, and a SQLAlchemy session refuses to commit.
+    """
     rows = one_row("apublish", Event, {"kind": kind, "payload": payload, **fields})
     return _awaitable(conn, rows, _first, require_transaction)
 

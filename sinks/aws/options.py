@@ -34,15 +34,15 @@ class AwsOptions(StructuredOptions):
     is a group of its own in a FIFO destination, and has no group in a standard one.
     """
     in_flight: Annotated[int, Field(ge=1, le=64)] = 8
-    """The most concurrent calls of each worker, over all destinations. It also sizes the thread and connection
-    pools.
-    """
+    """The most concurrent calls of each worker, over all destinations."""
     size_limit: Annotated[Size, Field(ge=1024)] | None = None
-    """The most bytes of one message, and of all messages of one call together. A larger message becomes dead. Default:
-    the destination's `MaximumMessageSize`, looked up every five minutes; 1 MiB if it cannot be read.
+    """The most bytes of one message, and of all messages of one call together. A larger message becomes dead.
+
+    By default, the sink reads the destination's `MaximumMessageSize` every five minutes, and assumes 1 MiB if it
+    cannot. A topic's limit is 256 KiB unless you have raised it.
     """
     attributes: tuple[str, ...] = ()
-    """The headers that are attributes of their own however many others a message has, as filter policies need."""
+    """The headers that must remain separate message attributes, for example because a filter policy uses them."""
     attribute_types: Literal["string", "typed"] = "string"
     """With `"typed"`, a number has the type `Number`, and on SNS an array the type `String.Array`."""
 

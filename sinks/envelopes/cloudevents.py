@@ -55,7 +55,7 @@ Source = Annotated[str | None, AfterValidator(_check_source)]
 
 def check_structured(envelope: object) -> object:
     """Refuse the envelopes that need a binding to the broker's headers."""
-    if envelope in {"cloudevents", "debezium"}:
+    if envelope in ("cloudevents", "debezium"):  # No set: the value may be a list or a table.
         raise ValueError('"raw" or "cloudevents-structured", as this broker has no binding for the others')
     return envelope
 
@@ -67,7 +67,9 @@ class StructuredOptions(SinkOptions):
     """
 
     envelope: Annotated[Literal["raw", "cloudevents-structured"], BeforeValidator(check_structured)] = "raw"
+    """The format in which a message is sent. See docs/sinks/envelopes.md."""
     source: Source = None
+    """With a CloudEvents envelope, the events' attribute `source`."""
 
 
 def structured(config: SinkConfig[StructuredOptions]) -> CloudEvents | None:

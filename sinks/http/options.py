@@ -98,26 +98,37 @@ class RequestOptions(SinkOptions):
     """The keys that both a sink and each of its `endpoints` have, besides `url`."""
 
     signing_secrets: Secrets = Field(default=(), repr=False)
-    """Standard Webhooks secrets: a list, or one text with white space between them. Each signs every request."""
+    """The `whsec_…` secrets of Standard Webhooks, each of which signs every request.
+
+    One string may hold several, with white space between them. With `endpoints`, set this key in each endpoint.
+    """
     headers: Annotated[dict[str, Template], AfterValidator(_check_headers)] = Field(default_factory=dict, repr=False)
-    """Templates of further request headers, by name."""
+    """Further request headers, such as `{ X-Event = "{kind}" }`."""
     secret_headers: Annotated[dict[str, str], AfterValidator(_check_headers)] = Field(default_factory=dict, repr=False)
-    """Further request headers that are no templates and are never shown, such as `Authorization`."""
+    """Further request headers with fixed values that are never shown, such as `Authorization`.
+
+    With `endpoints`, set this key in each endpoint.
+    """
 
 
 class Endpoint(RequestOptions):
-    """One `[sinks.NAME.endpoints.NAME]`."""
+    """One of several endpoints of an HTTP sink. It also gets the sink's `headers`."""
 
     url: Url = Field(repr=False)
+    """The endpoint's URL, in the same form as a sink's `url`."""
 
 
 class HttpOptions(RequestOptions):
-    """Configuration keys of `type = "http"`."""
+    """The keys of an HTTP sink, which needs either `url` or `endpoints`. See docs/sinks/http.md."""
 
     endpoints: Annotated[dict[str, Endpoint], AfterValidator(_check_names)] = Field(default_factory=dict)
     """Several endpoints by name, in place of `url`."""
     url: Url | None = Field(default=None, repr=False, validate_default=True, description=_URL_OR_ENDPOINTS)
-    """The URL of the sink's only endpoint. Its path and query are a template."""
+    """The URL of the sink's only endpoint.
+
+    Its path and query are a template. The scheme, host and port are fixed. `user:password@` becomes Basic
+    authentication.
+    """
     endpoint: Template = Template("{header.endpoint}")
     """The template of the name by which a message chooses one of `endpoints`."""
     in_flight: Annotated[int, Field(ge=1, le=256)] = 16
@@ -125,23 +136,32 @@ class HttpOptions(RequestOptions):
     slow_after: Annotated[Seconds, Field(gt=0)] = 1.0
     """It has no effect, and is accepted for the configurations of earlier releases."""
     dead_statuses: tuple[Annotated[int, Field(ge=400, le=599)], ...] = (413, 414, 431)
-    """The status codes that make a message dead at once."""
+    """The status codes that make a message dead at once. Add 422 if your receiver refuses a message with it."""
     gone: Literal["wait", "disable"] = "wait"
     """The meaning of 410. With `"disable"`, as in Standard Webhooks, the endpoint's messages are dead, and it gets no
     request for an hour."""
     idempotency_key: Literal["bare", "quoted"] = "bare"
-    """The form of `Idempotency-Key`. The IETF's draft asks for a quoted string."""
+    """The form of `Idempotency-Key`. The IETF's draft asks for a quoted string. `webhook-id` never has quotes."""
     header_names: Literal["verbatim", "hyphens"] = "verbatim"
-    """With `"hyphens"`, the name of a message's header has only letters, digits and hyphens. nginx drops any other."""
+    """With `"hyphens"`, every character but letters and digits becomes `-` in the names of a message's headers.
+
+    Use it behind nginx, which silently drops a header such as `Outbox-Header-tenant_id`.
+    """
     envelope: Literal["raw", "cloudevents", "cloudevents-structured"] = "raw"
+    """The format in which a message is sent. See docs/sinks/envelopes.md."""
     source: Source = None
+    """With a CloudEvents envelope, the events' attribute `source`."""
     proxy: Annotated[str, AfterValidator(_check_proxy)] | None = Field(default=None, repr=False)
-    """The URL of an HTTP proxy. The environment's is not used."""
+    """The URL of an HTTP proxy. The sink ignores `HTTPS_PROXY` and `.netrc`."""
     ca_file: File | None = None
-    """A PEM file with the certificates to trust, in place of the system's."""
+    """A PEM file with the certificates to trust, in place of the system's. It is read again when it changes."""
     cert_file: File | None = None
-    """A PEM file with the client's certificate, and with its key unless there is a `key_file`."""
+    """A PEM file with the client's certificate, and with its key unless there is a `key_file`.
+
+    Both files are read again when they change.
+    """
     key_file: File | None = None
+    """A PEM file with the unencrypted key of `cert_file`."""
 
     @field_validator("url")
     @classmethod

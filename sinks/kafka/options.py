@@ -55,15 +55,21 @@ def _only_debezium(value: Any, info: ValidationInfo) -> Any:
 
 
 class KafkaOptions(SinkOptions):
-    """Configuration keys of `type = "kafka"`."""
+    """The keys of a Kafka sink, which also needs `bootstrap.servers` in `client`. See docs/sinks/kafka.md."""
 
     envelope: Literal["raw", "cloudevents", "cloudevents-structured", "debezium"] = "raw"
+    """The format in which a message is sent. See docs/sinks/envelopes.md."""
     source: Source = None
-    """The `source` attribute of CloudEvents."""
+    """With a CloudEvents envelope, the events' attribute `source`."""
     key_converter: Annotated[Converter, AfterValidator(_only_debezium)] = "string"
+    """With the Debezium envelope, the Kafka Connect converter whose format the record's key has.
+
+    `"string"` is `StringConverter`. `"json"` is `JsonConverter` without schemas, and `"json-schema"` with them.
+    """
     value_converter: Annotated[Converter, AfterValidator(_only_debezium)] = "string"
+    """The same as `key_converter`, for the record's value."""
     headers: Annotated[Mapping[str, Template], AfterValidator(_only_debezium)] = {}
-    """Additional headers of the Debezium envelope: name → template."""
+    """With the Debezium envelope, further headers of the record, by name."""
     topic: Template = Field(default=None, validate_default=True)
     """The template of the topic name. Default: `{kind}`, or `outbox.event.{header.aggregatetype}` with the Debezium
     envelope.
@@ -81,12 +87,12 @@ class KafkaOptions(SinkOptions):
     missing. `{sink}` is the sink's name.
     """
     consumer_groups: tuple[str, ...] = ()
-    """The consumer groups of the sink's topic, which must be the same for all messages. A sink switch away from this
+    """The consumer groups of the sink's topic, which must be the same for all messages. A hand-over away from this
     sink waits until they have committed its messages, a window limits their lag, and `relay trace` shows their
     progress.
     """
     schema_registry: RegistryOptions | None = None
-    """Encode JSON payloads with the schemas of this registry. None sends them unchanged."""
+    """The registry whose schemas encode JSON payloads as Avro, Protobuf or JSON Schema."""
     aws_iam_region: str | None = None
     """Log in to Amazon MSK with IAM tokens that are signed for this AWS region."""
 

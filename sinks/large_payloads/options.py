@@ -22,17 +22,29 @@ _UPLOAD_ARGUMENTS: Final = (
 
 
 class LargePayloads(SinkOptions):
-    """The storage for one sink's large payloads."""
+    """The S3 storage for one sink's large payloads. See docs/guides/large-payloads.md."""
 
     bucket: str
+    """The name of the bucket."""
     prefix: str = ""
-    """The folder of the objects in the bucket. It is empty or ends in a slash."""
+    """A folder in the bucket. If several databases share a bucket, give each database its own prefix."""
     above: Annotated[Size, Field(ge=1024)] | None = None
-    """The size of payload, key and headers above which a message is sent by reference. Default: the sink's own."""
+    """The size of payload, kind, key and headers together above which a message is sent by reference.
+
+    The default is 1,000,000 bytes, or 250,000 for SNS. It is lowered to fit the sink's `size_limit` or
+    `message.max.bytes`.
+    """
     client: dict[str, Any] = Field(default_factory=dict, repr=False)
-    """Options of `boto3.client`, and `profile_name`."""
+    """Options for boto3: `region_name`, `endpoint_url`, `use_ssl`, `verify`, `config`, `profile_name` and access keys.
+
+    The storage inherits nothing from the sink's own `client`.
+    """
     upload: dict[str, Any] = Field(default_factory=dict)
-    """Further arguments of boto3's `put_object`."""
+    """Further arguments of boto3's `put_object`.
+
+    They can be `ServerSideEncryption`, `SSEKMSKeyId`, `SSEKMSEncryptionContext`, `BucketKeyEnabled`, `ACL` and
+    `ExpectedBucketOwner`.
+    """
 
     @field_validator("bucket")
     @classmethod

@@ -46,12 +46,12 @@ MAX_TIMEOUT_S: Final = 30 * 86_400.0
 
 
 class LocalOptions(base.SinkOptions):
-    """Configuration keys of `type = "local"`: what runs, and where."""
+    """The keys of a sink that calls Python functions. See docs/sinks/local.md."""
 
     handlers: Annotated[dict[str, str], Field(min_length=1, description='a table such as { "Kind" = "module:name" }')]
     """The handler of each kind, as `module:function`.
 
-    A kind may be a pattern: * matches any run of characters, ? one. An exact kind wins, then the first matching pattern
+    A kind may be a pattern: `*` matches any characters, `?` one. An exact kind wins, then the first matching pattern
     in the order of the file.
     """
     executor: Literal["thread", "process"] = "thread"
@@ -62,7 +62,7 @@ class LocalOptions(base.SinkOptions):
     concurrency: Annotated[int, Field(ge=1, le=1000)] = 1
     """The most messages that one worker runs at the same time. It is also the default of `batch_messages`."""
     timeout: Seconds = 600.0
-    """Seconds that a handler may run for one message. It is then interrupted, and the attempt counts as failed."""
+    """The time limit of one job, up to 30 days. The handler is then interrupted, and the attempt counts as failed."""
     on_error: str | None = None
     """A `module:function` that is called with the exception and the message when a handler raises anything but `Retry`,
     `Reject` or `Defer`."""

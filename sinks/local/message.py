@@ -55,7 +55,10 @@ Hold = Defer
 
 
 class Message:
-    """A message as a handler gets it. JSON is parsed when it is first asked for."""
+    """A message as a handler gets it. JSON is parsed when it is first asked for.
+
+    It has the `kind`, `key` and `headers` that the application wrote.
+    """
 
     def __init__(self, row: base.Message) -> None:
         self.id = row.id

@@ -19,7 +19,11 @@ _SEED: Final = re.compile(r"^\s*(SU[A-Z2-7]{56})\s*$", re.MULTILINE)
 
 
 class NatsOptions(BrokerOptions):
-    """Configuration keys of `type = "nats"`."""
+    """The keys of a NATS JetStream sink. See docs/sinks/nats.md.
+
+    The scheme of `url` is `nats://`, or `tls://` to require TLS. `nats://TOKEN@host` logs in with a token. The sink
+    tries the URL's servers in random order, and uses no others that the cluster announces.
+    """
 
     schemes: ClassVar = {"nats": Scheme(4222, tls=False), "tls": Scheme(4222, tls=True)}
     url_forms: ClassVar = (
@@ -30,7 +34,9 @@ class NatsOptions(BrokerOptions):
     subject: Template
     """The template of each message's subject."""
     envelope: Literal["raw", "cloudevents", "cloudevents-structured"] = "raw"
+    """The format in which a message is sent. See docs/sinks/envelopes.md."""
     source: Source = None
+    """With a CloudEvents envelope, the events' attribute `source`."""
     credentials_file: str | None = None
     """A `.creds` file with a user's JWT and NKey seed, or a file with only the seed."""
     domain: str | None = None

@@ -82,7 +82,7 @@ class BrokerOptions(SinkOptions):
     """A description of the valid URLs."""
 
     url: str = Field(repr=False)
-    """The URL of one server, or of several of one cluster."""
+    """The URL of one server, or of several of one cluster: `SCHEME://user:password@host:port,host:port`."""
     ca_file: str | None = None
     """A PEM file of the certificate authorities to trust, in place of the system's."""
     cert_file: str | None = None

@@ -27,7 +27,10 @@ def is_exchange_for_messages(name: str) -> bool:
 
 
 class RabbitMqOptions(BrokerOptions):
-    """Configuration keys of `type = "rabbitmq"`."""
+    """The keys of a RabbitMQ sink. See docs/sinks/rabbitmq.md.
+
+    The scheme of `url` is `amqp://`, or `amqps://` for TLS. Its path is the virtual host.
+    """
 
     schemes: ClassVar = {"amqp": Scheme(5672, tls=False), "amqps": Scheme(5671, tls=True)}
     url_forms: ClassVar = (
@@ -41,15 +44,23 @@ class RabbitMqOptions(BrokerOptions):
     routing_key: Template | None = None
     """The template of the routing key. Default: `"{kind}"`, and for Celery `"{header.queue:celery}"`."""
     envelope: Literal["raw", "cloudevents", "cloudevents-structured", "celery"] = "raw"
+    """The format in which a message is sent. See docs/sinks/envelopes.md."""
     source: Source = None
+    """With a CloudEvents envelope, the events' attribute `source`."""
     json_types: tuple[str, ...] = ()
     """For Celery: further `__type__` values that its workers have registered."""
     content_types: ContentTypes = ()
+    """For Celery: the content types that a task may use, besides `application/json`."""
     heartbeat: Annotated[Seconds, Field(le=65_535)] | None = None
     """The heartbeat timeout; 0 turns heartbeats off. Default: the server's."""
     properties: Properties = Properties()
+    """The AMQP properties of each message."""
     unroutable: Literal["wait", "drop"] = "wait"
-    """What becomes of a message that no queue is bound for. `"drop"` counts it as delivered."""
+    """What becomes of a message that no queue is bound for.
+
+    It waits in the outbox, or with `"drop"` counts as delivered. `"drop"` needs a named `exchange`, and is refused with
+    the Celery envelope.
+    """
 
     @classmethod
     def check_location(cls, location: Location) -> None:

@@ -20,13 +20,26 @@ _NUMBER: Final = re.compile(r"\s*([0-9]{1,15})(?:\.0+)?\s*")
 
 
 class Properties(SinkOptions):
-    """Configuration keys of `[sinks.NAME.properties]`. A message that lacks a template's value lacks the property."""
+    """The templates of AMQP properties. A message that lacks a template's value lacks the property."""
 
     priority: Template | None = None
+    """The priority in the queue, from 0 to 255.
+
+    A classic queue needs `x-max-priority`. It is independent of the priority in the outbox, and lets a message overtake
+    others with the same key.
+    """
     expiration: Template | None = None
-    """A number of milliseconds, as in AMQP, or a duration with a unit."""
+    """A duration with a unit, counted from the message's arrival in the queue.
+
+    A number without a unit in a message's header means milliseconds, as in AMQP.
+    """
     correlation_id: Template | None = None
+    """The id that links a reply to its request, of up to 255 bytes."""
     reply_to: Template | None = None
+    """The queue for replies, of up to 255 bytes.
+
+    It cannot be `amq.rabbitmq.reply-to`, because the relay consumes no replies.
+    """
 
     @field_validator("priority", "expiration", mode="before")
     @classmethod

@@ -47,9 +47,10 @@ def is_queue_name(name: str) -> bool:
 
 
 class CeleryOptions(RedisOptions):
-    """Configuration keys of `type = "celery"`."""
+    """The keys of a sink for Celery on Redis. See docs/sinks/celery.md."""
 
     url: Annotated[RedisUrl, no_cluster("this sink")]
+    """The URL of one Redis server, or of sentinels. A cluster is refused."""
     queue: Template = CHOSEN_BY_TASK
     """The template that gives each message's Celery queue."""
     prefix: str = ""
@@ -58,6 +59,7 @@ class CeleryOptions(RedisOptions):
     """Further `__type__` values that a message's JSON may use: those that the Celery workers have registered with
     `kombu.utils.json.register_type`. A message with an unknown one is rejected."""
     content_types: ContentTypes = ()
+    """The content types of other serializers that a task may use, besides `application/json`."""
 
     @field_validator("queue")
     @classmethod

@@ -40,7 +40,7 @@ def _check_retry(retry: Any) -> Any:
 
 
 class SidekiqOptions(RedisOptions):
-    """Configuration keys of `type = "sidekiq"`."""
+    """The keys of a Sidekiq sink. See docs/sinks/sidekiq.md."""
 
     url: Annotated[RedisUrl, no_cluster("Sidekiq")]
     """The URL of one Redis server, or of sentinels. A cluster is refused: Sidekiq does not work on one."""

@@ -45,19 +45,20 @@ def is_stream_name(name: str) -> bool:
 
 
 class RedisStreamOptions(RedisOptions, StructuredOptions):
-    """Configuration keys of `type = "redis-stream"`."""
+    """The keys of a Redis Streams sink. See docs/sinks/redis-streams.md."""
 
     stream: Template = Template("{sink}")
     """The template that gives the Redis key of each message's stream."""
     maxlen: int | None = Field(default=None, ge=1)
     """The approximate number of entries that a stream keeps (`MAXLEN ~`).
 
-    Older ones are deleted, even if unread. None keeps all.
+    Older ones are deleted, even if unread. By default, all are kept.
     """
     consumer_groups: tuple[str, ...] = ()
-    """The consumer groups that must acknowledge this sink's messages before a sink switch moves keys away from it.
+    """The consumer groups that must acknowledge this sink's messages before a hand-over moves keys away from it.
 
-    A window measures the slowest of them; if there are none, the slowest of all groups.
+    A window measures the slowest of them; if there are none, the slowest of all groups. The sink must have a single
+    stream.
     """
 
     @field_validator("stream")

@@ -126,10 +126,12 @@ class RedisOptions(SinkOptions):
     """Configuration keys of every sink that writes to Redis."""
 
     url: RedisUrl
-    """The URL of one Redis server (`redis://`), of sentinels (`redis+sentinel://`) or of a cluster
-    (`redis+cluster://`)."""
+    """The URL of one Redis server, of sentinels or of a cluster.
+
+    Its scheme is `redis://`, `rediss://` (TLS), `unix://`, `redis+sentinel://` or `redis+cluster://`.
+    """
     wait_replicas: int | None = Field(default=None, ge=0)
     """The number of replicas that must confirm a batch before it counts as delivered (`WAIT`).
 
-    By default, with sentinels or a cluster all replicas that could be promoted, and with a single server 0.
+    With sentinels or a cluster, the default is all replicas that could be promoted. With a single server, it is 0.
     """

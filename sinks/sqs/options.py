@@ -55,26 +55,32 @@ client's endpoint.
 
 
 class SqsOptions(AwsOptions):
-    """Configuration keys of `type = "sqs"`."""
+    """The keys of an Amazon SQS sink. See docs/sinks/sqs.md."""
 
     envelope: Annotated[Literal["raw", "cloudevents-structured", "celery"], BeforeValidator(check_structured)] = "raw"  # type: ignore[assignment]
     queue: Template
-    """The template of the queue's name, URL or ARN. A URL or an ARN also gives the default region. A URL gives the
-    endpoint too, unless its host is AWS's usual one for the region.
+    """The template of the queue's name, URL or ARN.
+
+    A URL or an ARN also gives the default region. A URL gives the endpoint too, unless its host is AWS's usual one for
+    the region. That includes VPC, FIPS and dual-stack URLs. With the Celery envelope, the key is optional, and its
+    default is `"{header.queue:celery}"`.
     """
     region: str | None = None
     """The AWS region. Default: `client.region_name`, else that of the queue's URL or ARN, else botocore's own
     setting.
     """
     schedule: Literal["relay", "sqs"] = "relay"
-    """The place where a scheduled message waits. `"relay"`: in the outbox until it is due. `"sqs"`: a standard queue
-    gets it up to 15 minutes early, with `DelaySeconds` for the rest.
+    """The place where a scheduled message waits.
+
+    By default, it waits in the outbox. With `"sqs"`, a message that is due within 15 minutes of its insert goes to a
+    standard queue at once, which delays it (`DelaySeconds`).
     """
     prefix: str = ""
     """For Celery: its transport option `queue_name_prefix`. A task of `relay.celery` brings its own."""
     json_types: tuple[str, ...] = ()
     """For Celery: further `__type__` values that its workers have registered."""
     content_types: ContentTypes = ()
+    """For Celery: the content types that a task may use, besides `application/json`."""
 
     @model_validator(mode="before")
     @classmethod

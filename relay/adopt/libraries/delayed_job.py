@@ -32,7 +32,7 @@ class DelayedJobOptions(RailsOptions):
     """Keys of `[adopt.NAME]` for Delayed Job."""
 
     max_run_time: Seconds = 14_400.0
-    """`Delayed::Worker.max_run_time`: seconds after `locked_at` from which a job's worker counts as dead."""
+    """Your value of `Delayed::Worker.max_run_time`. A job's lock is stale when it is older than this."""
 
 
 class DelayedJob(ActiveJobLibrary):

@@ -33,25 +33,35 @@ class TableOptions(LibraryOptions):
     """Keys of `[adopt.NAME]` for a table of your own. Most of them name one of its columns."""
 
     id: Column = "id"
+    """The column with a job's id."""
     kind: Column | None = None
+    """The column with a job's kind. Set either this key or `kind_is`."""
     kind_is: Annotated[str, Field(min_length=1, max_length=255)] | None = None
     """The kind of every job, for a table without a `kind` column."""
     body: Column = "payload"
+    """The column with a job's content, as JSON or bytes."""
     queue: Column | None = None
+    """The column with a job's queue."""
     key: Column | None = None
+    """The column with a job's key."""
     priority: Column | None = None
+    """The column with a job's priority."""
     run_at: Column | None = None
+    """The column with the time at which a job is due."""
     created_at: Column | None = None
+    """The column with the time at which a job was written."""
     attempts: Column | None = None
+    """The column with the number of a job's attempts so far."""
     max_attempts: Column | None = None
+    """The column with the most attempts that a job may have."""
     state: Column | None = None
+    """The column with a job's state."""
     waiting: tuple[Scalar, ...] = ()
-    """The values of the `state` column that mark a job as waiting, so that it may move.
-
-    `running` and `failed` list the values for running jobs, and for those that were given up.
-    """
+    """The values of the `state` column that mark a job as waiting, so that it may move."""
     running: tuple[Scalar, ...] = ()
+    """The values of the `state` column that mark a job as running."""
     failed: tuple[Scalar, ...] = ()
+    """The values of the `state` column that mark a job as given up."""
     empty: tuple[Column, ...] = ()
     """Columns that must all be null for a job to move, such as `finished_at` and `locked_by`."""
     locked_until: Column | None = None
@@ -61,9 +71,10 @@ class TableOptions(LibraryOptions):
     order: tuple[Column, ...] = ()
     """The columns that give the order in which jobs move, with "-" before a descending one. Default: `run_at`, `id`."""
     done: Literal["delete"] | dict[Column, Scalar] = "delete"
-    """How a moved job is marked as done: "delete" deletes its row, and a mapping sets these columns to these values.
+    """What happens to the row of a moved job.
 
-    The value "now()" means the current time, and "null()" means null.
+    It is deleted, or it gets the values of a table such as `{ state = "done", finished_at = "now()" }`. The value
+    `"now()"` means the current time, and `"null()"` means null.
     """
 
 

@@ -49,7 +49,7 @@ class RailsOptions(ActiveJobOptions):
     """Keys of `[adopt.NAME]` for ActiveJob queues whose tables were created by Rails migrations."""
 
     time_zone: str = "UTC"
-    """The time zone of columns that have none: Rails' `default_timezone`."""
+    """The zone of the table's times, which follows Rails' `default_timezone`. It is not used for `timestamptz`."""
 
 
 class ActiveJobLibrary(RubyLibrary):

@@ -17,32 +17,39 @@ _TOPIC_OR_BRACE = re.compile(r"\{\{|\}\}|\{topic\}")
 
 
 class RegistryOptions(BaseModel):
-    """The registry's address, and the subjects whose schemas encode a sink's records."""
+    """The registry's address, and the subjects whose schemas encode a sink's records.
+
+    See docs/sinks/schema-registry.md.
+    """
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     url: str
-    """The registry's base URL, or several separated by commas."""
+    """The registry's base URL, or several separated by commas. For Apicurio, append `/apis/ccompat/v7`."""
     subject: str = "{topic}-value"
-    """The template of the subject for record values. `{topic}` is the record's topic; the other placeholders are those
-    of the sink's `topic` option.
+    """The template of the subject for record values.
+
+    `{topic}` is the record's topic; the other placeholders are those of the sink's `topic` option. For one schema for
+    each kind of message, use `"{kind}"`.
     """
     version: PositiveInt | None = None
-    """The version of `subject` to use. None means the latest."""
+    """A fixed version of `subject`. The default is the latest."""
     key_subject: str | None = None
-    """The template of the subject for record keys. None leaves keys as UTF-8 text."""
+    """The template of the subject for record keys, usually `"{topic}-key"`. Without it, keys are sent as UTF-8 text."""
     record_name: str | dict[str, str] | None = None
     """The Avro record or Protobuf message that a payload is, if its schema has several: a template, or a table of names
     by `kind`. An empty name, or a kind that the table lacks, names none.
     """
     key_record_name: str | None = None
-    """The same for keys, as a template."""
+    """The Avro record or Protobuf message that a key is, as a template."""
     unknown_fields: Literal["reject", "ignore"] = "reject"
     """For a payload field that an Avro or Protobuf schema lacks: `reject` makes the message dead, `ignore` drops the
     field.
+
+    A JSON Schema has its own rules for unknown fields.
     """
     client: dict[str, Any] = Field(default_factory=dict)
-    """Options of confluent-kafka's `SchemaRegistryClient`, such as `basic.auth.user.info`."""
+    """Options of confluent-kafka's `SchemaRegistryClient`, such as `basic.auth.user.info` and `ssl.ca.location`."""
 
     @field_validator("url")
     @classmethod

@@ -33,14 +33,17 @@ class _Strict(BaseModel):
 
 
 class Backoff(_Strict):
+    """BullMQ's delay before it retries a job. A worker's own strategy may have further keys."""
+
     model_config = ConfigDict(extra="allow")
     __pydantic_extra__: dict[str, Setting]
 
     type: Annotated[str, Field(min_length=1)]
     """`fixed`, `exponential`, or any name that the worker's `backoffStrategy` knows."""
     delay: Amount = 0
-    """Milliseconds."""
+    """The delay in milliseconds."""
     jitter: Annotated[float, Field(ge=0, le=1)] | None = None
+    """The fraction of the delay that is random."""
 
     @model_validator(mode="after")
     def _check_extra(self) -> Self:
@@ -51,9 +54,12 @@ class Backoff(_Strict):
 
 
 class KeepJobs(_Strict):
+    """The finished jobs that BullMQ keeps."""
+
     age: Amount | None = None
-    """Seconds."""
+    """The age in seconds up to which jobs are kept."""
     count: Count | None = None
+    """The most jobs that are kept."""
     limit: Count | None = None
     """The most jobs that one finished job removes for their age."""
 
@@ -62,15 +68,26 @@ class JobOptions(_Strict):
     """Those of BullMQ's job options, by its names, that neither choose a job's id or time nor touch another job."""
 
     attempts: Count | None = None
+    """The most times that BullMQ's workers try a job."""
     backoff: Count | Backoff | None = None
+    """The delay between those attempts. A number is a fixed delay in milliseconds."""
     priority: Annotated[int, Field(ge=0, lt=2**21), BeforeValidator(_whole)] | None = None
+    """The job's priority in BullMQ. A lower number runs first."""
     lifo: bool | None = None
+    """If true, a job goes to the front of its queue."""
     removeOnComplete: bool | Count | KeepJobs | None = None
+    """Whether a completed job is removed, or how many are kept.
+
+    BullMQ recognizes a repeated send only while it has the job, so avoid `true` and small numbers.
+    """
     removeOnFail: bool | Count | KeepJobs | None = None
+    """The same as `removeOnComplete`, for a job that has failed for good."""
     keepLogs: Count | None = None
+    """The most log entries that a job keeps."""
     stackTraceLimit: Count | None = None
+    """The most stack traces that a job keeps."""
     sizeLimit: Count | None = None
-    """Bytes of the job's data."""
+    """The most bytes of a job's data."""
 
     def given(self) -> dict[str, Any]:
         """Return the options that are set, as BullMQ's client takes them."""
@@ -78,7 +95,7 @@ class JobOptions(_Strict):
 
 
 class BullMqOptions(RedisOptions):
-    """Configuration keys of `type = "bullmq"`."""
+    """The keys of a BullMQ sink. See docs/sinks/bullmq.md."""
 
     queue: Template = Template("{header.queue:default}")
     """The template that gives each job's queue."""

@@ -30,7 +30,7 @@ def walk(command=cli, words=()):
 
 ALL = dict(sorted(walk(), key=lambda pair: pair[0]))
 LEAVES = {name: command for name, command in ALL.items() if not isinstance(command, click.Group)}
-NEED_NOTHING = {"init", "grants", "docs", "monitoring", "completion", "adopt list", "demo"}
+NEED_NOTHING = {"init", "config schema", "grants", "docs", "monitoring", "completion", "adopt list", "demo"}
 
 
 def arguments(example):

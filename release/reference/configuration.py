@@ -1,0 +1,66 @@
+"""The configuration reference: `configuration.md` beside this module, and then a table for each settings model."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from relay.adopt.library import LibraryOptions
+from release.reference import page, table
+from release.reference._docstrings import linked
+from release.reference._keys import SECTIONS, VARIANTS, Form, Key, Model, form_of, keys_of, summary
+
+
+def files() -> dict[str, str]:
+    blocks = [Path(__file__).with_suffix(".md").read_text(encoding="utf-8")]
+    for name, section in SECTIONS.items():
+        form = form_of(section)
+        if form.model:
+            blocks += _section(2, _header(name, form), form.model, _path(name, form))
+    source = "`release/reference/configuration.md` and the docstrings of the settings classes"
+    return {"docs/reference/configuration.md": page("Configuration reference: relay.toml", source, blocks)}
+
+
+def _section(level: int, title: str, model: Model, path: str) -> Iterator[str]:
+    """Yield the blocks for the table at `path`, for the tables in it, and for each sink type or library."""
+    keys = list(keys_of(model))
+    inner: dict[Model, tuple[str, str]] = {}
+    for key in keys:
+        if key.form.model:
+            own = f"{path}.{key.name}"
+            # The tables of a sink or a cut-over are usually written inline, so their titles are short.
+            short = _path(own, key.form).partition(".NAME.")[2]
+            inner.setdefault(key.form.model, (f"`{short}`" if short else _header(own, key.form), _path(own, key.form)))
+    variants = VARIANTS.get(model)
+    choices = {f"`{name}` {variants.noun}": options for name, options in variants.models().items()} if variants else {}
+
+    yield f"{'#' * level} {title}"
+    if not issubclass(model, LibraryOptions):  # Their docstrings only repeat the title.
+        yield linked(" ".join(summary(model).split()))
+    yield " · ".join(_link(choice.split()[0], choice) for choice in choices)
+    rows = [_row(key, inner[key.form.model][0] if key.form.model else None) for key in keys]
+    yield table(("key", "type", "default", "meaning"), rows) if rows else "It has no keys of its own."
+    for nested, (nested_title, nested_path) in inner.items():
+        yield from _section(level + 1, nested_title, nested, nested_path)
+    for choice, options in choices.items():
+        yield from _section(level + 1, choice, options, path)
+
+
+def _row(key: Key, title: str | None) -> tuple[str, ...]:
+    default = "required" if key.required else "–" if key.default is None else f"`{json.dumps(key.default)}`"
+    return f"`{key.name}`", _link(key.form.words, title) if title else key.form.words, default, linked(key.description)
+
+
+def _path(path: str, form: Form) -> str:
+    return f"{path}.NAME" if "additionalProperties" in form.schema else path
+
+
+def _header(path: str, form: Form) -> str:
+    return f"`[[{path}]]`" if "items" in form.schema else f"`[{_path(path, form)}]`"
+
+
+def _link(text: str, title: str) -> str:
+    anchor = re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
+    return f"[{text}](#{anchor})"
