@@ -2,6 +2,8 @@
 
 A delivered message is deleted, and so is a cancelled one. A sink's history tells them apart. Without a history, a
 message that is gone counts as delivered only if nothing suggests that somebody removed it.
+
+Recording every delivery would make every settle more expensive. Revisit this if `relay.cancel` ever leaves a record.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Turns a message of Celery's client into rows of the outbox. `sinks/envelopes/celery_client.py` reads the format."""
+"""Turns a message of Celery's client into rows of the outbox. `sinks/envelopes/celery_client.py` reads the format.
+
+A task with an `eta` waits in the outbox, where it can be cancelled and does not count against a worker's prefetch
+limit. A task's id is not its `dedupe_key`, because a retry has the same id, and would be dropped.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decides from a sink's outcomes what the settle writes. It does not touch the database."""
+"""Decides from a sink's outcomes what the settle writes. It does not touch the database.
+
+A batch that an outage gives back usually gets no `last_error`. Writing it would rewrite the rows at each probe.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Celery runs only tasks that were registered at its start, and discards others. Django imports a task when it is due,
 from any module. So a worker hands each Django task to the one Celery task below, and shows it under its own name.
+
+One kind for all Django tasks would need no such hook, but routes, holds and the dashboard could not tell tasks apart.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""A backend for Django's tasks framework, which writes each task to the outbox in the current transaction."""
+"""A backend for Django's tasks framework, which writes each task to the outbox in the current transaction.
+
+It stores no results. That would add a write for every task, to the very database that the outbox is meant to relieve.
+"""
 
 from __future__ import annotations
 

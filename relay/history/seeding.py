@@ -5,6 +5,8 @@ writers and settles, writes the rest of the history and the source's undelivered
 source's routes. Each message is on one side of that lock, and later messages get higher ids. So there is no gap and no
 duplicate, and each key stays in order.
 
+If the new sink had routes from the start, its new messages would have to wait until the whole history had been sent.
+
 All functions raise the errors of `Database.query`.
 """
 

@@ -2,6 +2,9 @@
 
 A publication can be created while relays run. Until this job has set the identity, settles fail and are tried again,
 heartbeats go on, and nothing is sent twice.
+
+Only published tables get the identity, because at `wal_level = logical` it makes every delete write the whole row to
+the WAL. An event trigger could set it at the moment of publication, but needs a superuser.
 """
 
 from __future__ import annotations

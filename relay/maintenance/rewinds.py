@@ -5,6 +5,9 @@ The database cannot know what it has lost, so the evidence is in the relay's mem
 - Its witness, a time that it commits every few seconds. Finding an earlier one shows any longer loss.
 - The time of its last settle on each server. A promoted standby tells the time of the last commit that it got, which
   shows a loss of milliseconds too.
+
+Comparing WAL positions and timelines would need functions that managed servers refuse. A busy server also passes any
+remembered position within seconds.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A backend commits only after it has sent its answer. If the relay freezes while it receives a batch, the backend keeps
 its locks, and no time-out of PostgreSQL applies. The claim is not committed either, so there is no lease to run out.
+
+Reading the batch after the commit would avoid that, but would cost each claim a further transaction.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""This relay's row in `relay.relays`: read by `relay status`, by other relays, and by writers before they notify."""
+"""This relay's row in `relay.relays`: read by `relay status`, by other relays, and by writers before they notify.
+
+Relays that have different broker URLs for one sink do not serve it at the same time. They would split its messages
+between two brokers at random, and no fence can prevent duplicates across two brokers.
+"""
 
 from __future__ import annotations
 

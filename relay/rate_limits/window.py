@@ -1,4 +1,8 @@
-"""The thread of a sink with a window. Once a second, one of all relays polls the broker and stores its load."""
+"""The thread of a sink with a window. Once a second, one of all relays polls the broker and stores its load.
+
+If the broker cannot be measured for `open_after`, the window stops limiting. A long queue in the broker does less harm
+than stopping all deliveries because of a missing permission.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Ends one session: at most once, only in the transaction that was judged, and only with a row in the audit log."""
+"""Ends one session: at most once, only in the transaction that was judged, and only with a row in the audit log.
+
+The audit row is also the lock between watchdogs: its column `run` is derived from the transaction, and is unique. An
+advisory lock would not be safe, because any role can take one. If the transaction ends between the check and the
+signal, its session can still be ended. Revisit this when `pg_terminate_backend` can name a transaction.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """The boto3 clients of a sink, and the threads that call them.
 
 Credentials, regions, endpoints, signatures and connections are boto3's. Its retries are off: only the relay retries.
+
+Calling `awscrt` directly would need less CPU time, but would bypass the user's settings for certificates, proxies and
+instrumentation. Revisit this if botocore gets a faster transport.
 """
 
 from __future__ import annotations

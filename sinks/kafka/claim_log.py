@@ -3,6 +3,10 @@
 The key is the claim's token, and the value is the text of a `CommitRecord`. A token's last record counts. The token
 contains the partition of its records, and an offset to start reading from. Each sink has its own topic, so that another
 sink's open transaction cannot delay a look-up.
+
+Finding a record by a timestamp would need synchronized clocks, and choosing its partition by a hash would break when
+partitions are added. Consumer group offsets would need no look-up. Revisit them when librdkafka no longer hangs while
+it adds offsets to a transaction (see `session.py`).
 """
 
 from __future__ import annotations

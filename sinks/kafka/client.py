@@ -1,4 +1,8 @@
-"""A wrapper of one librdkafka producer that collects delivery reports. It decides no outcomes."""
+"""A wrapper of one librdkafka producer that collects delivery reports. It decides no outcomes.
+
+Every record gets a report. With reports of failures only, a missing report would make a failed record count as
+delivered.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""The wrapper that stores a sink's large payloads, and passes the sink references in their place."""
+"""The wrapper that stores a sink's large payloads, and passes the sink references in their place.
+
+An object holds the broker's whole body, because a bare payload would need a rule for each envelope and each schema. A
+storage that fails counts as one unavailable destination, so that small messages go on. The wrapper learns a broker's
+size limit from its refusals, because limits differ by destination, and few can be read without further permissions.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 It reads the acknowledgements itself. With nats-py's `publish_async`, a denied subject or a lost connection would only
 show as a time-out.
+
+Instead of using a spare id after a stream was full, the sink could make the stream's leader step down. But that needs
+an operator's permission, and disturbs other publishers. Revisit spare ids when NATS 2.11 is out of use.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A broker may refuse one message and take the next, as when a full queue has just got room. So with `order = "key"` a
 wave has at most one message of each key, and the next begins when all are answered. Without order, a batch is one wave.
+
+AMQP transactions do not help, because they are not atomic. The header `Nats-Expected-Last-Msg-Id` works only for a
+stream's sole publisher. Revisit this for the atomic batches of NATS.
 """
 
 from __future__ import annotations

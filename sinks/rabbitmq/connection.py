@@ -3,6 +3,9 @@
 A channel error does not say which message caused it, and the confirms that were due are lost with the channel. The
 unconfirmed messages are then published one by one until the error comes again, which can duplicate those before the
 cause. To make that rare, a message that is likely to be refused is published alone from the start.
+
+A connection that the broker has blocked is kept. When its alarm ends, the broker reads what is in a blocked socket,
+even a closed one. So a new connection for each probe would deliver one more copy of the probe's messages.
 """
 
 from __future__ import annotations

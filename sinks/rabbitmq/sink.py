@@ -3,6 +3,9 @@
 Delivery is at least once: a duplicate reaches consumers, with the same `message_id` property. Every message is
 persistent and mandatory, and is delivered when the broker has confirmed it and not returned it. The sink declares
 nothing. `publications.py` encodes messages, `connection.py` publishes them, and `errors.py` classifies refusals.
+
+A returned message is dropped only on request, because RabbitMQ returns it in the same way whether nobody subscribes or
+a binding is merely not deployed yet.
 """
 
 from __future__ import annotations

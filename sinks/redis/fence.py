@@ -10,6 +10,8 @@ this package calls a *mark*:
 
 This holds as long as Redis keeps what it acknowledged. If an earlier call for the same batch got no answer, a refusal
 of the next call does not show whether the first was executed.
+
+A mark for each message would double the memory that a small job needs.
 """
 
 from __future__ import annotations

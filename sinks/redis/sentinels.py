@@ -3,6 +3,9 @@ promote in its place.
 
 A demoted primary, and one that a partition cuts off, continues to acknowledge writes that it will lose. So if the last
 answer of the sentinels is older than `VIEW_TTL_S`, they are asked again before a batch counts as delivered.
+
+Asking is not enough, because the sentinels learn of a promotion up to two seconds late. So replicas must confirm each
+batch too. Revisit this when Redis rejects writes on an isolated primary.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Decides which deferred messages are parked in one of the pools that `destinations.py` names, and not for their own
 destination or for the circuit.
+
+If each refused message had its own retry time, thousands of them would keep all workers busy. In a pool, they cost one
+probe at a time. Revisit this if users need a limit on the time until each such message is retried.
 """
 
 from __future__ import annotations

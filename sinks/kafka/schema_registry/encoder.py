@@ -2,6 +2,10 @@
 
 A payload is rejected only by a schema that was fetched during the same send. A writer may already use a version that is
 newer than the cached one, and if the registry cannot be asked about that, the message waits.
+
+The Java libraries are the reference for Avro and Protobuf, because registries and most consumers use them. The
+serializers of confluent-kafka would parse each schema again, and add only a header. A payload that fits two event types
+is rejected, because a guess could make a consumer act on the wrong event.
 """
 
 from __future__ import annotations

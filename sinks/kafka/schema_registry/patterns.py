@@ -3,6 +3,9 @@ r"""The regular expressions of JSON Schema, which are ECMAScript's.
 The library jsonschema reads them as Python's: `\p{L}` is an error there, `\d` takes the digits of every script, and `$`
 allows a final line break. It has no option for another engine, and four of its keywords match patterns. So its modules
 get a stand-in for `re`, which differs from `re` only inside `as_ecmascript`.
+
+The library jsonschema-rs needs no stand-in, but it refuses common patterns, such as those with `[\w-.]` or `(?i)`.
+Revisit this if jsonschema gets such an option.
 """
 
 from __future__ import annotations

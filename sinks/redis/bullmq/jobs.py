@@ -3,6 +3,8 @@
 Its `Queue.addBulk` is not used. That would parse and rewrite each payload, retry by itself, and lose the results of all
 jobs over the error of one. So the client gets a stand-in for its connection, which returns each call instead of making
 it.
+
+That is more than BullMQ's documented API, so revisit it with each major version.
 """
 
 from __future__ import annotations

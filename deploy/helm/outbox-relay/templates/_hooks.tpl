@@ -3,7 +3,8 @@ The annotations, as YAML, that tell Helm or Argo CD when to run a Job. Takes roo
 An object that the Jobs need has no name, and the step 0.
 
 Argo CD runs Helm's hooks before the application's Secrets exist, and runs no hook at all in a rollback. So there the Jobs
-are in sync waves, and `apply` is no hook but an ordinary object, which each sync deletes and creates again.
+are in sync waves, and `apply` is no hook but an ordinary object, which each sync deletes and creates again. Its name has no
+hash of the configuration: the Job of an earlier configuration may still exist, and a sync of changes would then skip it.
 */}}
 {{- define "relay.hookAnnotations" -}}
 {{- $ours := dict }}
