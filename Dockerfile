@@ -7,6 +7,7 @@
 #
 #   docker build --build-arg PIP_INDEX_URL=https://pypi.example/simple --build-arg CA_CERTIFICATE="$(cat ca.pem)" .
 
+# Debian 12 or later, or Ubuntu 24.04 or later. Its packages are not pinned, so a new build gets their security updates.
 ARG BASE=debian:trixie-slim
 
 FROM ${BASE} AS build

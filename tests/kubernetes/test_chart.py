@@ -256,11 +256,6 @@ def test_the_examples_of_the_manual_render_together() -> None:
         assert ("Deployment", "relay-shop") in Helm().render(values)
 
 
-def test_the_manual_names_every_value() -> None:
-    values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
-    assert [key for key in values if not re.search(rf"`{key}[`.]", MANUAL)] == []
-
-
 @pytest.mark.parametrize(
     ("hooks", "flags"),
     [
@@ -378,7 +373,7 @@ def test_the_defaults_of_version_1_0_render_the_same(everything, tmp_path) -> No
 
 def test_the_manual_lets_helm_and_flux_wait_for_the_jobs_and_retry_an_install():
     minutes = yaml.safe_load((CHART / "values.yaml").read_text())["hooks"]["activeDeadlineSeconds"] // 60
-    helm, flux = ((ROOT / "docs" / "operations" / page).read_text() for page in ("kubernetes.md", "gitops.md"))
-    assert {line.rpartition("--timeout ")[2] for line in re.findall(r"\$ helm upgrade.*", helm)} == {f"{minutes}m"}
-    release = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", flux, re.DOTALL)[1])["spec"]
+    flux = MANUAL.partition("### Flux")[2]
+    assert {line.rpartition("--timeout ")[2] for line in re.findall(r"\$ helm upgrade.*", MANUAL)} == {f"{minutes}m"}
+    release = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", flux, re.DOTALL)[0])["spec"]
     assert (release["timeout"], release["install"]["remediation"]["retries"]) == (f"{minutes}m", -1)

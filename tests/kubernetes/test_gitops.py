@@ -24,9 +24,9 @@ MOVED = config("moved").replace('kind = "moved"', 'kind = "events"')
 
 
 def documented(kind: str) -> dict:
-    manual = (ROOT / "docs" / "operations" / "gitops.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs" / "operations" / "kubernetes.md").read_text(encoding="utf-8")
     objects = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", manual, re.DOTALL))
-    return next(one for one in objects if one["kind"] == kind)
+    return next(one for one in objects if one.get("kind") == kind)
 
 
 def with_own_secrets(namespace: Namespace, redis_url: str, gitops: str) -> dict:

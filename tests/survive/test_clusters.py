@@ -1,7 +1,7 @@
 """Two relays send in order to a cluster whose leader fails. They have the default timeouts.
 
-Each fault lasts until delivery has resumed without the leader. `pytest -s` shows the figures of the table in
-docs/start/guarantees.md; no test asserts a time.
+Each fault lasts until delivery has resumed without the leader. `pytest -s` shows what each fault cost.
+No test asserts a time.
 """
 
 from __future__ import annotations

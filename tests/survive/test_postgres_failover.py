@@ -1,6 +1,6 @@
 """Two relays run through ten failovers in a row. The primary is killed and frozen in turn, while its standby lags.
 
-`pytest -s` shows the figures of the table in docs/start/guarantees.md; no test asserts a time.
+`pytest -s` shows what each fault cost. No test asserts a time.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The synchronous standby is stopped while two relays run, one of them through PgBouncer.
 
-`pytest -s` shows the figures of the table in docs/start/guarantees.md; no test asserts a time.
+`pytest -s` shows what each fault cost. No test asserts a time.
 """
 
 from __future__ import annotations

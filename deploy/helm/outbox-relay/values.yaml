@@ -12,7 +12,7 @@ imagePullSecrets: []
 
 # The prefix of all names. Default: the release's name, followed by "-outbox-relay" unless it contains "relay".
 fullnameOverride: ""
-# Stands for "outbox-relay" in names, and in the label app.kubernetes.io/name.
+# Stands for "outbox-relay" in names, and in the label app.kubernetes.io/name. It cannot change after the first install.
 nameOverride: ""
 
 # The tool that deploys the chart from git: "none", "argocd" or "flux". With one of them, a revert may remove sinks and routes.
@@ -21,7 +21,7 @@ gitops: none
 syncWave: 1
 
 # One Deployment for each entry. An entry may override config, env, envFrom, secrets, extraContainers, replicas,
-# resources, autoscaling and dashboard.
+# resources, autoscaling and dashboard. Its maps are merged with the top-level ones; its lists and texts replace them.
 databases: []
 #  - name: shop
 #    connections:
@@ -50,6 +50,7 @@ service: { annotations: {} }
 
 # Ignored with autoscaling.
 replicas: 2
+# Raise the memory limit when you raise a sink's workers or batch_bytes.
 resources:
   requests: { cpu: 100m, memory: 256Mi }
   limits: { memory: 512Mi }
@@ -74,6 +75,7 @@ podDisruptionBudget:
   maxUnavailable: 1
 
 # Of the relays. With `create: false`, `name` is an existing account; empty means the namespace's default.
+# A cloud role goes into the annotations. The hooks and the dashboard have their own accounts.
 serviceAccount: { create: true, name: "", annotations: {} }
 
 # Jobs that run before an install or upgrade: `relay config check`, `relay migrate`, `relay apply`.
@@ -168,7 +170,9 @@ networkPolicy:
   # By default, the pods may reach everything. Your own rules must allow DNS, PostgreSQL and the brokers.
   egress: [{}]
 
-# More objects of the release, each a map or a text. Helm renders them as templates.
+# More objects of the release, each a map or a text. Helm renders them as templates: to keep braces for another tool,
+# write {{ `{{ .password }}` }}. The Jobs may need a ConfigMap, or an object whose kind contains "Secret", so these become
+# hooks, except with Argo CD. Helm creates them anew in a rollback and when they change, and never removes them.
 extraObjects: []
 
 # For every object. Pods get the labels too.

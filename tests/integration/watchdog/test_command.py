@@ -1,4 +1,4 @@
-"""`relay watchdog`, and the watchdog inside `relay run`, set up as `docs/operations/watchdog.md` says."""
+"""`relay watchdog`, and the watchdog inside `relay run`, set up as `docs/operations/vacuum.md` says."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from tests.servers.base import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 
-PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "watchdog.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "vacuum.md").read_text(encoding="utf-8")
+SECTION = PAGE.partition("## Watchdog")[2]
 GRANTS, CONFIGURATION = (
-    re.findall(rf"^```{kind}\n(.*?)```", PAGE, re.DOTALL | re.MULTILINE)[0] for kind in ("sql", "toml")
+    re.findall(rf"^```{kind}\n(.*?)```", SECTION, re.DOTALL | re.MULTILINE)[0] for kind in ("sql", "toml")
 )
 
 
