@@ -16,7 +16,10 @@ insert into public.letters (kind, number, payload)
 select 'SendLetter', n, json_build_array(n) from generate_series(%(first)s::integer, %(last)s::integer) n
 
 -- name: run_jobs
--- The work of a legacy worker: lock the next unlocked jobs, and delete them as done.
+-- The work of a native worker: lock the next unlocked jobs, and delete them as done.
 delete from public.letters l
  where l.id = any (array(select n.id from public.letters n where n.run_at <= now() order by n.id limit 5 for update skip locked))
 returning l.number
+
+-- name: pending
+select count(*) from relay.outbox

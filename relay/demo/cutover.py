@@ -35,25 +35,25 @@ RAMP_JOBS: Final = 40
 SINK: Final = "letters"
 WORKERS: Final = 2
 WORK_INTERVAL_S: Final = 0.05
-"""Seconds that a simulated legacy worker waits between two batches of five jobs."""
+"""Seconds that a simulated native worker waits between two batches of five jobs."""
 REDIS_PAUSE_MS: Final = 60_000
 """The longest time for which Redis is told to accept no writes, in milliseconds."""
 TITLES: Final = ("JOBS", "BY NATIVE WORKERS", "BY THE STREAM", "TWICE", "LOST")
 
 
 def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
-    """Run the demo's cut-over beside simulated legacy workers, roll it back, ramp, and count the jobs of each side.
+    """Run the demo's cut-over beside simulated native workers, roll it back, ramp, and count the jobs of each side.
 
     Args:
         database: the database with the job table, which a running relay has adopted.
-        url: the connection string of that database, for the legacy workers.
+        url: the connection string of that database, for the native workers.
         stream: a client of the Redis that has the stream.
 
     Raises:
         RelayError: a job was lost, or ran on both sides.
     """
     adoption = settings.adopt[SINK]
-    ran: list[int] = []  # Numbers of the jobs that legacy workers ran.
+    ran: list[int] = []  # Numbers of the jobs that native workers ran.
     paused = threading.Event()
 
     def work(stopping: threading.Event) -> None:
@@ -97,7 +97,7 @@ def play(database: Database, url: str, settings: Settings, stream: Any) -> None:
 def _ramp(database: Database, settings: Settings, stream: Any, done: Callable[[], int]) -> int:
     """Play a ramp that steps back because the consumer stops, and one that ends. Returns the number of all jobs.
 
-    `done` returns how many jobs legacy workers have run or the stream has got.
+    `done` returns how many jobs native workers have run or the stream has got.
     """
     jobs, state = 2 * JOBS, ""
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The demo tells the steps in its own words.

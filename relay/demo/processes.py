@@ -45,7 +45,7 @@ def child(
         ended_by: the signal that ends it. SIGKILL suits most, as the demo keeps no data.
         identity: `user`, `group` and `extra_groups`, to run it as another user.
     """
-    with log.open("wb") as output:
+    with log.open("ab") as output:  # Appending lets the demo empty the log of a running child.
         # In a new session, Ctrl-C does not reach the child, so the demo can stop its children in order.
         process = subprocess.Popen(
             argv,

@@ -98,22 +98,29 @@ def running(folder: Path) -> Iterator[Servers]:
     """Run all servers for the length of a `with` block, with their files in `folder`."""
     from confluent_kafka import Producer
 
-    sqs, redis = free_port(), free_port()
+    sqs = free_port()
     moto = [sys.executable, "-m", "moto.server", "-H", LOCALHOST, "-p", str(sqs)]
-    options = ["--port", str(redis), "--bind", LOCALHOST, "--dir", str(folder), "--save", "", "--appendonly", "no"]
     with (
         child(moto, folder / "sqs.log"),  # Started first, waited for last: it takes longest.
-        child([redis_server(), *options], folder / "redis.log"),
-        _postgres(folder / "postgres.log") as database,
+        postgres_and_redis(folder) as (database, redis),
     ):
         # The mock cluster is a part of this producer, and lives as long as it does.
         producer = Producer({"test.mock.num.brokers": 3, "log_level": 0})
         kafka = ",".join(f"{one.host}:{one.port}" for one in producer.list_topics(timeout=10).brokers.values())
-        wait_for(lambda: _accepts_connections(database), "starting PostgreSQL")
-        wait_for(lambda: listens(redis), "starting Redis")
         wait_for(lambda: listens(sqs), "starting moto")
         queue = sqs_client(f"http://{LOCALHOST}:{sqs}").create_queue(QueueName=QUEUE, Attributes={"FifoQueue": "true"})
-        yield Servers(database, f"redis://{LOCALHOST}:{redis}/0", kafka, queue["QueueUrl"])
+        yield Servers(database, redis, kafka, queue["QueueUrl"])
+
+
+@contextmanager
+def postgres_and_redis(folder: Path) -> Iterator[tuple[str, str]]:
+    """Run PostgreSQL and Redis for the length of a `with` block, with their logs in `folder`. Yield their URLs."""
+    port = free_port()
+    options = ["--port", str(port), "--bind", LOCALHOST, "--dir", str(folder), "--save", "", "--appendonly", "no"]
+    with child([redis_server(), *options], folder / "redis.log"), _postgres(folder / "postgres.log") as database:
+        wait_for(lambda: _accepts_connections(database), "starting PostgreSQL")
+        wait_for(lambda: listens(port), "starting Redis")
+        yield database, f"redis://{LOCALHOST}:{port}/0"
 
 
 @contextmanager

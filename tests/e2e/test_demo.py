@@ -11,10 +11,16 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
+import psutil
+import psycopg
 import pytest
+import redis
+import requests
 
+from relay.demo.playground import MAX_LOG_BYTES, MAX_PENDING
 from tests.facts import Facts
 from tests.harness.installations import Installation, build_wheel, copy_checkout
 from tests.servers.base import wait_until
@@ -25,6 +31,7 @@ pytestmark = pytest.mark.timeout(900)
 
 DEMO = [sys.executable, "-m", "relay", "demo", "--messages", "1500"]
 HELD = re.compile(r"killed with SIGKILL while it held .*[1-9]\d* for (Redis stream|Sidekiq queues)")
+TOLD = re.compile(r"^  (\w+): +(.*)", re.MULTILINE)
 ROW = re.compile(r"(\w+ \w+) +([\d,]+) +([\d,]+) +([\d,]+) +([\d,]+) +([\d,]+)")
 
 
@@ -53,20 +60,15 @@ def variables(folder: Path, tmp_path: Path, redis: str = DEFAULT_VERSION) -> dic
     }
 
 
-def processes(folder: Path) -> list[str]:
-    """Command lines of the processes that work in this folder, or were told to make their temporary files there."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            environment = (process / "environ").read_bytes().split(b"\0")
-            works_in = str((process / "cwd").readlink())
-            command = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode()
-        except OSError:  # gone by now, or somebody else's
-            continue
+def processes(folder: Path) -> list[psutil.Process]:
+    """The processes that work in this folder, or were told to make their temporary files there."""
+    return [
+        process
+        for process in psutil.process_iter(["environ", "cwd"])
+        if (process.info["environ"] or {}).get("TMPDIR") == str(folder)
         # Some servers write their titles over their environment.
-        if f"TMPDIR={folder}".encode() in environment or works_in.startswith(str(folder)):
-            found.append(command)
-    return found
+        or Path(process.info["cwd"] or "/").is_relative_to(folder.resolve())
+    ]
 
 
 def play(argv: Sequence[str | Path], env: dict[str, str], cwd: Path) -> str:
@@ -107,6 +109,111 @@ def test_adds_up_from_an_installed_package(python: str | None, folder: Path, tmp
     check_adds_up(play([installation.bin / "relay", "demo", "--messages", "1000"], env, tmp_path))
 
 
+@contextmanager
+def kept_running(program, env, cwd):
+    """`relay demo --keep-running` on a terminal: the process, the terminal, and a function that waits for a text."""
+    ours, theirs = os.openpty()
+    login = "import os, sys; os.login_tty(0); os.execv(sys.argv[1], sys.argv[1:])"
+    argv = [sys.executable, "-c", login, *program, "demo", "--keep-running"]
+    process = subprocess.Popen(argv, stdin=theirs, env=env, cwd=cwd)
+    os.close(theirs)
+    os.set_blocking(ours, False)
+    output = bytearray()
+
+    def printed(text):
+        def read():
+            with suppress(OSError):
+                output.extend(terminal.read(65536) or b"")
+            return text.encode() in output or process.poll() is not None
+
+        wait_until(read, timeout=200, what=text)
+        assert text in output.decode()
+        return output.decode().replace("\r", "")
+
+    with open(ours, "r+b", buffering=0) as terminal:
+        try:
+            yield process, terminal, printed
+        finally:
+            process.terminate()
+            process.wait(60)
+
+
+def check_listens_on_loopback(process):
+    demo, hosts = psutil.Process(process.pid), set()
+    for one in [demo, *demo.children(recursive=True)]:
+        with suppress(psutil.NoSuchProcess):
+            hosts |= {socket.laddr.ip for socket in one.net_connections() if socket.status == psutil.CONN_LISTEN}
+    assert hosts == {"127.0.0.1"}
+
+
+def check_dashboard(told):
+    with requests.Session() as browser:
+        browser.trust_env = False
+        (token,) = re.findall(r'name="token" value="([^"]+)"', browser.get(told["dashboard"]).text)
+        form = {"token": token, "name": told["user"], "password": told["password"]}
+        page = browser.post(f"{told['dashboard']}login", form)
+    assert (page.status_code, page.url, "events" in page.text) == (200, told["dashboard"], True)
+
+
+def test_keep_running_delivers_a_newcomers_message_with_only_its_extra(folder, tmp_path):
+    installation = Installation(tmp_path / "venv", sys.executable)
+    installation.install(f"{build_wheel(tmp_path / 'dist')}[demo]")
+    env = installation.environment(**variables(folder, tmp_path))
+    other_terminal = {"PATH": os.defpath, "RELAY_DATABASE_URL": env["RELAY_DATABASE_URL"]}
+
+    def typed(command):
+        return play(["sh", "-c", command], other_terminal, tmp_path)
+
+    with kept_running([installation.bin / "relay"], env, tmp_path) as (process, terminal, printed):
+        welcome = printed("Ctrl-C")
+        write, status, trace = re.findall(r"^  (/.*)", welcome, re.MULTILINE)
+        message_id = typed(write).strip()
+        assert "order.paid" not in printed('greeting {"text"')
+        assert typed(status) == Facts("events ... jobs")
+        assert message_id in typed(trace)
+        check_dashboard(dict(TOLD.findall(welcome)))
+        check_listens_on_loopback(process)
+        terminal.write(b"\x03")
+        assert process.wait(60) == 0
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("ending", ["closed terminal", "SIGTERM"])
+def test_keep_running_stays_small_and_cleans_up(ending, folder, tmp_path):
+    env = os.environ | variables(folder, tmp_path)
+    with kept_running(DEMO[:3], env, tmp_path) as (process, terminal, printed):
+        told = dict(TOLD.findall(printed("Ctrl-C")))
+        (log,) = folder.glob("*/postgres.log")
+
+        def wait_for_rounds(number):
+            for _ in range(number):
+                os.truncate(log, MAX_LOG_BYTES + 1)
+                wait_until(lambda: log.stat().st_size < MAX_LOG_BYTES, what="the log being emptied")
+
+        with (
+            psycopg.connect(told["database"], autocommit=True) as conn,
+            closing(redis.from_url(told["Redis"])) as client,
+        ):
+            wait_until(lambda: client.xlen("events") and client.exists("queues"), what="the traffic")
+            later = "select 'later', '1', now() + '1 day' from generate_series(1, %s)"
+            conn.execute(f"insert into relay.outbox (kind, payload, run_at) {later}", [MAX_PENDING])
+            wait_for_rounds(2)
+            ((since,),) = conn.execute("select now()")
+            wait_for_rounds(2)
+            assert conn.execute("select kind from relay.outbox where created_at > %s", [since]).fetchall() == []
+            wait_until(lambda: not client.llen("queue:default"), what="the jobs being taken")
+        if ending == "SIGTERM":
+            process.terminate()
+        else:
+            terminal.close()
+        assert process.wait(60) == 0
+
+
+def test_keep_running_takes_no_number_of_messages():
+    done = subprocess.run([*DEMO, "--keep-running"], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (2, Facts("--messages ... --keep-running"))
+
+
 @pytest.mark.long
 def test_adds_up_in_the_checkout(folder: Path, tmp_path: Path) -> None:
     check_adds_up(play(DEMO, {**os.environ, **variables(folder, tmp_path)}, tmp_path))
@@ -125,7 +232,7 @@ def test_make_demo_installs_no_tool_of_development(folder: Path, tmp_path: Path)
     assert done.returncode == 0, done.stderr
     check_adds_up(done.stdout)
     programs = {path.name for path in (checkout / ".venv" / "bin").iterdir()}
-    assert programs & {"relay", "pytest", "mypy", "ruff", "uvicorn"} == {"relay"}
+    assert programs & {"relay", "pytest", "mypy", "ruff"} == {"relay"}
 
 
 @pytest.mark.long
