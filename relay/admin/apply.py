@@ -116,7 +116,7 @@ def remove_drained(
         if live or dead:
             kept.add(sink)
             on_notice(
-                f'Warning: sink "{sink}" stays, without routes: it has {counted(live, "live message")} and '
+                f'Warning: sink "{sink}" stays, without routes: it has {counted(live, "pending message")} and '
                 f"{counted(dead, 'dead message')}. To deliver them, put the sink back into the file"
             )
     try:
@@ -188,20 +188,20 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
         if new is None and (live or dead):
             problems.append(
                 f'sink "{old.name}" is not in the file any more, but has '
-                f"{counted(live, 'live message')} and {counted(dead, 'dead message')}: put it back "
+                f"{counted(live, 'pending message')} and {counted(dead, 'dead message')}: put it back "
                 "and remove only its routes, wait until it is drained (relay status), "
                 f"and settle what is dead (relay dead requeue or discard --sink {old.name})"
             )
         if new is not None and live and not new.shards:
             problems.append(
-                f'sink "{old.name}" keeps its order and has {counted(live, "live message")}, but the file lacks: '
+                f'sink "{old.name}" keeps its order and has {counted(live, "pending message")}, but the file lacks: '
                 f'order = "key", shards = {old.shards}; add it, or end its order: relay reshard {old.name} 0'
             )
         elif new is not None and live:
             back = f"put shards = {old.shards} back" if old.shards else 'remove order = "key"'
             has = f"in {counted(old.shards, 'shard')}" if old.shards else "without order"
             problems.append(
-                f'sink "{old.name}" has {counted(live, "live message")} {has}, so it cannot have {new.shards} now: '
+                f'sink "{old.name}" has {counted(live, "pending message")} {has}, so it cannot have {new.shards} now: '
                 f"{back}, or run: relay reshard {old.name} {new.shards}"
             )
     if problems:

@@ -198,7 +198,7 @@ def requeue(database: Database, ids: list[int], *, again: bool = False) -> Reque
 
 
 def count_duplicates(database: Database, filters: Filters) -> int:
-    """Return how many matching messages a requeue would leave dead now, because a live message or an earlier one of
+    """Return how many matching messages a requeue would leave dead now, because a pending message or an earlier one of
     them has their dedupe_key."""
     duplicates, seen = 0, set[tuple[str, bytes]]()
     for page in pages(database, filters):

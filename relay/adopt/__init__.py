@@ -2,6 +2,5 @@
 
 Read `library.py` first; `libraries/` has one adapter for each library. `mover.py` is the loop, `transfer.py` its
 transaction, and `cutover/` the migration by share, with a rollback. A module's SQL has the same name in `sql/adopt/`.
-"Native" means the other library's own: its table and its jobs. Its workers are the "legacy workers". Configuration
-keys, the schema, plug-ins and command output call those "native" too, so identifiers do.
+"Native" means the other library's own: its table, its jobs and its workers.
 """

@@ -30,7 +30,7 @@ HOUR_S: Final = 3600
 
 @dataclass
 class KindCount:
-    """Counts of the jobs of one kind in one queue of a source table; see `library.COUNTED`.
+    """Counts of the jobs of one kind in one queue of a native table; see `library.COUNTED`.
 
     The percentiles are of body sizes in bytes and of ages in seconds. They cover only the `sampled` jobs.
     """
@@ -83,7 +83,7 @@ class Inventory:
 def read_inventory(
     database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, sample: int = SAMPLE
 ) -> Inventory:
-    """Count and sample the adoption's jobs. Also list legacy workers, database sessions, and who may write jobs.
+    """Count and sample the adoption's jobs. Also list native workers, database sessions, and who may write jobs.
 
     Args:
         sink: the sink whose limits the jobs are checked against; None: no such check.
@@ -156,7 +156,7 @@ def read_unknown(database: Database, adoption: AdoptionSettings) -> list[str]:
 
 
 def count_jobs(database: Database, adoption: AdoptionSettings) -> list[KindCount]:
-    """Count the source table's jobs by kind and queue, leaving the size and age percentiles unset.
+    """Count the native table's jobs by kind and queue, leaving the size and age percentiles unset.
 
     Raises:
         ActionRequired: the tables are missing, or do not match the library.

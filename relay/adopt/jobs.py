@@ -28,7 +28,7 @@ class Job(NamedTuple):
     priority: int | None
     headers: Mapping[str, Any]
     reserved: bool = False
-    """True if the job has a head start: its time is a few seconds ahead, which hides it from legacy workers."""
+    """True if the job has a head start: its time is a few seconds ahead, which hides it from native workers."""
 
 
 class Content(NamedTuple):

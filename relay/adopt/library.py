@@ -88,7 +88,7 @@ Tables = Mapping[tuple[str, str], Mapping[str, str]]
 
 
 class Worker(NamedTuple):
-    """A live legacy worker, as the library's `workers` statement returns it."""
+    """A live native worker, as the library's `workers` statement returns it."""
 
     name: str
     seconds: float | None
@@ -156,7 +156,7 @@ class Library:
     jobs by `id`: see `save` in `sql/adopt/rows.sql`.
     """
     run_at: ClassVar[str | None] = None
-    """The column of the main table that hides a new job from legacy workers when it is set to a future time.
+    """The column of the main table that hides a new job from native workers when it is set to a future time.
 
     It must keep microseconds. If it has no time zone, `values` must include `time_zone`. None: there is no such column,
     and relays get no head start.
@@ -166,11 +166,11 @@ class Library:
     default_priority: ClassVar[int] = 0
     """The priority of a job whose producer chose none."""
     runs_first: ClassVar[Literal["smaller", "larger"] | None] = None
-    """Which priority numbers legacy workers run first. None: the library has no priorities."""
+    """Which priority numbers native workers run first. None: the library has no priorities."""
     small_batch: ClassVar[int] = 15
-    """Jobs per batch while legacy workers run. Larger batches cost less CPU per job, but lock more rows at once."""
+    """Jobs per batch while native workers run. Larger batches cost less CPU per job, but lock more rows at once."""
     drain_first: ClassVar[str | None] = None
-    """Instructions for stopping the legacy workers, if they cannot run beside the relay; None: they can.
+    """Instructions for stopping the native workers, if they cannot run beside the relay; None: they can.
 
     If this is set, no job moves while the statement `workers` returns a row, and the error shows this text.
     """
@@ -208,7 +208,7 @@ class Library:
         return self.runs_first
 
     def priority_of(self, job: Job) -> Literal["high", "low"] | None:
-        """Return the priority of a job's message: "high" if legacy workers would run the job before one with
+        """Return the priority of a job's message: "high" if native workers would run the job before one with
         `default_priority`, "low" if after it, and None (normal) otherwise.
         """
         direction = self.priority_direction()
@@ -301,7 +301,7 @@ class Library:
             return False
 
     def finishing(self) -> Sequence[str]:
-        """Return the names of the statements that mark moved jobs as done in the source table, or delete them.
+        """Return the names of the statements that mark moved jobs as done in the native table, or delete them.
 
         They run in this order. The last must affect one row for each job.
         """

@@ -1,4 +1,4 @@
-"""Checks a job against its sink's limits. A job that the sink would refuse stays where legacy workers can run it."""
+"""Checks a job against its sink's limits. A job that the sink would refuse stays where native workers can run it."""
 
 from __future__ import annotations
 

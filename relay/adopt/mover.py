@@ -1,4 +1,4 @@
-"""The loop of one adoption: it moves batches of jobs from the source table to the outbox.
+"""The loop of one adoption: it moves batches of jobs from the native table to the outbox.
 
 It pauses while the outbox holds as many of the adoption's waiting messages as the key `ahead` allows. Any number of
 relays may move the jobs of one adoption: each takes those that the others have not locked. If the sink keeps order,
@@ -191,7 +191,7 @@ class Mover:
     def _batch(self) -> tuple[str | None, Batch | None]:
         """Move or shadow-copy one batch of jobs in one transaction, and return a problem to report and the batch.
 
-        The problem is None unless legacy workers must stop first. The batch is None if no job may move now, such as
+        The problem is None unless native workers must stop first. The batch is None if no job may move now, such as
         when the sink is paused or its backlog is full.
         """
         library: Library = self.adoption.at

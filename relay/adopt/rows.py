@@ -81,7 +81,7 @@ def message_id(database: str, library: Library, job: Job, facts: RowFacts) -> UU
 
 
 class Column(NamedTuple):
-    """A column of the source table that a rollback saves and restores.
+    """A column of the native table that a rollback saves and restores.
 
     `can_change` is False for an identity that is always generated, which an update cannot set. `json_type` is "json" or
     "jsonb" for a column of that type, else None.
@@ -100,7 +100,7 @@ class Column(NamedTuple):
         return SQL("case when num_nulls(j.{0}) = 0 then concat(j.{0}) end").format(identifier(self.name))
 
     def value(self) -> Composed:
-        """Return the SQL expression for this column's saved value, which a rollback writes back to the source table.
+        """Return the SQL expression for this column's saved value, which a rollback writes back to the native table.
 
         A JSON column is cast from its saved text, as `json_populate_record` would turn that into a JSON string.
         """

@@ -1,6 +1,6 @@
 """Slows a mover down while the library's own workers run, and records the sessions that use the native table.
 
-Legacy workers must skip the rows that a batch has locked, or wait for them. So while they run, a relay takes small
+Native workers must skip the rows that a batch has locked, or wait for them. So while they run, a relay takes small
 batches, and pauses. At a share below 100 they are assumed to run. At 100 the table's statistics decide, as few
 libraries register their workers: a worker updates or deletes rows, and relays subtract their own changes, which they
 count in `relay.own_changes`.
@@ -29,13 +29,13 @@ MAX_BATCHES_PER_S: Final = 33
 """The maximum number of small batches per second. A rate that would need more gets larger batches instead."""
 POLL_INTERVAL_S: Final = 0.25
 QUIET_S: Final = 15.0
-"""Seconds without a change by legacy workers after which they count as stopped. Statistics can lag by 10 s."""
+"""Seconds without a change by native workers after which they count as stopped. Statistics can lag by 10 s."""
 EXACT_COUNTS: Final = 150_000
 """The first `server_version` of PostgreSQL in which a session can flush its statistics at a commit."""
 
 
 class Throttle:
-    """Detects the legacy workers of one adoption, and limits a mover's batch size and rate while they run."""
+    """Detects the native workers of one adoption, and limits a mover's batch size and rate while they run."""
 
     def __init__(self, adoption: AdoptionSettings) -> None:
         schema, table = adoption.at.table
@@ -53,7 +53,7 @@ class Throttle:
         self._poll = Interval(POLL_INTERVAL_S)
 
     def detect(self, conn: psycopg.Connection[Any], share: int) -> None:
-        """Set `rate` to the adoption's `shared_rate` if legacy workers seem to run, else to None.
+        """Set `rate` to the adoption's `shared_rate` if native workers seem to run, else to None.
 
         They are assumed to run at a `share` of 1 to 99 percent. At 100, the table's statistics decide, which needs
         PostgreSQL 15. Call this before a batch, in its transaction.
@@ -71,9 +71,9 @@ class Throttle:
         self._set_rate(self._shared_rate if they_run else None)
 
     def note_move(self, conn: psycopg.Connection[Any]) -> None:
-        """Count this transaction's changes of the source table in `relay.own_changes`, if statistics are in use.
+        """Count this transaction's changes of the native table in `relay.own_changes`, if statistics are in use.
 
-        Otherwise `detect` would take them for those of legacy workers. Call this after the last change.
+        Otherwise `detect` would take them for those of native workers. Call this after the last change.
         """
         if self._relations:
             count = SQL(statement("adopt/throttle/count")).format(
@@ -85,7 +85,7 @@ class Throttle:
         """Return the number of jobs for the next batch, never more than `jobs`.
 
         Without a `rate`, that is `jobs`. Otherwise it is the largest of the library's `small_batch`, `rate //
-        MAX_BATCHES_PER_S`, and twice the jobs with a head start in `last`: those are in no legacy worker's way.
+        MAX_BATCHES_PER_S`, and twice the jobs with a head start in `last`: those are in no native worker's way.
         """
         if self.rate is None:
             return jobs
@@ -116,7 +116,7 @@ class Throttle:
 
 
 def _small_batch(adoption: AdoptionSettings) -> int:
-    """Return the number of jobs per batch while legacy workers run: normally the library's `small_batch`.
+    """Return the number of jobs per batch while native workers run: normally the library's `small_batch`.
 
     At a low `shared_rate` it is smaller, so that the pause after a batch is about a third of the head start at most.
     """
@@ -127,7 +127,7 @@ def _small_batch(adoption: AdoptionSettings) -> int:
 
 
 def record_native_use(database: Database, adoption: AdoptionSettings) -> None:
-    """Store which sessions other than relays use the source table now, and the table's count of inserts.
+    """Store which sessions other than relays use the native table now, and the table's count of inserts.
 
     The gates and `status.find_leaks` read these records. Raises as `Database.query` does.
     """

@@ -90,7 +90,7 @@ class Batch:
 
 
 class FinishRefused(Exception):
-    """Marking a batch as done in the source table failed because of one job's data. Which job is not known."""
+    """Marking a batch as done in the native table failed because of one job's data. Which job is not known."""
 
 
 class LenientText(Loader):
@@ -111,7 +111,7 @@ def move(
     *,
     rehearse: bool = False,
 ) -> Batch:
-    """Move up to `limit` jobs to the outbox, and finish them in the source table, in the open transaction of `conn`.
+    """Move up to `limit` jobs to the outbox, and finish them in the native table, in the open transaction of `conn`.
 
     Args:
         staying: the ids of jobs to leave out.

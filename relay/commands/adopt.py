@@ -31,7 +31,7 @@ TITLES = (
 STATEMENT_TIMEOUT_S = 900.0
 """The statement timeout in seconds of `plan` and `inventory`, unless `database.timeout` is longer.
 
-One statement reads the whole source table.
+One statement reads the whole native table.
 """
 
 

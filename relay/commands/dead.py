@@ -49,8 +49,8 @@ POLL_INTERVAL_S = 0.5
 MAX_LISTED = 20
 """The most ids or keys that an error or a summary lists."""
 
-DUPLICATE = "stayed dead: a live message has the same dedupe_key, or an open transaction writes one"
-WOULD_STAY = "would stay dead: a live message, or another of these, has the same dedupe_key"
+DUPLICATE = "stayed dead: a pending message has the same dedupe_key, or an open transaction writes one"
+WOULD_STAY = "would stay dead: a pending message, or another of these, has the same dedupe_key"
 LOCKED = "stayed dead: locked by another transaction, such as another requeue or a discard"
 GONE = "had been requeued or discarded by somebody else meanwhile"
 
@@ -156,7 +156,7 @@ def requeue(
     """Put dead messages back into the outbox (requeue, or retry).
 
     They keep their id (and so their place in the order), their message_id and their errors. Their attempts start at
-    zero. A message stays dead if a live message has its dedupe_key.
+    zero. A message stays dead if a pending message has its dedupe_key.
 
     A message may have reached the broker although its last attempt did not finish. If the broker can confirm that, the
     message is not sent again. With --again it gets a new message_id and is sent in any case.

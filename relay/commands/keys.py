@@ -68,7 +68,7 @@ def release(options: Globals, keys: tuple[str, ...], sink: str | None, everythin
     """Unblock keys: each continues with its next waiting message.
 
     The dead message that blocked a key is skipped. To send it first, use "relay dead requeue", which also releases the
-    key. A key on hold waits until "relay release-hold".
+    key. A key that a hold has stopped waits until "relay release-hold".
     """
     from relay.admin.keys import on_hold, release
 

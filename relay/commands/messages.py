@@ -122,7 +122,7 @@ def messages() -> None:
 @paging_options
 @click.pass_obj
 def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, everything: bool, **given: Any) -> None:
-    """List live messages in the order of their ids, without payloads."""
+    """List pending messages in the order of their ids, without payloads."""
     from relay.admin.messages import listed
 
     limit = page_limit(limit, everything=everything, as_json=as_json)
@@ -138,7 +138,7 @@ def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, eve
 @show_options
 @click.pass_obj
 def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: bool, **given: Any) -> None:
-    """Show a live message: its state, what it waits for, its headers and errors."""
+    """Show a pending message: its state, what it waits for, its headers and errors."""
     from relay.admin.messages import find
 
     if id is None and given["dedupe_key"] is None:
@@ -149,7 +149,7 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
         copies = _copies(database, chosen) if len(found) > 1 else None
     if not found:
         raise RelayError(
-            "there is no such live message: it was delivered, cancelled or never written, or is dead (relay dead list)"
+            "no such pending message: it was delivered, cancelled or never written, or is dead (relay dead list)"
         )
     if len(found) > 1:
         print_notice(f"there are more such messages: {copies or 'relay messages list names them all'}")

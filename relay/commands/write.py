@@ -49,7 +49,7 @@ _message_options = stacked(
         "--max-attempts", type=click.IntRange(1), metavar="N", help="Attempts before it is dead. Default: the sink's."
     ),
     click.option(
-        "--dedupe-key", metavar="TEXT", help="If a live message has this key, write nothing and print: duplicate."
+        "--dedupe-key", metavar="TEXT", help="If a pending message has this key, write nothing and print: duplicate."
     ),
     click.option(
         "--on-duplicate",

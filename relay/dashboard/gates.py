@@ -25,7 +25,7 @@ class Checked(NamedTuple):
 def costly_gates(
     viewer: PanelReader, operator: PanelReader, adoption: AdoptionSettings, sink: SinkSettings | None
 ) -> Panel[list[Checked]]:
-    """Check the gates that scan the source table or the dead messages. `operator` reads the headers of the latter."""
+    """Check the gates that scan the native table or the dead messages. `operator` reads the headers of the latter."""
 
     def native(database: BoundedDatabase) -> Iterable[Gate]:
         return gates.native_gates(adoption, count_jobs(database, adoption), read_skipped(database, adoption, sink))
@@ -39,7 +39,7 @@ def costly_gates(
 
 
 def quick_gates(viewer: PanelReader, adoption: AdoptionSettings, share: int) -> list[Checked]:
-    """Check the other gates. Unlike the command, this does not record who uses the source table now: relays do."""
+    """Check the other gates. Unlike the command, this does not record who uses the native table now: relays do."""
     return [
         Checked(*gates.share_gate(share)),
         *_check(viewer, "shadow", lambda database: gates.shadow_gates(database, adoption)),

@@ -22,7 +22,7 @@ from relay.dashboard.queries import BackgroundValue, Panel, PanelReader, Pool
 from relay.errors import UsageError
 
 NATIVE_COUNT_S = 60.0
-"""The least seconds between two counts of a source table's jobs. A count is costly: the relay has no index there."""
+"""The least seconds between two counts of a native table's jobs. A count is costly: the relay has no index there."""
 
 
 class Site:

@@ -32,13 +32,13 @@ class Gate(NamedTuple):
 def check_gates(
     database: Database, adoption: AdoptionSettings, state: CutoverState, native: list[KindCount], skipped: list[Skipped]
 ) -> Iterator[Gate]:
-    """Yield the results of the conditions for finishing the cut-over. Also records who uses the source table now.
+    """Yield the results of the conditions for finishing the cut-over. Also records who uses the native table now.
 
     The gates `share`, `native` and `dead` are always yielded; `skipped`, `sink` and `shadow` only if they fail; the
     others if the configuration turns them on.
 
     Args:
-        native: the job counts of the source table.
+        native: the job counts of the native table.
         skipped: the counts of its jobs that cannot move.
     """
     yield share_gate(state.share)
@@ -106,12 +106,12 @@ def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[G
 
 
 def _native(counts: list[KindCount], lag: float, skipped: int, *, workers_remain: bool) -> Gate:
-    """Return the gate that holds if no job in the source table is running or late.
+    """Return the gate that holds if no job in the native table is running or late.
 
     Args:
         lag: seconds. The due jobs of a kind and queue are late once the oldest has been due for this long.
         skipped: the number of due jobs that cannot move.
-        workers_remain: legacy workers stay after the cut-over, so running and skipped jobs do not count.
+        workers_remain: native workers stay after the cut-over, so running and skipped jobs do not count.
     """
     late = sum(one.due for one in counts if not lag or one.oldest_seconds is None or one.oldest_seconds >= lag)
     jobs = max(late - skipped, 0) if workers_remain else late + sum(one.running for one in counts)

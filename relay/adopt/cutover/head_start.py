@@ -1,9 +1,9 @@
 """Head starts: a trigger delays new jobs of the share by a few seconds, so that a relay takes them first.
 
-Legacy workers know nothing of shares, and an idle one would take a new job before any relay sees it. So a trigger on
+Native workers know nothing of shares, and an idle one would take a new job before any relay sees it. So a trigger on
 the native table gives each new job of the share a time a few seconds ahead; to the library it is a scheduled job.
 Relays publish these times in `relay.head_starts`, and take a job with such a time at once. If no relay renews the time,
-it passes: legacy workers run the jobs, and the trigger changes no more of them.
+it passes: native workers run the jobs, and the trigger changes no more of them.
 
 A cut-over works without the trigger, so a failure to create or drop it is a warning, and fails no step.
 """
@@ -106,7 +106,7 @@ class HeadStart:
 
 
 def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    """Create the head-start trigger on the source table, or replace it if the configuration needs other code.
+    """Create the head-start trigger on the native table, or replace it if the configuration needs other code.
 
     If no head start is possible or configured, or creating the trigger fails, `on_notice` gets a warning. If the tables
     do not match the library, this silently does nothing.
@@ -130,7 +130,7 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    """Wait up to 10 seconds for the head start to end, and drop its trigger, if the source table has it.
+    """Wait up to 10 seconds for the head start to end, and drop its trigger, if the native table has it.
 
     The share must be 0, or the cut-over finished. If the drop fails, `on_notice` gets a warning and the SQL to run.
     """
@@ -142,7 +142,7 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
 
 
 def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
-    """Return a list with one warning if the source table should have a head-start trigger and lacks it, else []."""
+    """Return a list with one warning if the native table should have a head-start trigger and lacks it, else []."""
     if not adoption.head_start or adoption.at.time_column() is None or _installed(database, adoption) is not None:
         return []
     return [

@@ -161,7 +161,7 @@ def _restore_pages(
 def _restore_accepted(
     conn: psycopg.Connection[Any], adoption: AdoptionSettings, places: Sequence[str], refused: Counter[str]
 ) -> int:
-    """Turn the messages with the ctids `places` back into jobs, and return the number that the source table accepted.
+    """Turn the messages with the ctids `places` back into jobs, and return the number that the native table accepted.
 
     Each refused job stays a message, and is counted in `refused` under its constraint or error name.
     """

@@ -22,10 +22,10 @@ class Sides(NamedTuple):
     """Seconds since 1970."""
     share: int
     measured_share: int | None
-    """None if too few jobs have left the source table."""
+    """None if too few jobs have left the native table."""
     relay_rate: float
     native_rate: float
-    """An estimate: the jobs that left the source table, and that no relay moved."""
+    """An estimate: the jobs that left the native table, and that no relay moved."""
     relay_due: int
     native_due: int
 

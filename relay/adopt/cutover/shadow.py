@@ -1,4 +1,7 @@
-"""Shadow copies: a trigger saves each new native job, and a relay sends a marked copy. The job stays in its table."""
+"""Shadow copies: a trigger saves each new native job, and a relay sends a marked copy. The job stays in its table.
+
+It takes a trigger, because native workers finish and delete most jobs before a polling relay could see them.
+"""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ SUGGESTED_SHARES: Final = (10, 50, 100)
 
 
 class NativeCounts(NamedTuple):
-    """The adoption's job counts in the source table, summed over kinds and queues. The field names are JSON keys."""
+    """The adoption's job counts in the native table, summed over kinds and queues. The field names are JSON keys."""
 
     due: int
     scheduled: int
@@ -60,7 +60,7 @@ class RelayCounts(NamedTuple):
     to_copy: int
     """The number of new native jobs that have no shadow copy yet."""
     shared_rate: int | None
-    """The limit in jobs per second of relays that slow down for legacy workers; None if no relay does so now.
+    """The limit in jobs per second of relays that slow down for native workers; None if no relay does so now.
 
     Jobs with a head start do not count towards it.
     """
@@ -94,9 +94,9 @@ class Leaks(NamedTuple):
     sessions: list[NativeSession]
     """The clients seen. Relays only sample `pg_stat_activity`, so a client that connects briefly may be missed."""
     workers: list[str]
-    """The names of the live legacy workers, according to the library's tables."""
+    """The names of the live native workers, according to the library's tables."""
     inserted_at: datetime | None
-    """When inserts into the source table were last noticed; None if there were none since the last change of share."""
+    """When inserts into the native table were last noticed; None if there were none since the last change of share."""
 
 
 @dataclass(frozen=True)
@@ -111,7 +111,7 @@ class CutoverStatus:
     warnings: list[str]
     skipped: list[Skipped]
     measured_share: int | None
-    """Of the jobs that left the source table since the share changed, the percentage relays took; None: unknown."""
+    """Of the jobs that left the native table since the share changed, the percentage relays took; None: unknown."""
     ramp: Ramp | None = None
 
     def next_step(self, name: str) -> str | None:
@@ -175,7 +175,7 @@ def read_status(
 
 
 def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
-    """Return the source table's counts of `inserts` and `waiting` jobs, to be logged just after a change of share.
+    """Return the native table's counts of `inserts` and `waiting` jobs, to be logged just after a change of share.
 
     `CutoverStatus.measured_share` is later computed from them. `waiting` is the due and scheduled jobs of `current`,
     plus those that relays have moved since the change.
@@ -187,7 +187,7 @@ def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSetti
 
 
 def _measured_share(database: Database, adoption: AdoptionSettings, native: NativeCounts) -> int | None:
-    """Estimate the percentage that relays took of the jobs that left the source table since the share changed.
+    """Estimate the percentage that relays took of the jobs that left the native table since the share changed.
 
     Returns None without a `baseline`, if too few jobs have left, or if the adoption filters by queue or kind:
     PostgreSQL counts inserts only for the whole table, and some seconds late.
@@ -201,12 +201,12 @@ def _measured_share(database: Database, adoption: AdoptionSettings, native: Nati
 
 
 def inserts_per_move(adoption: AdoptionSettings) -> int:
-    """Return how many inserts into the source table a relay usually causes by moving a job; see `undelay`."""
+    """Return how many inserts into the native table a relay usually causes by moving a job; see `undelay`."""
     return int(bool(adoption.head_start and adoption.at.time_column() and adoption.at.has("undelay")))
 
 
 def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCounts:
-    """Count the adoption's waiting, dead and recently delivered messages, without reading the source table."""
+    """Count the adoption's waiting, dead and recently delivered messages, without reading the native table."""
     return RelayCounts(
         *database.query(statement("adopt/cutover/status/messages"), {"adoption": adoption.name, "sink": adoption.sink})[
             0

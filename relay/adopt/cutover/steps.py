@@ -57,7 +57,7 @@ def started(database: Database) -> dict[str, bool]:
 
 
 def start(database: Database, adoption: AdoptionSettings) -> int:
-    """Start a cut-over at a share of 0, so that legacy workers run all jobs. Returns the id of its log row.
+    """Start a cut-over at a share of 0, so that native workers run all jobs. Returns the id of its log row.
 
     Raises:
         ActionRequired: the cut-over is running already, or this role could not move jobs and restore them.

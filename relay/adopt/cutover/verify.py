@@ -2,6 +2,9 @@
 
 Relays keep running meanwhile, so the places are read in the order in which a message passes them: moves, outbox,
 ledger, broker. A message that has left one place is then found in the next.
+
+The data is joined in SQLite, in a temporary file. Joining millions of rows in PostgreSQL would put load on the
+primary, and would hold a snapshot for a long time.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ Method = Literal["read back", "counters", "acknowledgements"]
 class Discrepancy(NamedTuple):
     """A problem that `relay verify` found with one message, such as "missing". The field names are JSON keys.
 
-    `id` is the message's numeric outbox id, and `native_id` its job's id in the source table.
+    `id` is the message's numeric outbox id, and `native_id` its job's id in the native table.
     """
 
     problem: str

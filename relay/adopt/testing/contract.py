@@ -1,5 +1,5 @@
 """The tests of the contract suite. Subclass `LibraryContract`, and implement the abstract methods of `NativeSide`:
-create the library's tables, add jobs, and claim and complete one as a legacy worker does.
+create the library's tables, add jobs, and claim and complete one as a native worker does.
 
 .. code-block:: python
 

@@ -59,7 +59,7 @@ class CutoverContract(NativeSide):
         return keys
 
     def _check_head_start(self, url: str, conn: Conn, *, share: int, fewest: int, most: int, jobs: int = 40) -> None:
-        """Check that `fewest` to `most` of `jobs` new jobs move, although a legacy worker first claims all it can."""
+        """Check that `fewest` to `most` of `jobs` new jobs move, although a native worker first claims all it can."""
         if (keys := self.give_head_start(url, conn, share)) is None:
             return
         ids, others = self.add(conn, jobs), self.add(conn, 8, kind=self.kinds[1])

@@ -83,11 +83,11 @@ class NativeSide:
 
     @abstractmethod
     def claim(self, conn: Conn) -> str | None:
-        """Claim the next job as a legacy worker does, and return its id, or None. `conn` is in autocommit mode."""
+        """Claim the next job as a native worker does, and return its id, or None. `conn` is in autocommit mode."""
 
     @abstractmethod
     def complete(self, conn: Conn, native_id: str) -> None:
-        """Finish a job that `claim` returned, as a legacy worker does after a success."""
+        """Finish a job that `claim` returned, as a native worker does after a success."""
 
     @abstractmethod
     def rows(self, conn: Conn, native_id: str) -> list[dict[str, Any]]:

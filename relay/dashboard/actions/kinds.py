@@ -170,7 +170,7 @@ def _count_rollback(database: BoundedDatabase, given: Mapping[str, str]) -> Coun
     ((may, role),) = database.query(statement("dashboard/may_roll_back"))
     if not may:
         raise UsageError(
-            "Nothing was changed. A rollback writes to the source table, so it needs the rights of a relay: "
+            "Nothing was changed. A rollback writes to the native table, so it needs the rights of a relay: "
             f"grant relay_worker to {role}. Without them, pause the cut-over here, and run relay cutover rollback"
         )
     return _count_cutover(database, given)
@@ -315,7 +315,7 @@ KINDS: Final = {
     ),
     "rollback": ActionKind(
         "Roll back", "relay cutover rollback",
-        "Relays take no more jobs, and those in the outbox return to the source table. It first waits for claims "
+        "Relays take no more jobs, and those in the outbox return to the native table. It first waits for claims "
         "under way, and nothing is sent to the sink meanwhile. Jobs that the broker has stay there. This ends a ramp.",
         "cut-over", "/cutovers", ("adoption",), _count_rollback, _roll_back, destroys=True,
     ),
@@ -324,10 +324,10 @@ KINDS: Final = {
 
 OUTCOME_LABELS: Final = {
     "changed": "done",
-    "back": "jobs went back to the source table",
+    "back": "jobs went back to the native table",
     "not_back": "stay in the outbox, and are sent: the broker may have them, or the table refuses them",
     "parked": "due messages are held",
-    "duplicate": "stayed dead: a live message has the same dedupe_key",
+    "duplicate": "stayed dead: a pending message has the same dedupe_key",
     "locked": "stayed dead: another transaction has locked them",
     "still_blocked": "keys are still blocked",
     "too_late": "too late: claimed, sent, or locked by another transaction",

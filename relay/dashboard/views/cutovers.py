@@ -1,4 +1,4 @@
-"""The dashboard's page of adoptions and cut-overs: the source table and its legacy workers beside the relay."""
+"""The dashboard's page of adoptions and cut-overs: the native table and its native workers beside the relay."""
 
 from __future__ import annotations
 

@@ -164,7 +164,7 @@ def test_an_order_that_the_file_forgot_is_not_ended(relay: Command, conn: Connec
     for args in (["apply"], ["apply", "--dry-run"]):
         refused = relay.run(*args)
         assert refused.returncode == 1
-        assert refused.stderr == Facts('nothing was applied ... sink "orders" ... 1 live message')
+        assert refused.stderr == Facts('nothing was applied ... sink "orders" ... 1 pending message')
         assert 'lacks: order = "key", shards = 8' in refused.stderr
     conn.execute("delete from relay.outbox")
     assert 'the order of sink "orders" ends' in relay.run("apply").stderr
@@ -189,7 +189,7 @@ def test_a_sink_with_messages_is_not_removed(relay: Command, conn: Connection, t
         assert refused.returncode == 1
         assert 'sink "orders"' in refused.stderr
         assert (
-            "has 1 live message and 0 dead" if table == "outbox" else "has 0 live messages and 1 dead message"
+            "has 1 pending message and 0 dead" if table == "outbox" else "has 0 pending messages and 1 dead message"
         ) in refused.stderr
     assert footprint(conn) == before
 
@@ -204,7 +204,7 @@ def test_the_number_of_shards_is_not_changed_under_messages(relay: Command, conn
     relay.configure(SINKS.replace("shards = 8", "shards = 4"))
     refused = relay.run("apply")
     assert refused.returncode == 1
-    assert refused.stderr == Facts("1 live message ... 8 shards ... 4")
+    assert refused.stderr == Facts("1 pending message ... 8 shards ... 4")
     conn.execute("delete from relay.outbox")
     relay("apply")
     assert rows(conn, "select shards from relay.sinks where name = 'orders'") == [(4,)]
@@ -223,7 +223,7 @@ def test_a_message_that_is_being_written_counts(relay: Command, conn: Connection
         writer.commit()
     _, stderr = process.communicate(timeout=30)
     assert process.returncode == 1
-    assert "1 live message in 8 shards" in stderr
+    assert "1 pending message in 8 shards" in stderr
     assert rows(conn, "select shards from relay.sinks where name = 'orders'") == [(8,)]
 
 
