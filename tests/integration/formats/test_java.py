@@ -129,7 +129,7 @@ VALUES = [
 
 
 def is_deliberate(kind, text):
-    """Whether we refuse on purpose what Java takes. docs/sinks/schema-registry.md lists these."""
+    """Whether we refuse on purpose what Java takes."""
     kind, value = kind.removeprefix("google.protobuf."), json.loads(text)
     if kind in {"string", "StringValue", "bytes", "BytesValue", "FieldMask"} and not isinstance(value, str):
         return True  # The JSON mapping does not allow this, and Java makes a text of it.
