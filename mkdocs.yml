@@ -1,4 +1,6 @@
 # The configuration of Zensical. `make docs` builds the site in build/site; `.venv/bin/python -m zensical serve` previews it.
+# Zensical succeeds Material for MkDocs, whose support ends in May 2027. Its strict build does not notice a link that leads out of docs/,
+# or a page that the navigation lacks, so tests/unit/test_docs.py checks those.
 INHERIT: release/redirects.yml
 site_name: Outbox Relay
 site_dir: build/site
@@ -57,8 +59,7 @@ nav:
       - Schema Registry: sinks/schema-registry.md
       - RabbitMQ: sinks/rabbitmq.md
       - NATS JetStream: sinks/nats.md
-      - SQS: sinks/sqs.md
-      - SNS: sinks/sns.md
+      - Amazon SQS and SNS: sinks/sqs.md
       - HTTP and webhooks: sinks/http.md
       - Python functions: sinks/local.md
       - Message formats: sinks/envelopes.md

@@ -2,23 +2,50 @@
 plugins:
   redirects:
     redirect_maps:
-      migrating/verify.md: migrating/cutover.md#verify-that-no-job-was-lost
-      operations/docker.md: operations/deploy.md#docker
-      operations/gitops.md: operations/kubernetes.md#argo-cd-and-flux
-      operations/managed-postgres.md: operations/postgres.md#managed-postgresql
-      operations/poolers.md: operations/postgres.md#poolers
-      operations/rails.md: operations/deploy.md#rails
-      operations/roles.md: operations/postgres.md#group-roles
-      operations/runbooks.md: operations/troubleshooting.md#alert-runbooks
-      operations/watchdog.md: operations/vacuum.md#watchdog
+      migrating/verify.md: migrating/cutover.md
+      operations/docker.md: operations/deploy.md
+      operations/gitops.md: operations/kubernetes.md
+      operations/managed-postgres.md: operations/postgres.md
+      operations/poolers.md: operations/postgres.md
+      operations/rails.md: operations/deploy.md
+      operations/roles.md: operations/postgres.md
+      operations/runbooks.md: operations/troubleshooting.md
+      operations/watchdog.md: operations/vacuum.md
+      sinks/sns.md: sinks/sqs.md
       start/first-relay.md: operations/monitoring.md
-      writing/fastapi-and-flask.md: writing/python.md#fastapi-and-flask
-      writing/go.md: writing/other-languages.md#go
-      writing/java.md: writing/other-languages.md#java
-      writing/typescript.md: writing/other-languages.md#typescript
+      writing/fastapi-and-flask.md: writing/python.md
+      writing/go.md: writing/other-languages.md
+      writing/java.md: writing/other-languages.md
+      writing/typescript.md: writing/other-languages.md
       kafka.md: sinks/kafka.md
       migrating.md: migrating/overview.md
       migrating/table.md: migrating/libraries/table.md
       python.md: writing/python.md
-      sinks.md: sinks/redis.md
+      sinks.md: index.md
       sqs.md: sinks/sqs.md
+      rollback.md: migrating/cutover.md
+      undo.md: migrating/cutover.md
+      guides/large-payloads.md#encryption: guides/large-payloads.md#the-bucket
+      migrating/cutover.md#find-remaining-clients-of-the-old-table: migrating/cutover.md#find-remaining-clients-of-the-native-table
+      migrating/cutover.md#roll-back-a-migration: migrating/cutover.md#undo-the-cut-over-roll-back
+      migrating/libraries/oban.md#head-start-in-oban: migrating/libraries/oban.md#what-changes-after-oban
+      migrating/libraries/solid_queue.md#head-start-in-solid-queue: migrating/libraries/solid_queue.md#what-changes-after-solid-queue
+      migrating/overview.md#inventory: migrating/overview.md#plan-a-migration
+      migrating/overview.md#privileges-on-the-source-table: migrating/overview.md#privileges-on-the-native-table
+      migrating/overview.md#throttling-while-legacy-workers-run: migrating/overview.md#throttling-while-native-workers-run
+      migrating/verify.md#the-ledger: migrating/cutover.md#verify-that-no-job-was-lost
+      operations/deploy.md#a-relay-cannot-serve-one-of-its-sinks: operations/troubleshooting.md#relaysinknotserved
+      operations/docker.md#the-docker-image: operations/deploy.md#docker
+      operations/kubernetes.md#extra-objects: operations/kubernetes.md#flux
+      operations/vacuum.md#a-publication-is-created-while-relays-run: operations/vacuum.md#logical-replication-and-publications
+      sinks/bullmq.md#bullmq-errors-and-permissions: sinks/bullmq.md#errors
+      sinks/http.md#http-errors: sinks/http.md#errors
+      sinks/redis.md#redis-errors: sinks/redis.md#errors
+      sinks/redis-streams.md#changing-the-stream-on-a-cluster: sinks/redis-streams.md#redis-cluster
+      sinks/redis-streams.md#messages-that-the-sink-refuses: sinks/redis-streams.md#duplicates-permissions-and-errors
+      sinks/schema-registry.md#keys-of-schema_registry: reference/configuration.md#schema_registry
+      sinks/sqs.md#fifo-ordering-and-throughput: sinks/sqs.md#duplicates-and-order
+      sinks/sqs.md#iam-permissions: sinks/sqs.md#permissions
+      sinks/sqs.md#sqs-message-format: sinks/sqs.md#what-arrives
+      writing/celery.md#3-configure-the-relay: writing/celery.md#quick-start
+      writing/fastapi-and-flask.md#flask: writing/python.md#fastapi-and-flask

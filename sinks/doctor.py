@@ -80,7 +80,11 @@ class Backlog(NamedTuple):
 
 
 class Examined(ABC):
-    """A mixin for a sink whose broker `relay doctor` can check."""
+    """A mixin for a sink whose broker `relay doctor` can check.
+
+    Give each `Kind` a URL as its `page`, and a code that begins with the name of your broker. Without this class, the
+    doctor only calls `Sink.ask`, and reports `not_checked`.
+    """
 
     @abstractmethod
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:

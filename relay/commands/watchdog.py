@@ -39,7 +39,7 @@ def watchdog(options: Globals, once: bool, dry_run: bool, as_json: bool) -> None
     if not settings.rules:
         raise UsageError(
             'expected [[watchdog.rules]], such as one with role = "app" and limit = "5m", got none; '
-            "add one to the configuration; see: relay docs operations/watchdog.md"
+            "add one to the configuration; see: relay docs operations/vacuum.md#watchdog"
         )
     settings = settings.model_copy(update={"dry_run": dry_run or settings.dry_run})
     options.start_logging(base.log)

@@ -1,4 +1,8 @@
-"""The entry point of `relay doctor`: checks the database, the configuration and the brokers."""
+"""The entry point of `relay doctor`: checks the database, the configuration and the brokers.
+
+A weak default is advice, not a problem. Otherwise every new installation would fail, and people would learn to ignore
+the exit code. A check that times out is a problem, because the incident at hand may be the cause of the timeout.
+"""
 
 from __future__ import annotations
 

@@ -11,8 +11,11 @@ def files() -> dict[str, str]:
         "plugins:",
         "  redirects:",
         "    redirect_maps:",
-        *(f"      {_link(old)}: {_link(new)}" for old, new in ALIASES.items()),
     ]
+    for old, new in ALIASES.items():
+        # The redirect of a page appends the visitor's anchor, even to a target that has one already.
+        target = new if "#" in old else new.partition("#")[0]
+        lines.append(f"      {_link(old)}: {_link(target)}")
     return {"release/redirects.yml": "\n".join(lines) + "\n"}
 
 

@@ -68,5 +68,6 @@ def test_each_listed_page_leads_somewhere_also_by_its_last_part(commit):
     assert pages or commit in (COMMITS[2], COMMITS[20], COMMITS[21])
     assert [page for page in pages if not heading(page)] == []
     last = {page: page.rpartition("/")[2] for page in pages}
-    uses = Counter(last.values())
+    # Later releases have two pages about BullMQ, so `relay docs bullmq` has since asked which one is meant.
+    uses = Counter([*last.values(), "bullmq"])
     assert [part for page, part in last.items() if uses[part] == 1 and heading(part) != heading(page)] == []
