@@ -22,6 +22,7 @@ def timeless(text: str) -> list[str]:
 
 
 @pytest.mark.full
+@pytest.mark.timeout(300)
 def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:
     blocks = BLOCK.findall(PAGE.read_text())
     with run_redis("redis:7.0") as redis, sidekiq_at("8.1", redis.url) as sidekiq, redis.client() as client:

@@ -18,7 +18,8 @@ def test_a_worker_runs_the_committed_task(database_url, redis_url, redis_client,
     example.run(*deliver)
     assert redis_client.llen("celery") == 1
     with example.start(work) as worker:
-        assert wait_until(lambda: re.findall(r"receipt of order (\d+)", worker.tail(1000)), timeout=90) == ["2"]
+        wait_until(lambda: "receipt of order" in worker.tail(1000), timeout=90)
+        assert re.findall(r"receipt of order (\d+)", worker.tail(1000)) == ["2"]
 
 
 def test_the_topic_gets_the_committed_event(database_url, kafka, tmp_path):
