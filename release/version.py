@@ -3,6 +3,9 @@
 The file `VERSION` has the number of the last release. A later commit that changes what we ship is a development
 version of the next one: the third after 1.4.0 is 1.4.1.dev3. A tree without git history, such as an archive, a shallow
 clone or the context of an image, has only that file. So a test requires that the tip of main is a release.
+
+Git tags cannot supply the version, because they are not published. The gem and the Helm chart are used straight from a
+checkout, where no build step could compute one.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Durations and sizes as people write them: `"30s"` is 30.0 seconds, `"4MiB"` is 4194304 bytes.
 
 Every form that the product prints is read back. docs/reference/input.md lists the forms.
+
+The grammar is our own. `pytimeparse` does not read milliseconds, `durationpy` does not read `7 days`, and
+`humanfriendly` does not read `1h30m`. Pydantic's `ByteSize` reads `1,5MB` as one byte.
 """
 
 from __future__ import annotations

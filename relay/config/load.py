@@ -2,6 +2,9 @@
 
 `load` fails on any problem. `load_usable` leaves out invalid sinks, so that they do not stop the others. `load_base`
 validates no sink, and is for commands that need no broker.
+
+`pydantic-settings` cannot replace this loader. It ignores misspelled variables, cannot apply a variable to a sink that
+only the file defines, and does not track where a value came from.
 """
 
 from __future__ import annotations

@@ -75,7 +75,11 @@ class Window(BaseModel):
     queues: tuple[Annotated[str, Field(min_length=1)], ...] = ()
     """The queues to measure. Their backlogs are added together."""
     unacked: bool = False
-    """True if `depth` also counts messages that consumers have taken and not yet acknowledged."""
+    """True if `depth` also counts messages that consumers have taken and not yet acknowledged.
+
+    Pending entries of a Redis stream that no consumer claims can then keep the window full for good. The tasks of a
+    crashed Celery worker can keep it full for an hour.
+    """
     open_after: Seconds = 60.0
     """The time without a measurement from the broker after which the window stops limiting."""
 

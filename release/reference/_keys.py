@@ -161,7 +161,9 @@ def _plain(annotation: type, metadata: Sequence[Any]) -> Form:
     names = (*_BOUNDS, "min_length", "max_length")
     limits = {name: getattr(item, name) for name in names for item in metadata if hasattr(item, name)}
     if annotation is bool:
-        return Form("boolean", {"$ref": "#/definitions/boolean"})
+        return Form(
+            "boolean", _scalar(["boolean", "string", "integer"], spellings(_BOOLEANS)) | {"minimum": 0, "maximum": 1}
+        )
     if annotation is Template:
         return Form("template", {"type": "string"})
     if annotation is str:  # The schema has no lengths: they count only after `${…}` is replaced.
@@ -178,11 +180,6 @@ def _plain(annotation: type, metadata: Sequence[Any]) -> Form:
     words = " and ".join(f"{_BOUNDS[name][1]} {limit}{unit}" for name, limit in limits.items() if limit < LARGEST)
     bounds = {_BOUNDS[name][0]: limit for name, limit in limits.items()}
     return Form(f"{noun} {words}".strip(), _scalar(types, pattern) | bounds)
-
-
-def boolean() -> Schema:
-    """Return the definition to which every boolean refers."""
-    return {"anyOf": [{"type": "boolean"}, _scalar(["string", "integer"], spellings(_BOOLEANS)) | {"maximum": 1}]}
 
 
 def _scalar(types: list[str], pattern: str) -> Schema:

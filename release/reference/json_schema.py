@@ -14,7 +14,6 @@ from release.reference._keys import (
     Form,
     Model,
     Schema,
-    boolean,
     form_of,
     keys_of,
     link_to,
@@ -25,7 +24,7 @@ from release.reference._keys import (
 
 
 def files() -> dict[str, str]:
-    definitions = {"boolean": boolean()}
+    definitions: Schema = {}
     schema = {
         "$schema": "http://json-schema.org/draft-07/schema#",
         "$comment": "`make reference` generates this file from the settings classes.",
@@ -58,15 +57,16 @@ def _table(model: Model, definitions: Schema, prefix: str = "") -> Schema:
         return table | {"additionalProperties": model.model_config.get("extra") != "forbid"}
 
     chosen_by, models = VARIANTS[model].chosen_by, VARIANTS[model].models()
-    properties[chosen_by]["anyOf"] = [{"enum": list(models)}, {}]  # Any other name may be a plug-in's.
-    common: Schema = {"patternProperties": {f"^({'|'.join(properties)})$": {}}}
+    properties[chosen_by]["anyOf"] = [{"enum": list(models)}, True]  # Any other name may be a plug-in's.
+    common: Schema = {"patternProperties": {f"^({'|'.join(properties)})$": True}}
     cases = []
     for name, options in models.items():
         definitions[path_of(options)] = _table(options, definitions, f"({name}) ") | common
         chosen = {"properties": {chosen_by: {"type": "string", "pattern": spellings([name])}}, "required": [chosen_by]}
         cases.append({"if": chosen, "then": link_to(options)})
     # `if` gives an error that names the wrong key, but Taplo completes keys only from `anyOf`, which here always holds.
-    return table | {"allOf": cases, "anyOf": [{}, *(case["then"] for case in cases)]}
+    shared = {"$ref": f"{link_to(model)['$ref']}/allOf/0"}
+    return {"allOf": [table, *cases], "anyOf": [True, shared, *(case["then"] for case in cases)]}
 
 
 def _hint(docstring: str) -> str:

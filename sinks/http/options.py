@@ -19,7 +19,7 @@ from sinks.template import Template
 
 SHORTEST_KEY_BYTES: Final = 16
 ENDPOINT_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
-ENDPOINT_NAMES: Final = "1 to 63 letters, digits, dots, hyphens and underscores"
+ENDPOINT_NAMES: Final = "1 to 63 letters, digits, dots, hyphens and underscores, beginning with a letter or a digit"
 
 _URL_OR_ENDPOINTS: Final = "either a URL or a table of endpoints"
 _HEADER_NAME: Final = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")

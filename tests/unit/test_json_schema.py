@@ -113,7 +113,7 @@ def test_a_misspelt_key_and_a_wrong_type_are_found_for_every_choice(section, com
             assert place.startswith(f"{section}.a.{key}")
 
 
-@pytest.mark.parametrize("path", sorted(SCHEMA["definitions"].keys() - {"boolean"}))
+@pytest.mark.parametrize("path", sorted(SCHEMA["definitions"]))
 def test_the_schema_refuses_no_value_that_a_model_takes(path):
     """This fails when a validator learns a form that the generator does not know."""
     values = [
@@ -136,7 +136,7 @@ def test_the_schema_refuses_no_value_that_a_model_takes(path):
     ]
     model = pkgutil.resolve_name(path)
     validator = VALIDATOR.evolve(schema=SCHEMA["definitions"][path])
-    assert validator.schema["properties"].keys() == fields_of(model).keys()
+    assert validator.schema.get("allOf", [validator.schema])[0]["properties"].keys() == fields_of(model).keys()
     for key, value in itertools.product(fields_of(model), values):
         try:
             model.model_validate({key: value})

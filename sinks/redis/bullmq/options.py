@@ -1,4 +1,7 @@
-"""The BullMQ sink's configuration keys, and the job options that it and a writer may set."""
+"""The BullMQ sink's configuration keys, and the job options that it and a writer may set.
+
+The rules are those of `Job.validateOptions` and `QueueBase` in BullMQ 6.9.
+"""
 
 from __future__ import annotations
 
