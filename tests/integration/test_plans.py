@@ -176,7 +176,11 @@ def test_nor_through_a_pooler_which_keeps_no_settings(
     check_amounts(database.plans)
 
 
-@pytest.mark.parametrize("postgres", [OLDEST_VERSION, pytest.param(15, marks=pytest.mark.long)], indirect=True)
+@pytest.mark.parametrize(
+    "postgres",
+    [pytest.param(OLDEST_VERSION, marks=pytest.mark.system), pytest.param(15, marks=pytest.mark.long)],
+    indirect=True,
+)
 @pytest.mark.parametrize("statistics", STATISTICS)
 def test_nor_does_a_statement_inside_a_function(relay_database_url: str, settings: Settings, statistics: str) -> None:
     fill(relay_database_url, statistics)

@@ -39,7 +39,7 @@ def test_the_plan_and_both_sides_are_shown(stage, started):
     stage.sql("select pg_stat_force_next_flush()")
     mover = Mover(adoption, database, wait=lambda _: True)
     mover.round()
-    stage.sql("delete from jobs where id in (select id from jobs limit 45)")  # as legacy workers
+    stage.sql("delete from jobs where id in (select id from jobs limit 45)")  # as native workers
     add_sample(database, adoption)
     (point,) = read_sides(database, "jobs")
     assert (mover.moved, point.share, point.measured_share, point.relay_due, point.native_due) == (15, 50, 25, 15, 40)

@@ -72,7 +72,7 @@ def test_what_a_settle_parks_after_the_release_is_not_drained(desk: Desk) -> Non
 
 
 @only_ordered
-@pytest.mark.full
+@pytest.mark.system
 @pytest.mark.parametrize("postgres", [OLDEST_VERSION], indirect=True, ids=["oldest"])
 def test_a_message_that_is_rescheduled_while_its_key_is_unparked_keeps_its_time(desk: Desk) -> None:
     """A cursor holds the statement between its snapshot and its lock."""

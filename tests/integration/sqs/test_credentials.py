@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -80,8 +81,7 @@ def test_credentials_may_come_later(sqs_stub: SqsStub, credentials: Path) -> Non
 
 SHORT_LIVED = """
 [ ! -e {slow} ] || for _ in $(seq 500); do [ -e "$0" ] || exit 1; sleep 0.2; done
-now=$(date -u -d '+60 seconds' +%Y-%m-%dT%H:%M:%SZ)
-echo '{{"Version": 1, "AccessKeyId": "A", "SecretAccessKey": "s", "SessionToken": "A-token", "Expiration": "'$now'"}}'
+echo '{{"Version": 1, "AccessKeyId": "A", "SecretAccessKey": "s", "SessionToken": "A-token", "Expiration": "{end}"}}'
 """
 
 
@@ -89,7 +89,7 @@ def test_renewing_that_takes_too_long_ends_in_time(
     sqs_stub: SqsStub, credentials: Path, tmp_path: Path, request: pytest.FixtureRequest
 ) -> None:
     slow, program = tmp_path / "slow", tmp_path / "program"
-    program.write_text(SHORT_LIVED.format(slow=slow))
+    program.write_text(SHORT_LIVED.format(slow=slow, end=(datetime.now(UTC) + timedelta(minutes=5)).isoformat()))
     request.addfinalizer(program.unlink)  # ends it: at its exit Python waits for the thread that waits for it
     (tmp_path / "config").write_text(f"[default]\ncredential_process = sh {program}\n")
     with opened(client(sqs_stub)) as sink:

@@ -7,6 +7,7 @@ import random
 import signal
 import time
 from collections import defaultdict
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
@@ -94,7 +95,8 @@ def test_short_schedule_is_handed_to_the_queue(outbox: Outbox, sqs_stub: SqsStub
 def test_a_credential_program_that_hangs_does_not_keep_the_process(outbox: Outbox, sqs_stub: SqsStub) -> None:
     """Any thread of a library or a handler could do the same: Python waits for them at its exit."""
     asked, program, config = (outbox.folder / name for name in ("asked", "program", "aws"))
-    fresh = {"Version": 1, "AccessKeyId": "A", "SecretAccessKey": "s", "Expiration": "$(date -u -d +5min +%FT%TZ)"}
+    expiry = datetime.now(UTC) + timedelta(minutes=5)  # So near its end, botocore renews it before each request.
+    fresh = {"Version": 1, "AccessKeyId": "A", "SecretAccessKey": "s", "Expiration": expiry.isoformat()}
     program.write_text(f"[ ! -e {asked} ] || {{ echo again >{asked}; sleep 100; }}\ncat <<E\n{json.dumps(fresh)}\nE\n")
     config.write_text(f"[default]\ncredential_process = sh {program}\n")
     outbox.configure(sink(sqs_stub, client={key: sqs_stub.client[key] for key in ("region_name", "endpoint_url")}))
