@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, Self
 
 Level = Literal["problem", "advice", "unchecked"]
 """A finding's severity. "problem" does harm now or later; "advice" concerns a default that may be intended; "unchecked"
@@ -26,13 +26,23 @@ class Kind(NamedTuple):
     """The remedy."""
     page: str
     """The page that explains the finding: a path in the documentation, or a URL."""
-    when: str = ""
-    """The condition under which the doctor reports it, as Markdown for the manual."""
-    check: str = ""
-    """What to look at before the remedy, as Markdown for the manual."""
 
     def found(self, what: str, command: str | None = None) -> Finding:
         return Finding(self, what, command)
+
+
+class BuiltInKind(Kind):
+    """A kind with the further texts of its section in the manual. `Kind` is public, and stays a tuple of five."""
+
+    when: str
+    """The condition under which the doctor reports it, as Markdown."""
+    check: str
+    """What to look at before the remedy, as Markdown."""
+
+    def __new__(cls, code: str, level: Level, why: str, fix: str, page: str, when: str = "", check: str = "") -> Self:
+        kind = super().__new__(cls, code, level, why, fix, page)
+        kind.when, kind.check = when, check
+        return kind
 
 
 class Finding(NamedTuple):
@@ -49,7 +59,7 @@ class Finding(NamedTuple):
     """The sink's name, which the doctor fills in."""
 
 
-NOT_CHECKED: Final = Kind(
+NOT_CHECKED: Final = BuiltInKind(
     "not_checked",
     "unchecked",
     "A problem that this check would find may be there.",

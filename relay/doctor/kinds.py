@@ -6,13 +6,13 @@ import tomllib
 from importlib import resources
 from typing import Final
 
-from sinks.doctor import NOT_CHECKED, Kind
+from sinks.doctor import NOT_CHECKED, BuiltInKind
 
 
-def _read() -> dict[str, Kind]:
+def _read() -> dict[str, BuiltInKind]:
     areas = tomllib.loads(resources.files("relay.doctor").joinpath("kinds.toml").read_text(encoding="utf-8"))
     return {
-        code: Kind(code, page=f"docs/reference/doctor/{area}.md#{code}", **fields)
+        code: BuiltInKind(code, page=f"docs/reference/doctor/{area}.md#{code}", **fields)
         for area, kinds in areas.items()
         for code, fields in kinds.items()
     }

@@ -1,4 +1,4 @@
-"""The pages of the doctor's findings, from each `Kind`."""
+"""The pages of the doctor's findings, from each `BuiltInKind`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 
 from relay.doctor.kinds import KINDS
 from release.reference import ROOT, page
-from sinks.doctor import Kind
+from sinks.doctor import BuiltInKind
 
 AREAS: Final = {
     "general": ("general", "servers that it cannot reach, and checks that it cannot run."),
@@ -49,12 +49,12 @@ AREAS: Final = {
 """The end of the title and of the opening paragraph, by page."""
 
 
-def all_kinds() -> list[Kind]:
+def all_kinds() -> list[BuiltInKind]:
     """Return the kinds of `kinds.toml`, and those of each sink's `doctor.py`."""
     kinds = list(KINDS.values())
     for path in sorted(ROOT.glob("sinks/**/doctor.py"), key=lambda path: (len(path.parts), path)):
         module = importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
-        kinds += [one for one in vars(module).values() if isinstance(one, Kind)]
+        kinds += [one for one in vars(module).values() if isinstance(one, BuiltInKind)]
     return list(dict.fromkeys(kinds))
 
 
@@ -65,7 +65,7 @@ def files() -> dict[str, str]:
     return {path: _page(*AREAS[PurePosixPath(path).stem], kinds) for path, kinds in by_path.items()}
 
 
-def _page(title: str, subject: str, kinds: list[Kind]) -> str:
+def _page(title: str, subject: str, kinds: list[BuiltInKind]) -> str:
     blocks = [f"This page explains what [`relay doctor`](index.md) reports about {subject}"]
     for kind in kinds:
         items = {"Why it matters": kind.why, "Check": kind.check, "Fix": kind.fix}

@@ -12,7 +12,7 @@ from typing import Final
 
 from yarl import URL
 
-from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
 from sinks.http.errors import describe
 from sinks.http.options import Endpoint, HttpOptions
 from sinks.http.url import UrlTemplate
@@ -22,7 +22,7 @@ MOST_CONNECTIONS: Final = 64
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/http.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/http.md#{code}", when, check)
 
 
 UNREACHABLE: Final = _kind(

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
 from sinks.kafka.access import AccessChecker
 from sinks.kafka.claim_log import CONFIG, NEW_PARTITIONS, wrong_options
 from sinks.kafka.client import Deadline
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/kafka.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/kafka.md#{code}", when, check)
 
 
 MISSING: Final = _kind(

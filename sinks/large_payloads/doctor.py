@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding, Kind, Level
 from sinks.large_payloads.storage import Storage, StorageError
 
 LEAST_DAYS: Final = 14
@@ -16,7 +16,7 @@ _ARCHIVES: Final = ("GLACIER", "DEEP_ARCHIVE")
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/large-payloads.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/large-payloads.md#{code}", when, check)
 
 
 UNAVAILABLE: Final = _kind(

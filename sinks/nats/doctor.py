@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
 from sinks.nats.connection import NatsConnection, Refused
 from sinks.nats.streams import stream_info, streams_of
 from sinks.nats.subjects import matches
@@ -19,7 +19,7 @@ LEASES_IN_WINDOW: Final = 2
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/nats.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/nats.md#{code}", when, check)
 
 
 MISSING: Final = _kind(

@@ -6,14 +6,14 @@ import shlex
 from collections.abc import Sequence
 from typing import Final
 
-from sinks.doctor import NOT_CHECKED, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding, Kind, Level
 from sinks.rabbitmq.connection import RabbitConnection, Refused
 from sinks.rabbitmq.errors import NOT_FOUND
 from sinks.rabbitmq.options import RabbitMqOptions
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/rabbitmq.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/rabbitmq.md#{code}", when, check)
 
 
 EXCHANGE_MISSING: Final = _kind(

@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
 from sinks.quantities import about_size
 from sinks.redis.connection import RedisConnection
 from sinks.redis.server import eviction_risk, read_info
@@ -18,7 +18,7 @@ OVERHEAD_BYTES: Final = 150
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/redis.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/redis.md#{code}", when, check)
 
 
 EVICTION: Final = _kind(

@@ -10,7 +10,7 @@ from typing import Final
 from sinks.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
 from sinks.aws.options import LARGEST
 from sinks.base import SinkConfig, SinkUnavailable
-from sinks.doctor import NOT_CHECKED, Backlog, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
 from sinks.quantities import about_duration, about_size
 from sinks.sqs.client import SqsClient
 from sinks.sqs.options import SqsOptions
@@ -22,7 +22,7 @@ LONGEST_RETENTION_S: Final = 14 * 86_400
 
 
 def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return Kind(code, level, why, fix, f"docs/reference/doctor/sqs.md#{code}", when, check)
+    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/sqs.md#{code}", when, check)
 
 
 MISSING: Final = _kind(

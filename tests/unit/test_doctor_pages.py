@@ -35,3 +35,8 @@ def test_each_statement_is_named_as_its_code() -> None:
     names = {name.rpartition("/")[2] for topic in (*CATALOG_TOPICS, TABLE_TOPIC) for name in statement_names(topic)}
     assert names
     assert names <= KINDS.keys()
+
+
+def test_the_texts_for_the_manual_leave_a_kind_a_tuple_of_five():
+    for kind in all_kinds():
+        assert tuple(kind) == (kind.code, kind.level, kind.why, kind.fix, kind.page)

@@ -6,11 +6,11 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, Finding, Kind
+from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
 
 OLDEST_MAJOR: Final = 6
 
-OLD_VERSION: Final = Kind(
+OLD_VERSION: Final = BuiltInKind(
     "bullmq_version",
     "problem",
     "Before version 6, resuming a paused queue overwrites the list of the jobs that the relay has added meanwhile.",
