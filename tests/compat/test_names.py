@@ -28,7 +28,8 @@ PUBLIC_MODULES[31] = [
     *PUBLIC_MODULES[25],
     "relay.celery", "relay.django", "relay.django.local", "relay.django.task_backend", "relay.django.testing",
 ]  # fmt: skip
-PUBLIC_MODULES[37] = PUBLIC_MODULES[36] = PUBLIC_MODULES[35] = [*PUBLIC_MODULES[31], "sinks.large_payloads"]
+PUBLIC_MODULES[36] = PUBLIC_MODULES[35] = [*PUBLIC_MODULES[31], "sinks.large_payloads"]
+PUBLIC_MODULES[37] = [*PUBLIC_MODULES[36], "sinks.references"]
 NEWLY_PUBLIC = []
 """Public modules that no release in `COMMITS` has. They move to `PUBLIC_MODULES` with the first that does."""
 
