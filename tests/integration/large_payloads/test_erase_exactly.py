@@ -43,7 +43,8 @@ def test_of_two_keys_with_one_message_id_the_other_keeps_its_object(
     outbox.insert(key="bob", payload=bobs, message_id=shared)
     run(outbox, "run", "--drain")
     assert (run(outbox, "erase", "--key", "ann", "--yes")["objects"], len(bucket.objects())) == (1, 1)
-    assert bobs.encode() in bucket.resolve(b"", redis_client.xrange("main")[1][1])
+    (entry,) = (fields for _, fields in redis_client.xrange("main") if fields[b"key"] == b"bob")
+    assert bobs.encode() in bucket.resolve(b"", entry)
 
 
 @pytest.mark.parametrize(
