@@ -61,7 +61,8 @@ def test_payloads_are_stored_read_and_erased(outbox, redis_url, redis_client, we
         weed.s3.put_object(Bucket=name, Key=key, Body=TEXT)
     done = outbox.run_relay("erase", "--key", "ann", "--yes", "--json")
     assert (done.returncode, json.loads(done.stdout)["objects"], len(keys(weed, name))) == (0, 1, 1 + versions)
-    assert resolve(b"", entries[1], weed.s3, bucket=name) == TEXT.encode()
+    (bobs,) = (one for one in entries if one[b"key"] == b"bob")
+    assert resolve(b"", bobs, weed.s3, bucket=name) == TEXT.encode()
 
 
 @pytest.mark.parametrize("versions", [False, True])
