@@ -70,7 +70,7 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
         if dry_run:
             return
         if not yes:
-            _ask(changes, losses)
+            _ask(changes, losses, database.connection().info.dbname)
         # First: with a sequence that is behind, the audit row of the changes would be refused.
         repaired = restore.repair(database, on_notice=print_notice)
         changes = work.apply(
@@ -97,7 +97,7 @@ def _warn_of_missing_units(changes: Difference, settings: Settings) -> None:
                 print_notice(f"Warning: sinks.{new.name}.history: {readings}")
 
 
-def _ask(changes: Difference, losses: Sequence[HistoryLoss]) -> None:
+def _ask(changes: Difference, losses: Sequence[HistoryLoss], dbname: str) -> None:
     """Ask for a confirmation if something is removed. An empty history may get shorter without one."""
     shorter = {(f"{loss.sink}: its history",) for loss in losses if loss.new_seconds}
     removed = sorted(changes.removed - shorter)
@@ -112,7 +112,8 @@ def _ask(changes: Difference, losses: Sequence[HistoryLoss]) -> None:
         questions.append("delete delivered messages earlier from now on")
     if questions:
         question = ", and ".join(questions)
-        confirm(f"{question[0].upper()}{question[1:]}?")
+        # A forgotten variable may have chosen another database than the user thinks.
+        confirm(f'{question[0].upper()}{question[1:]}? The database is "{dbname}".')
 
 
 def _loss_line(loss: HistoryLoss) -> str:

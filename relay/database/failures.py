@@ -70,7 +70,9 @@ def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> Rela
     if origin is None:
         return found
     text = str(found)
-    if "FATAL" not in text:
+    if "no password supplied" in text:
+        remedy = f"set PGPASSWORD, or add the password to {origin}"
+    elif "FATAL" not in text:
         remedy = f"start PostgreSQL there, or correct {origin}"
     elif 'database "' in text and "does not exist" in text:
         remedy = f"create that database, or correct {origin}"

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
+
+from psycopg.conninfo import make_conninfo
+
 from tests.command import Command
+from tests.servers.postgres import new_cluster
 
 CONFIGURATION = """
 [sinks.mail]
@@ -56,3 +62,14 @@ def test_what_is_there_is_checked(relay: Command) -> None:
     assert [line.split(": ")[1] for line in refused.stderr.splitlines()] == [
         *("sinks.late.workers", "sinks.late.colour", "sinks.late.topic"),
     ]
+
+
+def test_a_missing_password_is_not_taken_for_a_stopped_server():
+    with new_cluster() as server:
+        rules = "host all postgres all trust\nhost all all all scram-sha-256\n"
+        (server.data / "pg_hba.conf").write_text(rules)
+        with server.run():
+            url = make_conninfo(server.url(), user="shop", password="", passfile=str(server.data / "none"))
+            argv = [sys.executable, "-m", "relay", "migrate"]
+            done = subprocess.run(argv, env={"RELAY_DATABASE_URL": url}, capture_output=True, text=True, check=False)
+    assert (done.returncode, "PGPASSWORD" in done.stderr) == (1, True), done.stderr

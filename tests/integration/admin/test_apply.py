@@ -137,6 +137,7 @@ def test_what_the_file_does_not_have_is_not_removed_without_a_question(relay: Co
         refused = relay.run("apply", stdin=answer)
         assert refused.returncode == 1
         assert refused.stderr == Facts("- route Send* → emails\nRemove ... ?")
+        assert conn.info.dbname in refused.stderr
         assert footprint(conn) == before
     assert relay.run("apply", stdin="y\n").returncode == 0
     relay.configure(
