@@ -44,6 +44,11 @@ class BuiltInKind(Kind):
         kind.when, kind.check = when, check
         return kind
 
+    @classmethod
+    def on_page(cls, name: str, code: str, level: Level, why: str, fix: str, *, when: str, check: str = "") -> Self:
+        """Return a kind whose section is on the manual's page `reference/doctor/NAME`."""
+        return cls(code, level, why, fix, f"docs/reference/doctor/{name}.md#{code}", when, check)
+
 
 class Finding(NamedTuple):
     """One result of a check; `what` describes it. It must hold no secret and no payload."""
@@ -59,12 +64,12 @@ class Finding(NamedTuple):
     """The sink's name, which the doctor fills in."""
 
 
-NOT_CHECKED: Final = BuiltInKind(
+NOT_CHECKED: Final = BuiltInKind.on_page(
+    "general",
     "not_checked",
     "unchecked",
     "A problem that this check would find may be there.",
     "Provide what is missing, or check it by hand.",
-    "docs/reference/doctor/general.md#not_checked",
     when="The doctor skipped a check, for example because it lacks an [optional "
     "permission](index.md#optional-permissions).",
 )

@@ -12,7 +12,7 @@ from sinks.doctor import NOT_CHECKED, BuiltInKind
 def _read() -> dict[str, BuiltInKind]:
     areas = tomllib.loads(resources.files("relay.doctor").joinpath("kinds.toml").read_text(encoding="utf-8"))
     return {
-        code: BuiltInKind(code, page=f"docs/reference/doctor/{area}.md#{code}", **fields)
+        code: BuiltInKind.on_page(area, code, **fields)
         for area, kinds in areas.items()
         for code, fields in kinds.items()
     }

@@ -7,12 +7,13 @@ import ssl
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_address
 from typing import Final
 
 from yarl import URL
 
-from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.http.errors import describe
 from sinks.http.options import Endpoint, HttpOptions
 from sinks.http.url import UrlTemplate
@@ -20,10 +21,7 @@ from sinks.options import tls_context
 
 MOST_CONNECTIONS: Final = 64
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/http.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "http")
 
 UNREACHABLE: Final = _kind(
     "http_unreachable",

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Generator, Iterator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.kafka.access import AccessChecker
 from sinks.kafka.claim_log import CONFIG, NEW_PARTITIONS, wrong_options
 from sinks.kafka.client import Deadline
@@ -18,10 +19,7 @@ from sinks.quantities import about_duration
 if TYPE_CHECKING:
     from sinks.kafka.schema_registry.encoder import RecordEncoder
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/kafka.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "kafka")
 
 MISSING: Final = _kind(
     "kafka_topic_missing",

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
 from sinks.large_payloads.storage import Storage, StorageError
 
 LEAST_DAYS: Final = 14
@@ -14,10 +15,7 @@ LEAST_DAYS: Final = 14
 _ARCHIVES: Final = ("GLACIER", "DEEP_ARCHIVE")
 """The storage classes whose objects cannot be read without a restore."""
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/large-payloads.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "large-payloads")
 
 UNAVAILABLE: Final = _kind(
     "storage_unavailable",

@@ -6,9 +6,10 @@ import shlex
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.nats.connection import NatsConnection, Refused
 from sinks.nats.streams import stream_info, streams_of
 from sinks.nats.subjects import matches
@@ -17,10 +18,7 @@ from sinks.quantities import about_duration, about_size
 LEASES_IN_WINDOW: Final = 2
 """The least duplicate window, in leases. A message is sent again when its lease has run out and the claim is reaped."""
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/nats.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "nats")
 
 MISSING: Final = _kind(
     "nats_stream_missing",

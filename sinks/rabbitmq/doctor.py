@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
-from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
 from sinks.rabbitmq.connection import RabbitConnection, Refused
 from sinks.rabbitmq.errors import NOT_FOUND
 from sinks.rabbitmq.options import RabbitMqOptions
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/rabbitmq.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "rabbitmq")
 
 EXCHANGE_MISSING: Final = _kind(
     "rabbitmq_exchange_missing",

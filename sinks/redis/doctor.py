@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
-from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_size
 from sinks.redis.connection import RedisConnection
 from sinks.redis.server import eviction_risk, read_info
@@ -16,10 +17,7 @@ FULL_FRACTION: Final = 0.9
 OVERHEAD_BYTES: Final = 150
 """The approximate size of a message beside its payload: an entry's id, kind and time, or a job's attributes."""
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/redis.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "redis")
 
 EVICTION: Final = _kind(
     "redis_eviction",

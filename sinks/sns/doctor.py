@@ -4,20 +4,18 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Final
 
 from sinks.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
 from sinks.aws.options import LARGEST
 from sinks.base import SinkUnavailable
-from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_size
 from sinks.sns.client import DEFAULT_LIMIT, SnsClient, size_limit
 from sinks.sns.options import SnsOptions
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/sns.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "sns")
 
 MISSING: Final = _kind(
     "sns_topic_missing",

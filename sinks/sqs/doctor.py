@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import shlex
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import Final
 
 from sinks.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
 from sinks.aws.options import LARGEST
 from sinks.base import SinkConfig, SinkUnavailable
-from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding, Kind, Level
+from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_duration, about_size
 from sinks.sqs.client import SqsClient
 from sinks.sqs.options import SqsOptions
@@ -20,10 +21,7 @@ MAX_IN_FLIGHT: Final = 120_000
 SHORTEST_VISIBILITY_S: Final = 5
 LONGEST_RETENTION_S: Final = 14 * 86_400
 
-
-def _kind(code: str, level: Level, why: str, fix: str, when: str, check: str = "") -> Kind:
-    return BuiltInKind(code, level, why, fix, f"docs/reference/doctor/sqs.md#{code}", when, check)
-
+_kind: Final = partial(BuiltInKind.on_page, "sqs")
 
 MISSING: Final = _kind(
     "sqs_queue_missing",
