@@ -120,7 +120,7 @@ select d.*,
 
 -- name: window_keys
 -- Stuck keys. Index: stuck_keys_pkey. A position is "sink|hash|digest".
-select sink, key_hash, key_digest, key, upto, retry_at, reason, since
+select sink, key_hash, key_digest, key, upto, retry_at, reason, since, hold, destination
   from relay.stuck_keys
  where (sink, key_hash, key_digest)
        > (coalesce(split_part(%(after)s::text, '|', 1), %(sink)s::text, ''),
@@ -237,7 +237,7 @@ select true as matches, sink, convert_to(kind, getdatabaseencoding()) as kind, l
 -- the sink's next one after `upto`.
 select nth, matches, concat(sink, '|', key_hash, '|', encode(key_digest, 'hex')) as position,
        encode(key_digest, 'hex') as digest, sink, convert_to(left(key, 200), getdatabaseencoding()) as key, retry_at,
-       left(reason, 200) as reason, since,
+       left(reason, 200) as reason, since, {keys/waits_for} as waits_for,
        (select count(*)
           from (select from relay.outbox o
                  where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.run_at = 'infinity'

@@ -1,10 +1,16 @@
 -- `relay keys`: list and release stuck keys. settle.sql has how a key becomes stuck.
 
+-- name: waits_for
+-- What the stuck key `k` waits for. With a hold or a destination, its `retry_at` is only the daily retry that is made in any case.
+case when k.retry_at is null then 'operator' when k.hold is not null then 'hold'
+     when k.destination is not null then 'destination' else 'retry' end
+
 -- name: list
 -- The next page of blocked keys (with `everything`, of all stuck keys), each with its number of waiting messages.
 select k.sink, convert_to(k.key, getdatabaseencoding()), k.key_hash, k.key_digest, k.upto, k.retry_at, k.reason, k.since,
        (select count(*) from relay.outbox o
-         where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity')
+         where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'),
+       {keys/waits_for}
   from relay.stuck_keys k
  where (k.sink, k.key_hash, k.key_digest) > (%(after_sink)s, %(after_hash)s, %(after_digest)s)
    and (%(sink)s::text is null or k.sink = %(sink)s)

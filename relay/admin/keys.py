@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import datetime
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from relay.admin import audit
 from relay.database.connection import Database
@@ -12,6 +12,8 @@ from relay.database.decoding import text_of, time_of
 from relay.statements import statement
 
 PAGE_KEYS = 500
+NEXT_TRY: Final = {"operator": "when released", "hold": "after its hold", "destination": "after the outage"}
+"""The words that stand for the time of a key's next try if an event decides it, by `WaitingKey.waits_for`."""
 
 
 class WaitingKey(NamedTuple):
@@ -22,11 +24,13 @@ class WaitingKey(NamedTuple):
     upto: int
     """The key's messages with an id above this one wait."""
     retry_at: datetime | None
-    """The time of the next attempt. None means that the key is blocked until an operator releases it."""
+    """The latest time of the next attempt. None means that the key is blocked until an operator releases it."""
     reason: str | None
     since: datetime
     waiting: int
     """The number of the key's parked messages."""
+    waits_for: str
+    """One of "retry", "destination", "hold" and "operator"."""
 
 
 class HeldKey(NamedTuple):
@@ -47,9 +51,10 @@ def stuck_keys(database: Database, *, sink: str | None, everything: bool) -> Ite
     while True:
         params = {**after, "sink": sink, "everything": everything, "keys": PAGE_KEYS}
         page = database.query(statement("keys/list"), params)
-        for name, key, _, _, upto, retry_at, reason, since, waiting in page:
+        for name, key, _, _, upto, retry_at, reason, since, waiting, waits_for in page:
             retry = None if retry_at is None else time_of(retry_at)
-            yield WaitingKey(name, text_of(key, database.encoding) or "", upto, retry, reason, time_of(since), waiting)
+            text = text_of(key, database.encoding) or ""
+            yield WaitingKey(name, text, upto, retry, reason, time_of(since), waiting, waits_for)
         if len(page) < PAGE_KEYS:
             return
         after = dict(zip(after, (page[-1][0], *page[-1][2:4]), strict=True))

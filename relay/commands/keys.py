@@ -65,10 +65,10 @@ def blocked(options: Globals, sink: str | None, everything: bool, limit: int | N
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
 def release(options: Globals, keys: tuple[str, ...], sink: str | None, everything: bool, as_json: bool) -> None:
-    """Unblock keys: each continues with its next waiting message.
+    """Unblock keys: retry a key's failed message now, or skip its dead one.
 
-    The dead message that blocked a key is skipped. To send it first, use "relay dead requeue", which also releases the
-    key. A key that a hold has stopped waits until "relay release-hold".
+    To send the dead message first, use "relay dead requeue", which also releases the key. A key that a hold has stopped
+    waits until "relay release-hold".
     """
     from relay.admin.keys import on_hold, release
 
@@ -102,5 +102,7 @@ def _json_fields(key: WaitingKey) -> dict[str, Any]:
 
 
 def _row(key: WaitingKey) -> tuple[str, ...]:
-    retry = timestamp(key.retry_at) if key.retry_at else "when released"
+    from relay.admin.keys import NEXT_TRY
+
+    retry = timestamp(key.retry_at) if key.retry_at and key.waits_for == "retry" else NEXT_TRY[key.waits_for]
     return (key.sink, shown_key(key.key), f"{key.waiting:,}", timestamp(key.since), retry, one_line(key.reason or ""))

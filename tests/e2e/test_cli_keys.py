@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from sinks.base import DELIVERED, Outcome, Reject, Retry
+from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry
 from tests.command import Command
 from tests.facts import Facts
 from tests.harness.ordered import OrderedSink
@@ -56,6 +56,19 @@ def test_all_are_listed_page_by_page(relay: Command, sink: OrderedSink) -> None:
     )
     assert len(relay.json("keys", "blocked")) == 1236
     assert len(relay("keys", "blocked").splitlines()) == 101
+
+
+def test_the_next_try_is_a_time_only_if_the_key_waits_for_that_time(relay: Command, sink: OrderedSink) -> None:
+    sink.insert("outage", "held")
+    relay("hold", "--key", "held", "--reason", "a bug")
+    sink.round(sink.worker(), lambda _: Defer("no such topic", "topic"))
+    listed = {row["key"]: row for row in relay.json("keys", "blocked", "--all")}
+    causes = {"a": "operator", "b": "operator", "c": "retry", "outage": "destination", "held": "hold"}
+    assert {key: row["waits_for"] for key, row in listed.items()} == causes
+    shown = {row.split()[1]: " ".join(row.split()[4:]) for row in relay("keys", "blocked", "--all").splitlines()}
+    assert shown["c"] == f"{listed['c']['retry_at']} later"
+    assert shown["outage"] == "after the outage no such topic"
+    assert shown["held"].startswith("after its hold ")
 
 
 def test_nothing_is_blocked(relay: Command, ordered: MakeSink) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 import structlog
 from starlette.responses import Response
 
+from relay.admin.keys import NEXT_TRY
 from relay.config.settings import UNROUTED
 from relay.dashboard import lists
 from relay.dashboard.groups import dead_groups
@@ -58,6 +59,7 @@ def keys(visit: Visit) -> Response:
         **_page(visit, "keys", asked),
         **hold_values(visit, lists.ROWS),
         names=_sink_names(visit),
+        next_try=NEXT_TRY,
         most_waiting=MAX_WAITING,
         most_holds=MAX_HOLDS,
     )

@@ -259,6 +259,16 @@ def test_a_blocked_key_links_to_its_dead_message(stage: Stage) -> None:
         assert links(vera.page("/keys"), "/search") == ["/search?q=blocked"]
 
 
+def test_a_key_that_waits_for_its_destination_shows_no_time(stage: Stage) -> None:
+    stage.fill()
+    stage.sql("update relay.stuck_keys set retry_at = now() + interval '1 day'")
+    with stage.serve() as served:
+        vera = served.user("vera")
+        assert "in 24 h its message is dead" in words(vera.page("/keys?all=1"))
+        stage.sql("update relay.stuck_keys set destination = 'refunds'")
+        assert "after the outage its message is dead" in words(vera.page("/keys?all=1"))
+
+
 def test_the_page_of_a_sink_has_no_secret(stage: Stage) -> None:
     sinks = """
         [sinks.jobs]
