@@ -246,6 +246,13 @@ def test_rules_and_autoscalers_read_their_own_database(everything, tmp_path) -> 
     assert code == 0, said
 
 
+def test_the_manual_leads_to_every_value() -> None:
+    assert "`helm show values " in MANUAL
+    accepted = json.loads((CHART / "values.schema.json").read_text())["properties"]
+    # A parent chart passes these two to its subcharts.
+    assert set(accepted) - set(yaml.safe_load((CHART / "values.yaml").read_text())) == {"enabled", "global"}
+
+
 def test_the_examples_of_the_manual_render_together() -> None:
     """Each block of values adds to those before it."""
     blocks = re.findall(r"```yaml\n(# values\.yaml\n.*?)```", MANUAL, re.DOTALL)
