@@ -83,7 +83,7 @@ DOWNLOADS = CORE | {
     ],
     "PgBouncer 1.26, from Debian, which keeps prepared statements": [(debian_root, "sid", "pgbouncer")],
     "Celery 5.6, from PyPI, as the version that most applications have": [(python_with, None, *CELERY_5_6)],
-    "Our last release, from git history and PyPI, for upgrades": [(releases.install, max(releases.COMMITS))],
+    "An earlier release of ours, from git history and PyPI, for upgrades": [(releases.install, releases.PREVIOUS)],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""
 TIERS = {"core": CORE, "system": DOWNLOADS}

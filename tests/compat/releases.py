@@ -26,11 +26,14 @@ COMMITS = {
     35: "9517e5b",
     36: "6fdfab5",
     37: "d8ea1a5",
+    38: "8185629",
 }
-"""The commit of each release, by its schema version. The system tier checks the latest, and the long tier all."""
+"""The commit of each release, by its schema version."""
+PREVIOUS = max(schema for schema in COMMITS if schema < len(list(ROOT.glob("sql/migrations/*.sql"))))
+"""The latest release from which an upgrade runs a migration. The system tier checks it, and the long tier all others."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
-EXTRAS[37] = EXTRAS[36] = EXTRAS[35] = EXTRAS[31] = EXTRAS[25] = f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq"
-SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one < max(COMMITS))) for one in COMMITS]
+EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
+SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one != PREVIOUS)) for one in COMMITS]
 
 
 @dataclass(frozen=True)
@@ -61,7 +64,7 @@ def install(schema):
             wanted = f"{release.source}[{EXTRAS[schema]}]"
             run_quietly(*uv, "pip", "install", "--compile-bytecode", "--python", release.python, wanted, "pytest")
             (folder / "installed").touch()
-    if schema == max(COMMITS):
+    if schema >= PREVIOUS:
         forked.pythons.add(str(release.python))
     return release
 

@@ -15,7 +15,7 @@ SHIPPED = ("relay", "sinks", "sql", "clients", "deploy", "docker", "docker-compo
 REFERENCE = re.compile(r"(?:(?<![\w/])docs/|relay docs )([\w/-]++(?:\.md)?+(?:#[\w-]+)?+)(?![#{])")
 """A literal reference. Those that the doctor builds from a code are left to `findings`."""
 
-pytestmark = pytest.mark.parametrize("commit", {37: "d8ea1a5", **COMMITS}.values())
+pytestmark = pytest.mark.parametrize("commit", COMMITS.values())
 
 
 @pytest.fixture(autouse=True)

@@ -3,6 +3,7 @@
 import json
 import re
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 import requests
@@ -56,7 +57,8 @@ COMMANDS = {
         "adopt inventory todo --json",
         "cutover status todo --json",
         "cutover leaks todo --json",
-        "verify todo --json",
+        # The released job has no relay. With the usual minute, the result would depend on how long the commands took.
+        "verify todo --max-age 1d --json",
         "cutover rollback todo --yes --json",
         "cutover finish todo",
     ],
@@ -83,8 +85,7 @@ def of_release(by_schema, release):
 
 
 @contextmanager
-def copy_of(filled, postgres, folder):
-    original = filled.deployment
+def copy_of(original, filled, postgres, folder):
     with new_database(postgres, original.url.rpartition("/")[2]) as url:
         folder.mkdir()
         deployment = Deployment(original.release, url, folder)
@@ -92,11 +93,18 @@ def copy_of(filled, postgres, folder):
         yield deployment
 
 
+@pytest.fixture(scope="module", autouse=True)
+def untouched(filled, postgres_server, tmp_path_factory):
+    """A copy of the database from before any test. One test uses up the original, and may run before the others."""
+    with copy_of(filled.deployment, filled, postgres_server(18), tmp_path_factory.mktemp("copy") / "untouched") as copy:
+        yield copy
+
+
 @pytest.fixture
-def before_and_after(filled, postgres_server, tmp_path):
+def before_and_after(untouched, filled, postgres_server, tmp_path):
     """Each version, with a copy of the database of its own."""
-    server = postgres_server(18)
-    with copy_of(filled, server, tmp_path / "before") as before, copy_of(filled, server, tmp_path / "after") as after:
+    copy = partial(copy_of, untouched, filled, postgres_server(18))
+    with copy(tmp_path / "before") as before, copy(tmp_path / "after") as after:
         after.must(TREE, "migrate")
         yield (before.release, before), (TREE, after)
 
@@ -174,7 +182,6 @@ def test_the_rows_are_unchanged(before_and_after):
 
 
 def test_each_message_is_delivered_once(release, filled, kafka, elasticmq):
-    """The last test of the module: it uses up the database and the brokers."""
     deployment = filled.deployment
     assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
     deployment.must(TREE, "migrate")
