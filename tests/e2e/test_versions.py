@@ -120,8 +120,9 @@ def versions(installation: Installation) -> dict[str, Version]:
 
 
 def run_tests(installation: Installation, tests: list[str]) -> None:
-    """They must pass, without their long cases. A path that is gone, or one without tests, fails too."""
-    options = ["-q", "--tb=short", "-p", "no:cacheprovider", "-m", "not long"]
+    """They must pass. Whole files run without their long cases. A path that is gone, or has no tests, fails too."""
+    options = ["-q", "--tb=short", "-p", "no:cacheprovider"]
+    options += [] if all("::" in test for test in tests) else ["-m", "not long"]
     options += [f"--deselect={test}" for test in NEED_BULLMQ if test not in tests]
     installation.run(
         "python", ["-m", "pytest", *options, *tests], cwd=ROOT, check=True, AWS_EC2_METADATA_DISABLED="true"
