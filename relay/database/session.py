@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import codecs
 import json
-from functools import partial
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Any
 
 import psycopg
@@ -57,21 +58,34 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
 
 def fit(conn: psycopg.Connection[Any]) -> None:
     """Make this connection send `?` for characters that the database's encoding lacks, in text and JSON parameters."""
-    # JSON not as "\\u20ac": a database in any other encoding than UTF-8 refuses that.
-    set_json_dumps(partial(json.dumps, ensure_ascii=False), conn)
+    # psycopg keeps every dumper class for good, and makes four for each JSON function. So connections must share both.
     codec = codec_of(conn)
-    if codec is None:
-        return
+    set_json_dumps(_json_function(codec), conn)
+    if codec is not None:
+        conn.adapters.register_dumper(str, _text_dumper(codec))
 
-    def fitting(text: str) -> str:
-        return text.encode(codec, "replace").decode(codec)
 
+def _fitting(codec: str | None, text: str) -> str:
+    return text if codec is None else text.encode(codec, "replace").decode(codec)
+
+
+def _fitting_json(codec: str | None, value: Any) -> str:
+    # Not as "\\u20ac": a database in any other encoding than UTF-8 refuses that.
+    return _fitting(codec, json.dumps(value, ensure_ascii=False))
+
+
+@cache
+def _json_function(codec: str | None) -> Callable[[Any], str]:
+    return partial(_fitting_json, codec)
+
+
+@cache
+def _text_dumper(codec: str) -> type[StrDumper]:
     class FittingDumper(StrDumper):
         def dump(self, obj: str) -> Buffer | None:
-            return super().dump(fitting(obj))
+            return super().dump(_fitting(codec, obj))
 
-    conn.adapters.register_dumper(str, FittingDumper)
-    set_json_dumps(lambda value: fitting(json.dumps(value, ensure_ascii=False)), conn)
+    return FittingDumper
 
 
 def codec_of(conn: psycopg.Connection[Any]) -> str | None:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import gc
 import time
+from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
 import psycopg
 import pytest
+from psycopg.types.json import Json
 
 from relay.database.connection import Database
 from relay.database.decoding import headers_of
@@ -89,17 +92,32 @@ def test_the_stricter_time_out_counts(database_url: str, theirs: str, expected: 
         assert not ours.pooled
 
 
-@pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
-def test_text_arrives_as_utf8_whatever_the_encoding_of_the_database(postgres: str, encoding: str) -> None:
+@pytest.fixture
+def encoded_url(postgres: str, encoding: str) -> Iterator[str]:
     name = f"test_{encoding.lower()}"
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute(f"create database {name} template template0 encoding '{encoding}' locale 'C'".encode())
-    try:
-        with closing(Database(with_database(postgres, name))) as ours:
-            assert ours.query("""select '{"zoë": 1}'::json""") == [('{"zoë": 1}'.encode(),)]
-    finally:
-        with psycopg.connect(postgres, autocommit=True) as connection:
-            connection.execute(f"drop database {name} with (force)".encode())
+        yield with_database(postgres, name)
+        connection.execute(f"drop database {name} with (force)".encode())
+
+
+@pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
+def test_text_arrives_as_utf8_whatever_the_encoding_of_the_database(encoded_url: str) -> None:
+    with closing(Database(encoded_url)) as ours:
+        assert ours.query("""select '{"zoë": 1}'::json""") == [('{"zoë": 1}'.encode(),)]
+
+
+@pytest.mark.parametrize(("encoding", "stored"), [("UTF8", "ë€"), ("LATIN1", "ë?")])
+def test_a_new_connection_leaves_no_class_behind(encoded_url: str, stored: str, caplog) -> None:
+    def classes_after_connecting() -> set[type]:
+        with closing(Database(encoded_url)) as ours:
+            assert ours.query("select %s::text, %s::json ->> 0", ["ë€", Json(["ë€"])]) == [(stored, stored)]
+        gc.collect()
+        return {one for one in gc.get_objects() if issubclass(type(one), type) and one.__name__.endswith("Dumper")}
+
+    first = classes_after_connecting()
+    assert classes_after_connecting() - first == set()
+    assert [record.message for record in caplog.records if record.name == "psycopg"] == []
 
 
 def test_numbers_in_headers_keep_their_digits_and_payloads_stay_bytes(database_url: str) -> None:
