@@ -43,6 +43,7 @@ cd /opt/kafka/bin
 exec ./kafka-server-start.sh /tmp/server.properties
 """
 """The image's own start would make a configuration from variables, and refuse SASL without a file of users."""
+START_TIMEOUT_S = 180
 QUICK_JVM = ("-Xmx512m", *CHEAP_JAVA)
 USERS = {"relay": "relay-secret", "stranger": "stranger-secret"}
 """Who may log in at the SASL listener. They may do what a test's ACLs allow; on the plain one all is allowed."""
@@ -85,7 +86,8 @@ class Broker:
         """Run it; it answers when this returns, unless told not to wait."""
         ready = self.answers if wait else lambda: True
         argv = [*java(*self.jvm, plugins=self.plugins), "kafka.Kafka", str(self.properties)]
-        self.server = self._running.enter_context(run_server(argv, ready=ready, name=f"kafka-{self.node}", timeout=120))
+        server = run_server(argv, ready=ready, name=f"kafka-{self.node}", timeout=START_TIMEOUT_S)
+        self.server = self._running.enter_context(server)
 
     def stop(self) -> None:
         self._running.close()
@@ -389,6 +391,8 @@ def _properties(broker: Broker, nodes: list[Broker], settings: Mapping[str, str 
         "leader.imbalance.per.broker.percentage": 0,
         # A dead node is missed in seconds, so that a test of it is short; one alone is only slow.
         "broker.session.timeout.ms": 4000 if len(nodes) > 1 else 60_000,
+        # A killed node can register again only when that session has expired. Kafka's default gives up at that moment.
+        "initial.broker.registration.timeout.ms": START_TIMEOUT_S * 1000,
         "broker.heartbeat.interval.ms": 500,
         # Otherwise an idle controller writes a record twice a second.
         "metadata.max.idle.interval.ms": 0,
