@@ -30,7 +30,7 @@ COMMITS = {
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(schema for schema in COMMITS if schema < len(list(ROOT.glob("sql/migrations/*.sql"))))
-"""The latest release from which an upgrade runs a migration. The system tier checks it, and the long tier all others."""
+"""The latest release from which an upgrade migrates. The system tier checks it, and the long tier all others."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
 SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one != PREVIOUS)) for one in COMMITS]
@@ -64,8 +64,7 @@ def install(schema):
             wanted = f"{release.source}[{EXTRAS[schema]}]"
             run_quietly(*uv, "pip", "install", "--compile-bytecode", "--python", release.python, wanted, "pytest")
             (folder / "installed").touch()
-    if schema >= PREVIOUS:
-        forked.pythons.add(str(release.python))
+    forked.pythons.add(str(release.python))
     return release
 
 

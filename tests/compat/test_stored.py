@@ -95,7 +95,7 @@ def copy_of(original, filled, postgres, folder):
 
 @pytest.fixture(scope="module", autouse=True)
 def untouched(filled, postgres_server, tmp_path_factory):
-    """A copy of the database from before any test. One test uses up the original, and may run before the others."""
+    """A copy of the database from before any test. The test of delivery uses up the original."""
     with copy_of(filled.deployment, filled, postgres_server(18), tmp_path_factory.mktemp("copy") / "untouched") as copy:
         yield copy
 
@@ -107,6 +107,44 @@ def before_and_after(untouched, filled, postgres_server, tmp_path):
     with copy(tmp_path / "before") as before, copy(tmp_path / "after") as after:
         after.must(TREE, "migrate")
         yield (before.release, before), (TREE, after)
+
+
+def test_each_message_is_delivered_once(release, filled, kafka, elasticmq):
+    """It comes first, because SQS remembers the message in doubt for only five minutes."""
+    deployment = filled.deployment
+    assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
+    deployment.must(TREE, "migrate")
+    deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
+    (deployment.folder / "healed").touch()
+    steps = [
+        "apply", "resume paused", "dead requeue --all --yes", "messages now --state later --state retrying --yes",
+        "keys release stuck --sink keys",
+    ]  # fmt: skip
+    if release.schema >= 20:
+        steps += ["release-hold --all"]
+        deployment.sql("update todo set run_at = now()")
+    for step in steps:
+        deployment.must(TREE, *step.split())
+    with deployment.relay(TREE):
+        if release.schema >= 20:
+            wait_until(lambda: not deployment.sql("select from todo"), what="the last native job being moved")
+        wait_until(lambda: not deployment.count("outbox"), timeout=90, interval=0.1, what="an empty outbox")
+
+    payloads = {sink: in_stream(filled.redis, sink) for sink in ("stream", "ordered", "moved")}
+    payloads["jobs"] = [json.dumps(json.loads(job)["args"]) for job in filled.redis.lrange("queue:default", 0, -1)]
+    payloads["once"] = [record.value for record in kafka.read(filled.topic)]
+    payloads["fifo"] = [message["Body"] for message in elasticmq.take(filled.queue)]
+    for sink in ("file", "keys", "paused", "nowhere"):
+        payloads[sink] = [copy["data"] for copy in deployment.in_file(sink)]
+    found = {(sink, name): count for sink in payloads for name, count in copies(payloads[sink]).items()}
+    assert found == {(sink, name): 1 for name, sink in filled.written.items()}
+    keys = list(copies(payloads["keys"]))
+    assert keys.index("blocks its key") < keys.index("behind a dead one")
+    assert keys.index("holds its key up") < keys.index("behind a retry")
+    assert ["relay.at" in copy["headers"] for copy in deployment.in_file("file")].count(True) == 1
+    if release.schema >= 20:
+        assert deployment.count("history", "key = 'd'") == 1
+        deployment.must(TREE, "verify", "todo")
 
 
 def fields(value, path=""):
@@ -179,40 +217,3 @@ def test_the_rows_are_unchanged(before_and_after):
         assert len(new) == len(old) or table == "migrations"
         compared += len(old)
     assert compared > 40
-
-
-def test_each_message_is_delivered_once(release, filled, kafka, elasticmq):
-    deployment = filled.deployment
-    assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
-    deployment.must(TREE, "migrate")
-    deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
-    (deployment.folder / "healed").touch()
-    steps = [
-        "apply", "resume paused", "dead requeue --all --yes", "messages now --state later --state retrying --yes",
-        "keys release stuck --sink keys",
-    ]  # fmt: skip
-    if release.schema >= 20:
-        steps += ["release-hold --all"]
-        deployment.sql("update todo set run_at = now()")
-    for step in steps:
-        deployment.must(TREE, *step.split())
-    with deployment.relay(TREE):
-        if release.schema >= 20:
-            wait_until(lambda: not deployment.sql("select from todo"), what="the last native job being moved")
-        wait_until(lambda: not deployment.count("outbox"), timeout=90, interval=0.1, what="an empty outbox")
-
-    payloads = {sink: in_stream(filled.redis, sink) for sink in ("stream", "ordered", "moved")}
-    payloads["jobs"] = [json.dumps(json.loads(job)["args"]) for job in filled.redis.lrange("queue:default", 0, -1)]
-    payloads["once"] = [record.value for record in kafka.read(filled.topic)]
-    payloads["fifo"] = [message["Body"] for message in elasticmq.take(filled.queue)]
-    for sink in ("file", "keys", "paused", "nowhere"):
-        payloads[sink] = [copy["data"] for copy in deployment.in_file(sink)]
-    found = {(sink, name): count for sink in payloads for name, count in copies(payloads[sink]).items()}
-    assert found == {(sink, name): 1 for name, sink in filled.written.items()}
-    keys = list(copies(payloads["keys"]))
-    assert keys.index("blocks its key") < keys.index("behind a dead one")
-    assert keys.index("holds its key up") < keys.index("behind a retry")
-    assert ["relay.at" in copy["headers"] for copy in deployment.in_file("file")].count(True) == 1
-    if release.schema >= 20:
-        assert deployment.count("history", "key = 'd'") == 1
-        deployment.must(TREE, "verify", "todo")
