@@ -13,6 +13,7 @@ import time
 from collections.abc import Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
+from io import BytesIO
 from typing import Any, Final
 
 import aiohttp
@@ -24,6 +25,8 @@ from sinks.http.options import HttpOptions
 from sinks.http.request import Request
 from sinks.options import tls_context
 
+LARGEST_WRITE: Final = 2**20
+"""Bytes. A larger body is written in pieces. Otherwise it would block the other requests, and aiohttp would warn."""
 LARGEST_BODY: Final = 64 * 1024
 BODY_WAIT_S: Final = 0.25
 """A response's body is read only to use its connection again: up to `LARGEST_BODY` bytes, for so many seconds."""
@@ -64,10 +67,11 @@ class HttpClient:
 
     async def post(self, request: Request, *, path_varies: bool) -> Failure | None:
         """Send a request within `send_timeout`. Return None if the response is 2xx."""
+        body = BytesIO(request.body) if len(request.body) > LARGEST_WRITE else request.body
         try:
             async with asyncio.timeout(self._timeout):
                 response = await self._session.post(
-                    request.url, data=request.body, headers=request.headers, allow_redirects=False
+                    request.url, data=body, headers=request.headers, allow_redirects=False
                 )
         except (aiohttp.ClientError, OSError) as error:
             if not isinstance(error.__cause__, MalformedResponse):

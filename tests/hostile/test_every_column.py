@@ -208,6 +208,7 @@ def test_each_message_is_delivered_dead_or_refused(
         dead = served.dead()
     assert not dead.keys() & neighbours.keys()
     assert all(reason.strip() for reason in dead.values())
+    assert [reason for reason in dead.values() if reason.endswith(" in the sink")] == [], "the sink has crashed"
     wanted = set(neighbours.values())
     if sink == "sidekiq":
         wanted = {each.replace("-", "")[:24] for each in wanted}

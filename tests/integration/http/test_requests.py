@@ -33,6 +33,16 @@ def test_each_secret_signs_and_no_other(receiver):
         Webhook(OTHER).verify(one.body, dict(one.headers))
 
 
+def test_a_large_body_arrives_whole_with_the_headers_of_a_small_one(receiver):
+    bodies = [b"small", os.urandom(3 * 2**20)]
+    with opened(receiver.url) as sink:
+        for body in bodies:
+            assert send(sink, message(1, payload=None, body=body)) == [DELIVERED]
+    small, large = receiver.accepted
+    assert [small.body, large.body] == bodies
+    assert sorted(large.headers) == sorted(small.headers)
+
+
 def test_a_replay_has_an_id_of_its_own(receiver):
     first = message(1)
     with opened(receiver.url) as sink:
