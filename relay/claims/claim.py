@@ -183,7 +183,8 @@ def payload_bytes(rows: Sequence[Row]) -> int:
 class NextShares(NamedTuple):
     """The shares of priorities and groups once a claim is sent. The sink's limiter stores them for all relays."""
 
-    text: str
+    text: str | None
+    """None leaves the stored shares as they are."""
     after: int | None
     """The turn that must still be the stored one, or else the claim is refused. None if any will do."""
 
@@ -208,7 +209,7 @@ class Claim:
     receipts: Receipts | None = None
     """The sink's receipts, for the ledger and the history; None if neither is kept."""
     shares: NextShares | None = None
-    """Set if priority and fairness chose the messages, in a sink with a rate or a window."""
+    """Set if priority and fairness made a choice for this claim, in a sink with a rate or a window."""
     is_inferred: bool = False
     """True if the response to its settle was lost, and only the absence of its messages shows that it committed."""
     sources: Sequence[Mapping[str, Any]] = ()

@@ -150,7 +150,9 @@ class Queue(ABC):
         """
         token, limit = token or uuid4(), min(limit, self._sizer.limit)
         try:
-            answer = self._claim_chosen(limit, token) or self._claim_oldest(limit, token, NO_SETTLE, None)
+            if (answer := self._claim_chosen(limit, token)) is None:
+                shares = self._scheduler.gave_up()
+                answer = self._claim_oldest(limit, token, NO_SETTLE, None)._replace(shares=shares)
         except BaseException:
             self._sizer.failed()
             raise

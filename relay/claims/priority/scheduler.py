@@ -42,6 +42,8 @@ class PriorityScheduler:
         self.has_backlog = True
         """True if the last claim may have left messages behind."""
         self._is_contested = False
+        self._open_turn: int | None = None
+        """The turn of the first exact choice since the last claim."""
         self._shares = Shares().dumps()
         self._memory = Memory(0, generation=-1)
 
@@ -82,14 +84,25 @@ class PriorityScheduler:
         shares = Shares.loads(stored if self._is_limited and stored else self._shares)
         choice = Choice(self._settings, view, self._memory, shares, limit)
         self._is_contested = choice.is_contested
+        if choice.is_contested and self.is_exact(choice) and self._open_turn is None:
+            self._open_turn = shares.turn
         return choice if choice.is_contested else None
 
     def claimed(self, choice: Choice, sent: Sequence[Candidate]) -> NextShares | None:
         """Charge the lanes of these messages. Return the result if the sink's limiter has to store it."""
+        self._open_turn = None
         after = choice.shares.turn if self.is_exact(choice) else None
         choice.shares.charge(choice.messages, sent, choice.levels[1:], choice.limit)
         self._shares = choice.shares.dumps()
         return NextShares(self._shares, after) if self._is_limited else None
+
+    def gave_up(self) -> NextShares | None:
+        """Note that no choice was claimed. Return the limiter's condition for sending the oldest messages instead.
+
+        If another worker was only quicker, it has had the turn, and the oldest would go beyond their share.
+        """
+        turn, self._open_turn = self._open_turn, None
+        return None if turn is None else NextShares(None, turn)
 
     def claimed_oldest(self, rows: Sequence[Row], limit: int, *, more: bool = False) -> None:
         """Note a claim of up to `limit` of the oldest messages. One that is over half full may have left a backlog.

@@ -138,3 +138,27 @@ def test_a_claim_whose_turn_another_relay_has_had_is_given_back(fleet, order):
     assert not sink.sink.limiter.take(2, claim.shares)
     late.release(claim, unknown=False, reason=None)
     assert sink.sink.limiter.take(2, late.claim(2).shares)
+
+
+@pytest.mark.parametrize("order", ["key", "none"])
+@pytest.mark.parametrize("rival", ["relay", "cancel"])
+def test_a_relay_that_loses_its_choices_sends_the_oldest_only_if_nobody_has_had_a_turn(fleet, order, rival):
+    sink = fleet(1, order=order, **FAIR)
+    sink.write(100, "'large'", "'large ' || n")
+    sink.write(100, "'tenant ' || n % 10", "n")
+    late = sink.sink.queue()
+    choose = late._scheduler.choose
+
+    def choose_too_slowly(*arguments, **keywords):
+        choice = choose(*arguments, **keywords)
+        if rival == "relay":
+            sink.send(2)
+        else:
+            sink.sink.outbox.sql("delete from relay.outbox where id = any(%s)", [one.id for one in choice.messages])
+        return choice
+
+    late._scheduler.choose = choose_too_slowly
+    claim = late.claim(2)
+    assert [message.kind for message in claim.messages] == ["large", "large"]
+    sink.sink.outbox.sql("update relay.paces set tokens = 100")
+    assert sink.sink.limiter.take(2, claim.shares) == (rival == "cancel")
