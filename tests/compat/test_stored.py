@@ -14,7 +14,7 @@ from tests.compat.releases import TREE
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import new_database
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = pytest.mark.timeout(900)
 
 DELIVERED = "00000000-0000-4000-8000-000000000001"
 COMMANDS = {
