@@ -28,6 +28,8 @@ from tests.servers.profile import LOCAL, Profile, add_option
 from tests.servers.proxy import FaultProxy
 
 RELAYS = 3
+CLAIM_TIME_LIMIT_S = 120
+"""The writers never pause, so a claim always comes. With a short limit, a slow machine kills relays as they start."""
 HEAD = """
 [log]
 format = "json"
@@ -92,7 +94,7 @@ def run(
     ):
         for number in range(kills):
             disturb(relays, database, sinks, chance)
-            relays.kill()
+            relays.kill(patience_s=CLAIM_TIME_LIMIT_S)
             if (number + 1) % 10 == 0:
                 print(f"{number + 1} kills, {len(writers.committed)} messages committed", flush=True)
         writers.stop()

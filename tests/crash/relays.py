@@ -22,6 +22,7 @@ LEASE_S = 3
 AIMED = 0.8
 """Part of the kills and freezes that wait until a relay holds messages; the others come whenever they come."""
 PATIENCE_S = 5.0
+"""The longest wait for a relay to hold messages, where there may be none to hold."""
 LONGEST_PAUSE_S = 0.03
 """Between two looks whether a relay holds messages: at random, so that every step of a send is met."""
 
@@ -91,9 +92,9 @@ class Relays:
         files = {launch.log: None for launch in self.launches}
         return "".join(file.read_text(errors="replace") for file in files)
 
-    def kill(self, index: int | None = None) -> int:
+    def kill(self, index: int | None = None, patience_s: float = PATIENCE_S) -> int:
         """SIGKILL one, or that one, and start another in its place; which one."""
-        relay = self._stopped() if index is None else self._running[index]
+        relay = self._stopped(patience_s) if index is None else self._running[index]
         self.killed_holding += relay.pid in self._holders()
         relay.kill()
         relay.wait()
@@ -160,13 +161,12 @@ class Relays:
             time.sleep(self._chance.uniform(0, LONGEST_PAUSE_S))
         return True
 
-    def _stopped(self) -> subprocess.Popen[bytes]:
+    def _stopped(self, patience_s: float = PATIENCE_S) -> subprocess.Popen[bytes]:
         """One that is stopped (SIGSTOP), most often at a moment when it holds messages."""
         awake = [relay for relay in self._running if not self._is_frozen(relay)]
         if not awake:
             return self._chance.choice(self._running)
-        patience = PATIENCE_S if self._chance.random() < AIMED else 0.0
-        deadline = time.monotonic() + patience
+        deadline = time.monotonic() + (patience_s if self._chance.random() < AIMED else 0.0)
         while True:
             relay = self._chance.choice(awake)
             relay.send_signal(signal.SIGSTOP)
