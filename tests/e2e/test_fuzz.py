@@ -13,7 +13,8 @@ from tests.fuzz.targets import TARGETS
 @pytest.mark.long
 @pytest.mark.timeout(900)
 def test_every_parser_gives_only_documented_errors(tmp_path):
-    argv = [sys.executable, "-m", "tests.fuzz", "--inputs", "5000", "--seed", "1", "--folder", tmp_path]
+    limits = ["--inputs", "5000", "--seconds", "0"]
+    argv = [sys.executable, "-m", "tests.fuzz", *limits, "--seed", "1", "--folder", tmp_path]
     done = subprocess.run(argv, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert re.findall(r"(\w+): 5,000 inputs, 0 findings", done.stdout) == list(TARGETS)

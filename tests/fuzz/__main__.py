@@ -30,7 +30,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
     parser.add_argument("--parsers", nargs="+", choices=TARGETS, default=list(TARGETS))
     parser.add_argument("--inputs", type=int, default=10**6, help="the most for each parser")
-    parser.add_argument("--seconds", type=int, default=180, help="the most for each parser")
+    parser.add_argument("--seconds", type=int, default=180, help="the most for each parser; 0 is no limit")
     parser.add_argument("--seed", type=int, default=0, help="0 is a random one, which the log names")
     parser.add_argument("--folder", type=Path, default=ROOT / "build", help="gets fuzz/, with corpora and findings")
     parser.add_argument("--here", choices=TARGETS, help=argparse.SUPPRESS)
