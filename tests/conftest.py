@@ -14,7 +14,7 @@ import pytest
 
 from tests.servers import base, forked
 from tests.servers.base import ServerUnavailable
-from tests.servers.given import take_from_environment
+from tests.servers.given import given, take_from_environment
 
 pytest_plugins = [
     "tests.tiers",
@@ -58,7 +58,8 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     from tests.downloads import ALLOWED
     from tests.tiers import tier_of
 
-    base.allowed_downloads = ALLOWED.get(tier_of(item))
+    # The long tier repeats the tests of other tiers with a version that those do not download.
+    base.allowed_downloads = None if given("RABBITMQ_VERSION") else ALLOWED.get(tier_of(item))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -160,8 +160,9 @@ def test_an_extra_works_at_its_lower_bounds(lowest, extra):
 
 
 def test_the_oldest_rabbitmq_works(lowest):
-    options = ["-m", "pytest", "-q", "--tb=short", "-p", "no:cacheprovider", *TESTS["rabbitmq"]]
-    lowest.run("python", options, cwd=ROOT, check=True, RELAY_TEST_RABBITMQ_VERSION=rabbitmq.OLDEST)
+    options = ["-m", "pytest", "-q", "--tb=short", "--capture=no", "-p", "no:cacheprovider", *TESTS["rabbitmq"]]
+    done = lowest.run("python", options, cwd=ROOT, check=True, RELAY_TEST_RABBITMQ_VERSION=rabbitmq.OLDEST)
+    assert f'RabbitMQ "{rabbitmq.OLDEST}"' in done.stdout
 
 
 def test_bullmq_works_at_its_lower_bound_beside_all_other_extras(tmp_path):

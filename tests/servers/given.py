@@ -1,4 +1,4 @@
-"""Servers that a person gives to the tests, by `RELAY_TEST_…_URL`."""
+"""Servers that a person gives to the tests, by variables such as `RELAY_TEST_REDIS_URL`."""
 
 from __future__ import annotations
 

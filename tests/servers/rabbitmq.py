@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
 import tempfile
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,7 +20,8 @@ from pika.adapters.blocking_connection import BlockingChannel
 
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server
 from tests.servers.certificates import new_certificates
-from tests.servers.packages import conda_program, run_quietly
+from tests.servers.given import given
+from tests.servers.packages import conda_program
 
 VERSION = "4.2.5"
 OLDEST = "3.10.8"
@@ -61,6 +63,18 @@ def environment(prefix: Path, folder: Path) -> dict[str, str]:
         "RABBITMQ_LOGS": "-",
         "RABBITMQ_SCHEDULER_BIND_TYPE": "u",
     }
+
+
+def evaluate(prefix: Path, env: Mapping[str, str], address: str, expression: str) -> str:
+    """Return the value of an Erlang expression, from the node whose distribution port is at `address`.
+
+    `rabbitmqctl` would start a virtual machine for each question, which can take minutes beside busy processes.
+    """
+    argv = [prefix / "lib/erlang/bin/erl_call", "-address", address, "-r", "-e"]
+    answer = subprocess.check_output(argv, input=f"{expression}.\n", text=True, env={**os.environ, **env}, timeout=60)
+    if not answer.startswith("{ok, "):
+        raise RuntimeError(f"{expression} failed: {answer}")
+    return answer.strip().removeprefix("{ok, ").removesuffix("}")
 
 
 @contextmanager
@@ -120,9 +134,8 @@ max_message_size = {MAX_MESSAGE_SIZE}
     def url(self, user: str = "relay") -> str:
         return f"amqp://{user}:{IN_URL}@{LOCALHOST}:{self.port}"
 
-    def ctl(self, *arguments: str) -> None:
-        """Run `rabbitmqctl`, which takes about a second."""
-        run_quietly(self._prefix / "lib/rabbitmq/sbin/rabbitmqctl", *arguments, **self._env)
+    def evaluate(self, expression: str) -> str:
+        return evaluate(self._prefix, self._env, f"{LOCALHOST}:{self._env['RABBITMQ_DIST_PORT']}", expression)
 
     def channel(self) -> AbstractContextManager[BlockingChannel]:
         return channel_at(self.url())
@@ -167,5 +180,6 @@ def run_rabbitmq(version: str = VERSION, plugins: Sequence[str] = (), settings: 
 @pytest.fixture(scope="session")
 def rabbitmq() -> Iterator[RabbitMq]:
     """The node that the tests of this process share. Each declares queues of its own."""
-    with run_rabbitmq(os.environ.get("RELAY_TEST_RABBITMQ_VERSION", VERSION)) as node:
+    with run_rabbitmq(given("RABBITMQ_VERSION") or VERSION) as node:
+        print("RabbitMQ", node.evaluate("rabbit_misc:version()"))
         yield node

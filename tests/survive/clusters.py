@@ -6,9 +6,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
+import re
 import signal
-import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -195,11 +194,9 @@ class RabbitMq(Cluster):
         programs = ("bin/epmd", "lib/rabbitmq/sbin/rabbitmq-server")
         return [Program([self._prefix / program], self._env(node)) for program in programs]
 
-    def _ask(self, program: str, *arguments: str) -> Any:
+    def _ask(self, expression: str) -> str:
         node = self.nodes[0]
-        argv = [self._prefix / "lib/rabbitmq/sbin" / program, *arguments, "--formatter", "json"]
-        with node.host.entered():
-            return json.loads(subprocess.check_output(argv, env=os.environ | self._env(node), timeout=60))
+        return rabbitmq.evaluate(self._prefix, self._env(node), f"{node.address}:25672", expression)
 
     @contextmanager
     def _channel(self) -> Iterator[Any]:
@@ -210,7 +207,7 @@ class RabbitMq(Cluster):
         return all(port_open(5672, node.address) for node in self.nodes)
 
     def create(self) -> bool:
-        if not self._listens() or len(self._ask("rabbitmqctl", "cluster_status")["running_nodes"]) < 3:
+        if not self._listens() or int(self._ask("length(rabbit_nodes:list_running())")) < 3:
             return False
         with self._channel() as channel:
             channel.queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum"})
@@ -220,8 +217,12 @@ class RabbitMq(Cluster):
         return {"type": "rabbitmq", "url": f"amqp://relay:relay@{self.addresses(5672)}", "routing_key": "orders"}
 
     def _members(self) -> dict[str, str]:
-        members = [dict(one) for one in self._ask("rabbitmq-queues", "quorum_status", "orders")]
-        return {one["Node Name"].removeprefix("rabbit@"): one["Raft State"] for one in members}
+        """The Raft state of each member of the queue, by address."""
+        members = self._ask("""[
+            {proplists:get_value(<<"Node Name">>, Member), proplists:get_value(<<"Raft State">>, Member)}
+            || Member <- rabbit_quorum_queue:status(<<"/">>, <<"orders">>)
+        ]""")
+        return dict(re.findall(r"'rabbit@([\d.]+)', (\w+)", members))
 
     def whole(self) -> bool:
         return self._listens() and sorted(self._members().values()) == ["follower", "follower", "leader"]

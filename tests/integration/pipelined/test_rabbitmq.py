@@ -359,22 +359,22 @@ def test_a_quorum_queue_that_does_not_confirm_stops_no_other(rabbitmq, sink, que
     one = sink(send_timeout=3)
     wait_until(lambda: one.send(batch([message(0, kind=stuck)])) == [DELIVERED])
     process = f"'%2F_{stuck}'"
-    rabbitmq.ctl("eval", f"sys:suspend({process}).")
+    rabbitmq.evaluate(f"sys:suspend({process})")
     try:
         outcomes = one.send(batch([message(1, kind=stuck), message(2, kind=queue)]))
     finally:
-        rabbitmq.ctl("eval", f"sys:resume({process}).")
+        rabbitmq.evaluate(f"sys:resume({process})")
     assert outcomes == [Defer(errors.UNCONFIRMED, stuck), DELIVERED]
     assert one.send(batch([message(3, kind=stuck)])) == [DELIVERED]
 
 
 @contextmanager
 def memory_alarm(node):
-    node.ctl("set_vm_memory_high_watermark", "0.000001")
+    node.evaluate("vm_memory_monitor:set_vm_memory_high_watermark(0.000001)")
     try:
         yield
     finally:
-        node.ctl("set_vm_memory_high_watermark", "0.6")
+        node.evaluate("vm_memory_monitor:set_vm_memory_high_watermark(0.6)")
 
 
 def test_a_blocked_connection_is_kept_and_gets_no_further_copies(rabbitmq, sink, queue):
