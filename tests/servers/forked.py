@@ -109,13 +109,20 @@ def _fork(python, request, streams):
                 argv = [python, "-P", __file__, str(theirs.fileno())]
                 others = {name: value for name, value in os.environ.items() if not name.startswith(READ_AT_START)}
                 _servers[python] = subprocess.Popen(argv, pass_fds=[theirs.fileno()], env=others | _AT_START), ours
-        _, channel = _servers[python]
+        process, channel = _servers[python]
         # The fork's parent ends at once, and this process inherits it. At other times it must inherit no orphans.
         prctl = ctypes.CDLL(None).prctl
         prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         try:
             socket.send_fds(channel, [json.dumps(request).encode()], streams)
             return int(channel.recv(100))
+        except BaseException:
+            # After a test's timeout, the late answer would be taken for the process id of the next fork.
+            del _servers[python]
+            channel.close()
+            process.kill()
+            process.wait()
+            raise
         finally:
             prctl(PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
 
