@@ -117,10 +117,10 @@ test-fast: venv
 test-long: needs $(VENV)/fuzz-installed
 	@$(MAKE) --no-print-directory --keep-going $(addprefix long-,$(or $(PART),$(shell $(BIN)/python -m tests.tiers)))
 
-# Single files take many minutes here, so the processes share them.
+# Single files take many minutes here, so the processes share them. Beside so many servers, a small test is slow too.
 long-%: AT_ONCE = --numprocesses 6 --dist worksteal
 long-%:
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --part $* $(if $(filter commands,$*),--real-processes)
+	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 600 --part $* $(if $(filter commands,$*),--real-processes)
 
 coverage: needs downloads-system
 	$(BIN)/coverage erase

@@ -13,7 +13,7 @@ from tests.compat.deployment import Deployment, copies, in_stream
 from tests.compat.releases import TREE, install
 from tests.servers.base import wait_until
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = pytest.mark.timeout(900)
 
 APPLICATION = """
 create table written (sink text, name text);
