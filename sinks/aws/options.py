@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import lru_cache
 from inspect import signature
 from typing import Annotated, Any, Final, Literal
 
@@ -81,13 +82,31 @@ def check_options(config: SinkConfig[AwsOptions]) -> None:
     except (TypeError, boto.BotoCoreError) as error:
         raise BadClient({"config": f"what botocore's Config takes: {error}"}) from error
     check_files(config.client, ["verify"])
-    profile = config.client.get("profile_name")
     try:
-        region = client_options(config).get("region_name") or Session(profile=profile).get_config_variable("region")
+        region = region_of(config)
     except boto.BotoCoreError as error:
         raise BadClient({"profile_name": f"a profile of AWS's configuration: {error}"}) from error
     if not region:
         raise BadOption("region", "a region: here, in the URL or ARN of the queue, or as botocore finds it")
+
+
+def region_of(config: SinkConfig[AwsOptions]) -> str | None:
+    """Return the region that the sink's clients call; None if there is none. Raises botocore's errors."""
+    region: str | None = (
+        client_options(config).get("region_name")
+        or boto_config(config, config.client.get("config")).region_name
+        or Session(profile=config.client.get("profile_name")).get_config_variable("region")
+    )
+    return region
+
+
+@lru_cache(maxsize=64)
+def partition_of(region: str) -> str | None:
+    """Return a region's partition, such as `aws-cn`; None if botocore does not know it."""
+    try:
+        return str(Session().get_partition_for_region(region))
+    except boto.UnknownRegionError:
+        return None
 
 
 def client_options(config: SinkConfig[AwsOptions]) -> dict[str, Any]:

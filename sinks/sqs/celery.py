@@ -82,7 +82,7 @@ class TaskMaker(EntryMaker):
             raise Unsendable(f"queue: expected {QUEUE_FORMS}, got {quoted(queue)}")
         if is_address(name):  # Only the workers' `predefined_queues` know the name of a URL.
             name = CHOSEN_BY_TASK.render(message, self._config.name)
-        return queue, destination_of(message, name)
+        return self._in_region(queue), destination_of(message, name)
 
     def _fields(self, message: Message, properties: dict[str, Any], *, fifo: bool) -> dict[str, Any]:
         """Return an entry's fields other than its body."""

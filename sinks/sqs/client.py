@@ -6,9 +6,10 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sinks.aws.client import AwsClient
+from sinks.aws.errors import NotSent
 from sinks.aws.options import LARGEST
 from sinks.deprecation import moved
-from sinks.sqs.options import names_of
+from sinks.sqs.options import names_of, region_mismatch
 
 if not TYPE_CHECKING:
     _MOVED = {"Queue": "Destination", "QUEUE_TTL_S": "LOOKUP_TTL_S", "IDLE_S": "IDLE_S"}
@@ -51,6 +52,8 @@ class SqsClient(AwsClient):
 
     def url_of(self, name: str) -> str:
         """Return the URL of the queue with this name, ARN or URL. Raises `AwsError`."""
+        if expected := region_mismatch(name, self.boto.meta.region_name):
+            raise NotSent(f"expected {expected}")
         return name if "://" in name else str(self._query(self.boto.get_queue_url, **names_of(name))["QueueUrl"])
 
     def attributes(self, url: str) -> dict[str, str]:

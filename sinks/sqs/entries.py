@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
+from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from sinks.aws import entries
+from sinks.aws.options import region_of
 from sinks.base import Message, SinkConfig, Unsendable
 from sinks.deprecation import moved
-from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
+from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue, region_mismatch
 from sinks.template import TemplateError
 from sinks.wire import DUE_AT, destination_of, due_at
 
@@ -46,9 +48,19 @@ class EntryMaker(entries.EntryMaker):
             raise Unsendable(f"queue: {error}") from None
         if not is_queue(queue):
             raise Unsendable(f"queue: {self._queue.refusal(queue, QUEUE_FORMS)}")
-        return queue
+        return self._in_region(queue)
 
     queue_of = destination_of
+
+    def _in_region(self, queue: str) -> str:
+        """Return `queue`. Raises `Unsendable` if it is the URL or ARN of a queue outside the sink's region."""
+        if ":" in queue and (expected := region_mismatch(queue, self._region)):
+            raise Unsendable(f"queue: expected {expected}")
+        return queue
+
+    @cached_property
+    def _region(self) -> str | None:
+        return region_of(self._config)
 
 
 def _delay(message: Message, claimed_us: int, fifo: bool) -> int:

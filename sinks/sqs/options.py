@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import re
 import string
+from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 from pydantic import BeforeValidator, ValidationInfo, field_validator, model_validator
 
-from sinks.aws.options import AwsOptions
-from sinks.base import SinkConfig
+from sinks.aws.options import AwsOptions, partition_of, region_of
+from sinks.base import BadOption, SinkConfig
 from sinks.deprecation import moved
 from sinks.envelopes.celery_client import ContentTypes
 from sinks.envelopes.cloudevents import check_structured
@@ -66,8 +67,8 @@ class SqsOptions(AwsOptions):
     default is `"{header.queue:celery}"`.
     """
     region: str | None = None
-    """The AWS region. Default: `client.region_name`, else that of the queue's URL or ARN, else botocore's own
-    setting.
+    """The AWS region of all the sink's queues. Default: `client.region_name`, else that of the queue's URL or ARN, else
+    botocore's own setting.
     """
     schedule: Literal["relay", "sqs"] = "relay"
     """The place where a scheduled message waits.
@@ -133,9 +134,30 @@ def queue_for_celery(queue: str, prefix: str) -> str:
 
 
 def check_queue(config: SinkConfig[SqsOptions]) -> None:
-    """Raise `BadOption` if the fixed parts or the defaults of the `queue` template fit no name, URL or ARN."""
+    """Raise `BadOption` if the fixed parts or the defaults of the `queue` template fit no name, URL or ARN, or if
+    its fixed parts name a queue outside the sink's region.
+    """
     text = _ACCOUNT_PLACE.sub(r"\g<1>000000000000", _URL_PLACE.sub("https://x", config.options.queue.text))
     Template(text).check("queue", config.name, is_queue, QUEUE_FORMS)
+    if expected := region_mismatch(config.options.queue.text, region_of(config)):
+        raise BadOption("queue", expected)
+
+
+@lru_cache(maxsize=4096)
+def region_mismatch(queue: str, region: str | None) -> str | None:
+    """Return what was expected in place of a URL or ARN that a client for `region` cannot reach; None if it can.
+
+    A request names only the queue's account and name, so SQS would take the queue of that name in the client's region.
+    """
+    named = _location_of(queue)[0]
+    # An emulator's ARNs may have any word as their region.
+    if region is None or named is None or not re.fullmatch(_REGION, named):
+        return None
+    if named != (region := region.removeprefix("fips-").removesuffix("-fips")):
+        return f"a queue in the sink's region, {region}, and not in {named}: each region needs a sink of its own"
+    if queue.startswith("arn:") and (partition := partition_of(region)) not in (None, queue.split(":")[1]):
+        return f"an ARN that begins with arn:{partition}:, as all in {region} do"
+    return None
 
 
 def names_of(queue: str) -> dict[str, str]:
