@@ -55,6 +55,7 @@ nav:
       - Sidekiq: sinks/sidekiq.md
       - Celery: sinks/celery.md
       - BullMQ: sinks/bullmq.md
+      - Job names: sinks/names.md
       - Kafka: sinks/kafka.md
       - Schema Registry: sinks/schema-registry.md
       - RabbitMQ: sinks/rabbitmq.md

@@ -74,6 +74,18 @@ NOT_CHECKED: Final = BuiltInKind.on_page(
     "permission](index.md#optional-permissions).",
 )
 
+NOT_A_CLASS: Final = BuiltInKind.on_page(
+    "messages",
+    "kind_not_a_class",
+    "advice",
+    "A Sidekiq worker in Ruby fails on each such job with NameError, although the relay has delivered it.",
+    'Give the sink naming = "PascalCase", or list the kind in its table names.',
+    when="A Sidekiq sink gives a kind a [name](../../sinks/names.md) that no Ruby class can have. The doctor looks at "
+    "routes, waiting messages, the tables of adoptions, and Sidekiq's failed jobs.",
+    check="Find out whether the consumer is written in another language, and takes such names. If so, you can ignore "
+    "this finding.",
+)
+
 
 class Backlog(NamedTuple):
     """A summary of a sink's due messages in the outbox, for `Examined.examine`. Without a database, all is zero."""

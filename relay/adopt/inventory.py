@@ -6,7 +6,7 @@ Counts cover the whole table. Sizes, ages and untranslatable jobs come from a sa
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
@@ -17,6 +17,7 @@ from psycopg.sql import SQL
 
 from relay.adopt import table_checks
 from relay.adopt.library import Library
+from relay.adopt.ruby.base import RubyLibrary
 from relay.adopt.skipped import SAMPLE, Skipped, list_skipped, sampled
 from relay.adopt.transfer import LenientText, filters
 from relay.config.adoptions import AdoptionSettings
@@ -24,6 +25,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired
 from relay.statements import statement
+from sinks.names import name_warnings
 
 HOUR_S: Final = 3600
 
@@ -75,6 +77,8 @@ class Inventory:
     """A warning for each column or table that the relay does not know, or lacks a grant for."""
     version: str | None = None
     """The version of the library's schema; None if it is unknown."""
+    warnings: list[str] = field(default_factory=list)
+    """Warnings of jobs that move, but that the sink's usual consumers cannot run."""
 
     def document(self) -> dict[str, Any]:
         return asdict(self)
@@ -110,7 +114,7 @@ def read_inventory(
     _describe(counts, jobs)
     return Inventory(
         library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped, workers, sessions, grants,
-        unknown, version,
+        unknown, version, kind_warnings(adoption, sink, (count.kind for count in counts)),
     )  # fmt: skip
 
 
@@ -134,14 +138,40 @@ def read_skipped(
 def read_overview(
     database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, sample: int | None
 ) -> tuple[list[KindCount], list[Skipped], list[str]]:
-    """Return the job counts, the counts of skipped jobs, and warnings of unknown columns, tables and missing grants.
+    """Return the job counts, the counts of skipped jobs, and the inventory's `unknown` and `warnings` together.
 
     All three are read in one transaction. Arguments and errors are as for `read_skipped`.
     """
     with _explained(adoption.at), database.transaction() as conn:
         counts = _counts(conn, adoption)
         skipped = list_skipped(conn, adoption, sink, sampled(conn, adoption, sample))
-        return counts, skipped, table_checks.unknown(conn, adoption)
+        warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
+        return counts, skipped, [*table_checks.unknown(conn, adoption), *warnings]
+
+
+def read_kinds(database: Database, adoption: AdoptionSettings, sample: int) -> set[str | None]:
+    """Return the kinds of the `sample` oldest jobs that wait.
+
+    Raises:
+        ActionRequired: the tables are missing, or do not match the library.
+    """
+    with _explained(adoption.at), database.transaction() as conn:
+        _begin(conn, adoption)
+        return {job["kind"] for page in sampled(conn, adoption, sample) for job in page}
+
+
+def kind_warnings(adoption: AdoptionSettings, sink: SinkSettings | None, kinds: Iterable[str | None]) -> list[str]:
+    """Return the warnings of `sink` about the names that its consumers would get for these kinds of native jobs."""
+    # The translators of Ruby's libraries find the class in a job's body, and check it themselves.
+    if sink is None or isinstance(adoption.at, RubyLibrary):
+        return []
+    return name_warnings(sink.options, filter(None, kinds))
+
+
+def delivered_kind_warnings(database: Database, adoption: str, sink: SinkSettings) -> list[str]:
+    """Return the warnings of `sink` about the names of the jobs that a cut-over has delivered lately."""
+    rows = database.query(statement("adopt/names/delivered"), {"adoption": adoption, "sink": sink.name})
+    return name_warnings(sink.options, (kind for (kind,) in rows))
 
 
 def read_unknown(database: Database, adoption: AdoptionSettings) -> list[str]:

@@ -97,7 +97,7 @@ def _print(found: Inventory) -> None:
     print_table(TITLES, [_cells(count) for count in found.counts])
     scope = "all that wait" if found.complete else "the oldest"
     lines = [f"{counted(found.sampled, 'job')} examined: {scope}"]
-    lines += [*map(skipped_line, found.problems), *(f"warning: {line}" for line in found.unknown)]
+    lines += [*map(skipped_line, found.problems), *(f"warning: {line}" for line in [*found.unknown, *found.warnings])]
     lines += [f"native {worker['name']}" for worker in found.workers]
     lines += [
         f"{counted(one['sessions'], 'session')} of {one['role']}, {one['application'] or 'unnamed'}"

@@ -11,7 +11,7 @@ from relay.commands.adoptions import adoption_of, sink_settings, utc
 from relay.commands.options import duration, moment, single_option
 from relay.commands.output import print_json
 from relay.errors import CheckFailed
-from relay.terminal import print_table
+from relay.terminal import one_line, print_table
 
 
 @click.command()
@@ -47,21 +47,24 @@ def verify(
     """
     from relay.admin.dead import resolve_time
     from relay.adopt.cutover import verify as work
+    from relay.adopt.inventory import delivered_kind_warnings
 
     with adoption_of(options, name) as (database, _, sink):
         first, last = resolve_time(database, since), resolve_time(database, until)
-        report = work.verify(
-            database, name, sink_settings(options, sink), since=first, until=last, max_age=max_age, limit=limit
-        )
+        settings = sink_settings(options, sink)
+        report = work.verify(database, name, settings, since=first, until=last, max_age=max_age, limit=limit)
+        warnings = delivered_kind_warnings(database, name, settings)
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
-        print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings})
+        print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings, "warnings": warnings})
     else:
         click.echo(f"{name} → {sink}, from {utc(report.since)} to {utc(report.until)}, by {report.method}")
         click.echo(report.summary())
         rows = [[str(cell or "-") for cell in finding] for finding in report.findings]
         if rows:
             print_table(("PROBLEM", "ID", "MESSAGE_ID", "NATIVE ID", "DETAIL"), rows)
+        for warning in warnings:
+            click.echo(one_line(f"warning: {warning}"))
     if not report.clean:
         hint = "; if the broker deletes old messages, verify a shorter time with --from" * bool(
             report.counts["missing"]

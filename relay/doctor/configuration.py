@@ -7,16 +7,19 @@ from contextlib import closing, suppress
 from typing import Final
 
 from relay.admin.apply_plan import difference
-from relay.adopt.inventory import read_unknown
+from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor.kinds import KINDS
 from relay.errors import ActionRequired, ConfigError, UsageError
 from relay.statements import statement
-from sinks.doctor import NOT_CHECKED, Finding
+from sinks.doctor import NOT_A_CLASS, NOT_CHECKED, Finding
+from sinks.names import NamingOptions, name_warnings
 
 DRY_RUN: Final = "relay apply --dry-run"
 CHECK: Final = "relay config check"
+SAMPLE_JOBS: Final = 1000
+"""The number of an adoption's waiting jobs whose kinds are checked."""
 
 
 def invalid(settings: Settings) -> Iterator[Finding]:
@@ -36,6 +39,26 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
                 yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")
+
+
+def names(database: Database, settings: Settings) -> Iterator[Finding]:
+    """Yield a finding for each sink and adoption with kinds whose names the usual consumers cannot have."""
+    for name, sink in settings.sinks.items():
+        if isinstance(sink.options, NamingOptions) and sink.options.names_ruby_classes:
+            rows = [
+                *database.query(statement("doctor/common/first_in_line"), {"sink": name}),
+                *database.query(statement("doctor/common/destinations"), {"sink": name}),
+            ]
+            for warning in name_warnings(sink.options, [*sink.options.names, *(kind for kind, *_ in rows if kind)]):
+                yield NOT_A_CLASS.found(warning)._replace(sink=name)
+            for adoption in (one for one in settings.adopt.values() if one.sink == name):
+                with suppress(ActionRequired):
+                    for warning in kind_warnings(adoption, sink, read_kinds(database, adoption, SAMPLE_JOBS)):
+                        what, command = (
+                            f'adoption "{adoption.name}": {warning}',
+                            f"relay adopt inventory {adoption.name}",
+                        )
+                        yield NOT_A_CLASS.found(what, command)._replace(sink=name)
 
 
 def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Finding]:

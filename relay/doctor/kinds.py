@@ -6,7 +6,7 @@ import tomllib
 from importlib import resources
 from typing import Final
 
-from sinks.doctor import NOT_CHECKED, BuiltInKind
+from sinks.doctor import NOT_A_CLASS, NOT_CHECKED, BuiltInKind
 
 
 def _read() -> dict[str, BuiltInKind]:
@@ -18,5 +18,5 @@ def _read() -> dict[str, BuiltInKind]:
     }
 
 
-KINDS: Final = {NOT_CHECKED.code: NOT_CHECKED, **_read()}
+KINDS: Final = {NOT_CHECKED.code: NOT_CHECKED, **_read(), NOT_A_CLASS.code: NOT_A_CLASS}
 """The level, reason and fix of each `relay doctor` finding that is not specific to a broker, by finding code."""

@@ -13,6 +13,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_valida
 
 from sinks.base import REPLAY, SHADOW, Message, Unsendable
 from sinks.envelopes.celery_checks import CONTEXT_INTERNALS, Eta, Expiry, TimeLimit, decode
+from sinks.names import NamingOptions
 from sinks.wire import DUE_AT, digits_kept, due_at, replay_of
 
 _BODY: Final = b'[%b,%b,{"callbacks":null,"errbacks":null,"chain":null,"chord":null}]'
@@ -20,6 +21,9 @@ _SOON_S: Final = 5
 """The most seconds until a task's `eta` with which it counts as due. They allow for a difference between clocks."""
 _LAST_ETA_S: Final = datetime(9999, 12, 29, tzinfo=UTC).timestamp()
 """The latest time that a worker can convert to its time zone, in seconds since 1970."""
+
+DJANGO_TASK: Final = "django_task"
+"""The task header that marks a task of Django's tasks framework."""
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
 
@@ -82,6 +86,23 @@ def task_id_of(message: Message) -> str:
             return given
         case _:
             return str(message.message_id)
+
+
+def named(message: Message, options: NamingOptions) -> Message:
+    """Return the message with the name of its task as its kind.
+
+    A task that Celery or Django has built has its real name already, so only the table `names` can change it.
+    """
+    kind = message.kind
+    if (name := options.name_of(kind)) == kind:
+        return message
+    match message.headers.get("celery"):
+        case {"client": _} | {"protocol": 2} if kind not in options.names:
+            return message
+        case {"headers": dict(headers)} if DJANGO_TASK in headers and kind not in options.names:
+            return message
+        case _:
+            return message._replace(kind=name)
 
 
 def to_task(message: Message, task_id: str, own_types: Collection[str]) -> Task:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, ClassVar, Final, Literal
+from typing import Annotated, ClassVar, Final, Literal, Self
 
-from pydantic import Field, ValidationInfo, field_validator
+from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from sinks.envelopes.celery_client import ContentTypes
 from sinks.envelopes.cloudevents import Source
+from sinks.names import NAMING_KEYS, NamingOptions
 from sinks.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.quantities import Seconds
 from sinks.rabbitmq.properties import Properties
@@ -26,7 +27,7 @@ def is_exchange_for_messages(name: str) -> bool:
     return len(name.encode()) <= LONGEST_NAME and not _OWN_EXCHANGE.fullmatch(name)
 
 
-class RabbitMqOptions(BrokerOptions):
+class RabbitMqOptions(NamingOptions, BrokerOptions):
     """The keys of a RabbitMQ sink. See docs/sinks/rabbitmq.md.
 
     The scheme of `url` is `amqp://`, or `amqps://` for TLS. Its path is the virtual host.
@@ -85,6 +86,13 @@ class RabbitMqOptions(BrokerOptions):
         if types and info.data.get("envelope", "celery") != "celery":
             raise ValueError(f'no {info.field_name} but with envelope = "celery"')
         return types
+
+    @model_validator(mode="after")
+    def _names_only_for_celery(self) -> Self:
+        keys = [key for key in NAMING_KEYS if getattr(self, key) != NamingOptions.model_fields[key].default]
+        if keys and self.envelope != "celery":
+            raise ValueError(f'no {keys[0]} but with envelope = "celery"')
+        return self
 
     @field_validator("properties")
     @classmethod

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from pika import BasicProperties
 
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
-from sinks.envelopes.celery import early_s, task_id_of, to_task
+from sinks.envelopes.celery import early_s, named, task_id_of, to_task
 from sinks.envelopes.celery_checks import decode
 from sinks.envelopes.celery_client import JSON, ClientHeader, client_header, client_task
 from sinks.pipelined.content import ContentMaker
@@ -97,15 +97,14 @@ class PublicationMaker:
         headers: dict[str, Any]
         wait_s = 0.0
         if self._options.envelope == "celery":
+            task = named(message, self._options)
             if client is None:
                 task_id = task_id_of(message)
-                headers, body, reply_to = to_task(message, task_id, self._options.json_types)
+                headers, body, reply_to = to_task(task, task_id, self._options.json_types)
                 texts |= {"correlation_id": task_id, "reply_to": reply_to or ""}
                 texts |= {"content_type": JSON, "content_encoding": "utf-8"}
             else:
-                headers, given, body = client_task(
-                    message, client, self._options.json_types, self._options.content_types
-                )
+                headers, given, body = client_task(task, client, self._options.json_types, self._options.content_types)
                 headers, (texts, fixed) = _amqp_headers(headers), _amqp_properties(given)
                 texts |= {"content_type": client.content_type, "content_encoding": client.content_encoding}
             if texts.get("reply_to") == DIRECT_REPLY:

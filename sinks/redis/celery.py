@@ -12,9 +12,10 @@ from pydantic import field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
 from sinks.deprecation import moved
-from sinks.envelopes.celery import task_id_of
+from sinks.envelopes.celery import named, task_id_of
 from sinks.envelopes.celery_client import ClientHeader, ContentTypes, client_header
 from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
+from sinks.names import NamingOptions
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
@@ -46,7 +47,7 @@ def is_queue_name(name: str) -> bool:
     return is_stream_name(name) and name not in _RESERVED and not name.startswith(_RESERVED_PREFIXES)
 
 
-class CeleryOptions(RedisOptions):
+class CeleryOptions(NamingOptions, RedisOptions):
     """The keys of a sink for Celery on Redis. See docs/sinks/celery.md."""
 
     url: Annotated[RedisUrl, no_cluster("this sink")]
@@ -70,7 +71,7 @@ class CeleryOptions(RedisOptions):
 
 
 class CelerySink(JobSink[CeleryOptions], Tracked):
-    """A sink that pushes each message as a Celery task to a queue in Redis. The kind is the task's name."""
+    """A sink that pushes each message as a Celery task to a queue in Redis. The kind gives the task's name."""
 
     Options = CeleryOptions
     measures = frozenset({"depth", "memory", "queues", "unacked"})
@@ -160,7 +161,7 @@ class CelerySink(JobSink[CeleryOptions], Tracked):
         def push(message: Message) -> Push:
             queue, client = self._queue_of(message), client_header(message)
             key = self._key(queue, client)
-            task = text_of(wrap(message, client, queue), client)
+            task = text_of(wrap(named(message, options), client, queue), client)
             check_size(task, self.fence.largest_argument)
             return Command(key, "PUBLISH", key) if client and client.broadcast else lpush(key), bulk(task), 1
 

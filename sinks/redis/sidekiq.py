@@ -12,12 +12,14 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, BeforeValidator, Field
 
 from sinks.base import SHADOW, Batch, Message, SinkConfig
+from sinks.doctor import NOT_A_CLASS, Backlog, Finding
+from sinks.names import NamingOptions, is_ruby_class, listed
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
-from sinks.redis.sidekiq_job import QUEUE_NAMES, JobWriter, attributes, is_queue_name
+from sinks.redis.sidekiq_job import KIND, QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import FailedJob, KeepsFailures, Load, Wanted
@@ -39,8 +41,10 @@ def _check_retry(retry: Any) -> Any:
     return retry
 
 
-class SidekiqOptions(RedisOptions):
+class SidekiqOptions(NamingOptions, RedisOptions):
     """The keys of a Sidekiq sink. See docs/sinks/sidekiq.md."""
+
+    names_ruby_classes = True
 
     url: Annotated[RedisUrl, no_cluster("Sidekiq")]
     """The URL of one Redis server, or of sentinels. A cluster is refused: Sidekiq does not work on one."""
@@ -58,10 +62,12 @@ class SidekiqOptions(RedisOptions):
     schedule: Literal["relay", "sidekiq"] = "relay"
     """The place where a job waits for its `run_at`: the outbox, or Sidekiq's own schedule, where its Web UI shows
     it."""
+    name_separator: str = "::"
+    """The text that `naming` puts between namespaces. In a kind, dots, slashes, backslashes and colons part them."""
 
 
 class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
-    """A sink that pushes each message as a Sidekiq job to Redis. The kind is the job's class."""
+    """A sink that pushes each message as a Sidekiq job to Redis. The kind gives the job's class."""
 
     Options = SidekiqOptions
     measures = frozenset({"depth", "age", "memory", "queues"})
@@ -141,13 +147,22 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
             for offset in range(0, total, FAILED_PAGE):
                 for job in self._read("ZRANGEBYSCORE", key, repr(since), "+inf", "LIMIT", offset, FAILED_PAGE):
                     if (_time(job, "failed_at") or 0) >= since:
-                        kind = _field(job, "wrapped") or _field(job, "class")
+                        kind = _field(job, KIND) or _field(job, "wrapped") or _field(job, "class")
                         yield FailedJob(str(kind), str(_field(job, "error_class"))[:100])
+
+    def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
+        yield from super().examine(backlog, seconds)
+        # A delivered message has left the outbox, so only Sidekiq still knows of it.
+        pages = self._read_beside(*(("ZRANGE", self._key(name), -SAMPLE_JOBS, -1) for name in ("retry", "dead")))
+        jobs = [job for page in pages for job in page or ()]
+        classes = {str(_field(job, "wrapped") or _field(job, "class")) for job in jobs if _is_name_error(job)}
+        if wrong := sorted(name for name in classes if not is_ruby_class(name)):
+            yield NOT_A_CLASS.found(f"Sidekiq has jobs that failed because they name no Ruby class: {listed(wrong)}")
 
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
         sink, largest, claimed_us = self.config.name, self.fence.largest_argument, batch.claimed_us
-        jobs = JobWriter(claimed_us, options.retry, active_job=options.active_job)
+        jobs = JobWriter(claimed_us, options.retry, active_job=options.active_job, name_of=options.name_of)
         schedule = Command(self._key("schedule"), "ZADD", self._key("schedule"), many=True)
         lpush = cache(self._lpush)
 
@@ -178,6 +193,10 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
     def _key(self, name: str) -> str:
         namespace = self.config.options.namespace
         return f"{namespace}:{name}" if namespace else name
+
+
+def _is_name_error(job: bytes) -> bool:
+    return _field(job, "error_class") in ("NameError", "ActiveJob::UnknownJobClassError")
 
 
 def _field(job: bytes | None, name: str) -> Any:

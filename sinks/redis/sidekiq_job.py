@@ -27,6 +27,9 @@ There are two exceptions: a `class` that is in `WRAPPERS`, and `wrapped` = false
 with `active_job`.
 """
 
+KIND: Final = "outbox_kind"
+"""The job attribute with the message's kind, if the class has another name."""
+
 QUEUE_NAMES: Final = "a queue's name: a text without control characters"
 _QUEUE_NAME: Final = re.compile(r"[^\x00-\x1f\x7f]+")
 _LOG_LEVELS: Final = frozenset({"debug", "info", "warn", "error", "fatal", "unknown"})
@@ -129,10 +132,13 @@ class JobWriter:
     """Builds the JSON of the Sidekiq jobs of one batch.
 
     `claimed_us`, in microseconds since 1970, becomes their `enqueued_at`; `retry` and `active_job` are the sink's
-    options.
+    options. `name_of` returns the class of a kind.
     """
 
-    def __init__(self, claimed_us: int, retry: bool | int, *, active_job: bool) -> None:
+    def __init__(
+        self, claimed_us: int, retry: bool | int, *, active_job: bool, name_of: Callable[[str], str] = str
+    ) -> None:
+        self._name_of = name_of
         self._retry = retry
         self._active_job = active_job
         self._enqueued = b',"enqueued_at":' + seconds(claimed_us)
@@ -166,7 +172,11 @@ class JobWriter:
         """Return the start of a job's JSON, without the closing brace: its class, queue, `retry` and the attributes
         `asked`."""
         wrapper = asked.get("class", ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in asked else None)
-        names = {"class": wrapper, "wrapped": kind} if wrapper else {"class": kind}
+        # Data that ActiveJob has serialized names its class itself.
+        name = kind if "class" in asked else self._name_of(kind)
+        names = {"class": wrapper, "wrapped": name} if wrapper else {"class": name}
+        if name != kind:
+            names[KIND] = kind
         job = {**names, "retry": self._retry, **asked, "queue": queue}
         if not wrapper:
             job.pop("wrapped", None)
@@ -179,7 +189,7 @@ class JobWriter:
     def _job_data(self, message: Message, queue: str, arguments: bytes) -> bytes:
         """Return the job's data as `ActiveJob::Core#serialize` writes it; locale and time zone are the worker's own
         defaults."""
-        job_class, job_id = json_text(message.kind).encode(), uuid_bytes(message.message_id)
+        job_class, job_id = json_text(self._name_of(message.kind)).encode(), uuid_bytes(message.message_id)
         return _JOB_DATA % (job_class, job_id, json_text(queue).encode(), arguments, self._enqueued_text)
 
 

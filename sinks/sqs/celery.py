@@ -11,7 +11,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from sinks.aws.attributes import ILLEGAL, MAX_ATTRIBUTES
 from sinks.aws.entries import Entry, NotYet, legal_group
 from sinks.base import Message, SinkConfig, Unsendable
-from sinks.envelopes.celery import early_s, validate
+from sinks.envelopes.celery import early_s, named, validate
 from sinks.envelopes.celery_checks import decode
 from sinks.envelopes.celery_client import ClientHeader, client_header
 from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
@@ -52,7 +52,7 @@ class TaskMaker(EntryMaker):
         client, options = client_header(message), self._options
         destination, queue = self._queues(message, client)
         document = document_of(
-            message,
+            named(message, options),
             client,
             queue,
             keeps_route=options.queue == CHOSEN_BY_TASK,

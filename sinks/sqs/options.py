@@ -16,6 +16,7 @@ from sinks.deprecation import moved
 from sinks.envelopes.celery_client import ContentTypes
 from sinks.envelopes.cloudevents import check_structured
 from sinks.envelopes.kombu import CHOSEN_BY_TASK
+from sinks.names import NAMING_KEYS, NamingOptions
 from sinks.template import Template
 
 if not TYPE_CHECKING:
@@ -55,7 +56,7 @@ client's endpoint.
 """
 
 
-class SqsOptions(AwsOptions):
+class SqsOptions(NamingOptions, AwsOptions):
     """The keys of an Amazon SQS sink. See docs/sinks/sqs.md."""
 
     envelope: Annotated[Literal["raw", "cloudevents-structured", "celery"], BeforeValidator(check_structured)] = "raw"  # type: ignore[assignment]
@@ -89,10 +90,11 @@ class SqsOptions(AwsOptions):
         is_celery = isinstance(given, dict) and given.get("envelope") == "celery"
         return {"queue": CHOSEN_BY_TASK.text, **given} if is_celery else given
 
-    @field_validator("prefix", "json_types", "content_types")
+    @field_validator("prefix", "json_types", "content_types", *NAMING_KEYS)
     @classmethod
     def _only_for_celery(cls, value: object, info: ValidationInfo) -> object:
-        if value and info.data.get("envelope", "celery") != "celery":
+        is_set = value != cls.model_fields[str(info.field_name)].default
+        if is_set and info.data.get("envelope", "celery") != "celery":
             raise ValueError(f'no {info.field_name} but with envelope = "celery"')
         return value
 

@@ -104,7 +104,7 @@ class JobMaker:
         given = self._options(message)
         if 0 < given.get("sizeLimit", 0) < len(message.payload):  # Only Node's client checks this.
             raise Unsendable(f"the payload has {len(message.payload)} bytes, and sizeLimit is {given['sizeLimit']}")
-        job = Job(queue, message.kind, None, {**given, "jobId": job_id})
+        job = Job(queue, self._config.options.name_of(message.kind), None, {**given, "jobId": job_id})
         job.timestamp = now_ms
         scripts = queue.backend.scripts
         add = scripts.addPrioritizedJob if job.priority else scripts.addStandardJob

@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_validator, model_validator
 
+from sinks.names import NamingOptions
 from sinks.redis.url import RedisOptions
 from sinks.template import Template
 
@@ -97,7 +98,7 @@ class JobOptions(_Strict):
         return self.model_dump(exclude_none=True)
 
 
-class BullMqOptions(RedisOptions):
+class BullMqOptions(NamingOptions, RedisOptions):
     """The keys of a BullMQ sink. See docs/sinks/bullmq.md."""
 
     queue: Template = Template("{header.queue:default}")

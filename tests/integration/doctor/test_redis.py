@@ -91,3 +91,16 @@ def test_every_primary_of_a_cluster(system: System) -> None:
         system.configure(type="redis-stream", url=nodes[0].cluster_url, stream="{kind}")
         tell(nodes[1], "CONFIG", "SET", "maxmemory-policy", "volatile-lru")
         cures(system, nodes[1], "redis_eviction", "marks of unsettled batches")
+
+
+def test_kinds_that_are_no_ruby_class(system, server):
+    system.insert(kind="send_receipt")
+    system.insert(kind="Billing::Charge")
+    report = system.doctor()
+    assert report.problems == set()
+    assert report.one("kind_not_a_class")["what"] == Facts('"send_receipt" ... naming = "PascalCase"')
+    assert report.all("kind_not_a_class", "Charge") == []
+    system.configure(type="sidekiq", url=server.url, naming="PascalCase", kind="2fa")
+    assert system.doctor().one("kind_not_a_class")["what"] == Facts('"2fa" ... names')
+    system.configure(type="sidekiq", url=server.url, naming="PascalCase", kind="2fa", names={"2fa": "SecondFactor"})
+    assert system.doctor().all("kind_not_a_class") == []

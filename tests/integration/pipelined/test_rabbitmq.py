@@ -436,8 +436,8 @@ def test_a_celery_worker_runs_and_retries_the_tasks(rabbitmq, sink, tmp_path):
     queue, notes = uuid4().hex, tmp_path / "notes"
     asked = read_headers('{"id": "mine", "timelimit": [90.5, null], "trace": {"spans": [1, true, "é"]}}')
     plan = [(b'[42, "en"]', {}), (b'{"fail_first": true}', {}), (b"7", {"celery": {"headers": asked}})]
-    tasks = [message(1, kind="app.send", payload=text, headers={"queue": queue, **more}) for text, more in plan]
-    one = sink(envelope="celery")
+    tasks = [message(1, kind="send", payload=text, headers={"queue": queue, **more}) for text, more in plan]
+    one = sink(envelope="celery", name_prefix="app.")
     assert one.send(batch(tasks[:1])) == [Defer(errors.unroutable(""), queue)], "no worker has declared the queue"
     with celery_worker_on_rabbitmq(rabbitmq.url(), queue, notes):
         wait_until(lambda: one.load(Wanted(queues=(queue,))), timeout=90, interval=0.2)

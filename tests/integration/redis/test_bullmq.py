@@ -210,3 +210,14 @@ def test_a_node_worker_gets_the_data_although_the_relay_may_not_wake_it():
             send(sink, message(1, payload=b'{"order": 42}'))
             wait_until(ran, timeout=30)
             assert [job.get("data") for job in ran()] == [{"order": 42}]
+
+
+@pytest.mark.full
+def test_a_node_worker_gets_the_names_that_the_sink_gives(redis_url):
+    with (
+        opened(redis_url, naming="kebab-case", names={"mail": "Mailer"}) as sink,
+        run_worker(redis_url, "default") as ran,
+    ):
+        assert send(sink, message(1, kind="SendReceipt"), message(2, kind="mail")) == [DELIVERED] * 2
+        wait_until(lambda: len(ran()) == 2)
+        assert [job["name"] for job in ran()] == ["send-receipt", "Mailer"]

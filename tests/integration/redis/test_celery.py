@@ -27,11 +27,12 @@ def send(url: str, messages: Sequence[Message], **options: Any) -> Sequence[Outc
 def test_worker_runs_and_retries_what_is_pushed(redis_url: str, redis_client: redis.Redis) -> None:
     own = read_headers('{"celery": {"headers": {"id": "mine", "trace": "t", "task": "x", "timelimit": [90, 60.5]}}}')
     messages = [
-        message(1, kind="app.send", payload='[1, "zoë"]'.encode()),
-        message(2, kind="app.send", payload=b' {"a": 1, "fail_first": true}', headers={"queue": "mail"}),
+        message(1, kind="Send", payload='[1, "zoë"]'.encode()),
+        message(2, kind="mail", payload=b' {"a": 1, "fail_first": true}', headers={"queue": "mail"}),
         message(3, kind="app.send", payload=b"null", headers=own),
     ]
-    assert names(send(redis_url, messages, prefix="shop:")) == ["Delivered"] * 3
+    naming = {"naming": "snake_case", "name_prefix": "app.", "names": {"mail": "app.send"}}
+    assert names(send(redis_url, messages, prefix="shop:", **naming)) == ["Delivered"] * 3
     with celery_worker(redis_url, "shop:"):
         wait_until(lambda: len(ran(redis_client)) == 3, timeout=60)
     assert {note.pop("id"): tuple(note.values()) for note in ran(redis_client)} == {

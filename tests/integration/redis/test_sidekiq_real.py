@@ -14,8 +14,10 @@ import pytest
 import redis
 
 from sinks.base import DELIVERED, Message
+from sinks.doctor import Backlog
 from sinks.redis.sidekiq_job import ACTIVE_JOB_CLASS
 from sinks.testing import batch, message
+from tests.facts import Facts
 from tests.redis_sinks import names, sidekiq
 from tests.servers.base import wait_until
 from tests.servers.redis import RedisServer
@@ -259,3 +261,23 @@ def test_api_and_web_ui_read_the_times(server: RedisServer, client: redis.Redis,
     for text in ("NoteActive", "blue", "payload"):
         assert text in pages["/queues/default"]
     assert times(pages["/queues"]) == [pytest.approx(now - CLAIMED, abs=SLACK)]
+
+
+def test_kinds_run_as_the_classes_that_the_sink_names(server, client, real):
+    order = b'{"id": 7, "lines": [1, 2]}'
+    kinds = ("billing.send_receipt", "receipt", "Billing::SendReceipt")
+    plain = [message(number, kind=kind, payload=order) for number, kind in enumerate(kinds)]
+    with real.running():
+        push(server.url, *plain, naming="PascalCase", names={"receipt": "Billing::SendReceipt"})
+        push(server.url, message(4, kind="note_active", payload=b"[4]"), naming="PascalCase", active_job=True)
+        push(server.url, message(5, kind="failing"), naming="PascalCase")
+        push(server.url, message(6, kind="send_receipt"))
+        wait_until(lambda: len(runs(client)) == 4 and client.zcard("retry") == 2)
+    ran = {note.pop("jid"): note for note in notes(client)}
+    expected = {"by": "Billing::SendReceipt", "type": "Hash", "order": json.loads(order)}
+    assert [ran.pop(jid(one)) for one in plain] == [expected] * 3
+    assert [(note["by"], note["args"]) for note in ran.values()] == [("NoteActive", [4])]
+    with sidekiq(server.url) as sink:
+        assert sorted(sink.failed_jobs(0)) == [("failing", "ArgumentError"), ("send_receipt", "NameError")]
+        (found,) = [one for one in sink.examine(Backlog(), 30) if one.kind.code == "kind_not_a_class"]
+    assert found.what == Facts('"send_receipt"')

@@ -33,6 +33,16 @@ class NoteActive < ActiveJob::Base
   end
 end
 
+module Billing
+  class SendReceipt
+    include Sidekiq::Job
+
+    def perform(order)
+      note(jid, by: self.class.name, type: order.class.name, order: order)
+    end
+  end
+end
+
 # Fails the first time it runs.
 class Flaky
   include Sidekiq::Job

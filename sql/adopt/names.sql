@@ -1,0 +1,6 @@
+-- The kinds whose names are checked against what a sink's consumers can run.
+
+-- name: delivered
+-- The kinds of the latest jobs that a cut-over has delivered.
+select distinct l.kind
+  from (select kind from relay.ledger where adoption = %(adoption)s and sink = %(sink)s order by at desc limit 10000) l
