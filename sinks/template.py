@@ -1,7 +1,8 @@
 """Templates that make a destination's name from a message: `"{header.queue:default}"`.
 
 `PLACES` lists the placeholders. A header's value must be a string, a number or a boolean. `{key:DEFAULT}` and
-`{header.NAME:DEFAULT}` give a default for when the message has none. `{{` and `}}` are braces.
+`{header.NAME:DEFAULT}` give a default for when the message has none. An empty header `queue` counts as none, because
+tables of jobs write the default queue so. `{{` and `}}` are braces.
 """
 
 from __future__ import annotations
@@ -136,10 +137,17 @@ def _place(source: str) -> Placeholder:
         return _optional("key", source, default, lambda message: message.key)
     if name.startswith("header.") and name != "header.":
         header = name.removeprefix("header.")
+        if header == "queue" and default is not None:
+            return _optional('header "queue"', source, default, _queue_of)
         return _optional(f'header "{header}"', source, default, lambda message: message.headers.get(header))
     if source not in _FIXED:
         raise ValueError(f"a template with {PLACES}; there is no {{{source}}}")
     return _FIXED[source]
+
+
+def _queue_of(message: Message) -> Any:
+    queue = message.headers.get("queue")
+    return None if queue == "" else queue
 
 
 _FIXED: dict[str, Placeholder] = {

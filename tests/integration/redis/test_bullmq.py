@@ -97,7 +97,7 @@ def test_a_writer_cannot_choose_an_id_a_key_or_another_job(redis_url, redis_clie
     options = [{"jobId": "1"}, {"parent": {"id": "1"}}, {"lifo": True}, {"attempts": "3"}, {"priority": 1}, "text"]
     options += [{"sizeLimit": 1}, {"attempts": 1.5}, {"backoff": {"type": "own", "step": 2**64}}]
     options += [{"backoff": {"type": "own", "step": "\ud800"}}, {"backoff": {"type": "\ud800"}}]
-    headers = [*({"bullmq": one} for one in options), {"queue": "a:wait"}, {"queue": ""}, {"queue": "a\n"}]
+    headers = [*({"bullmq": one} for one in options), {"queue": "a:wait"}, {"queue": "a\n"}]
     with opened(redis_url, ordered=True) as sink:
         outcomes = send(sink, *(message(at, key=str(at), headers=one) for at, one in enumerate(headers)))
     assert {type(outcome) for outcome in outcomes} == {Reject}
