@@ -8,6 +8,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Any, Final
 
+from sinks.attempts import ATTEMPTS, MAX_ATTEMPTS
 from sinks.base import Unsendable
 from sinks.wire import digits_kept, header_text, is_number
 
@@ -39,13 +40,15 @@ def add_headers(
     """Add `headers`, except the one named `skip`, to `texts`, which maps SQS attribute names to their values.
 
     A header becomes an attribute of its own if SQS allows its name and value, the name is not the relay's, and the
-    limit of ten leaves room. Those in `named` get room first. The others go together into the attribute `headers`, as a
-    JSON object. Raises `Unsendable` if one in `named` has a character that SQS forbids.
+    limit of ten leaves room. Those in `named` get room first, and a moved job's attempts last. The others go together
+    into the attribute `headers`, as a JSON object. Raises `Unsendable` if one in `named` has a character that SQS forbids.
     """
     fitting: dict[str, str] = {}
     packed: dict[str, Any] = {}
     names = sorted(name for name in headers if name != skip)
-    for name in sorted(names, key=lambda name: name not in named) if named else names:
+    if named or ATTEMPTS in headers:
+        names.sort(key=lambda name: 0 if name in named else 2 if name in (ATTEMPTS, MAX_ATTEMPTS) else 1)
+    for name in names:
         text = header_text(headers[name])
         illegal = ILLEGAL.search(text)
         if illegal and name in named:

@@ -11,6 +11,7 @@ from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
+from sinks.attempts import ATTEMPTS, MAX_ATTEMPTS, runs_left
 from sinks.base import REPLAY, SHADOW, Message, Unsendable
 from sinks.envelopes.celery_checks import CONTEXT_INTERNALS, Eta, Expiry, TimeLimit, decode
 from sinks.names import NamingOptions
@@ -118,8 +119,13 @@ def to_task(message: Message, task_id: str, own_types: Collection[str]) -> Task:
         decode(digits_kept(ours[SHADOW]).encode(), own_types, f'header "{SHADOW}"')
     if replay := replay_of(message):
         ours[REPLAY] = str(replay)
+    defaults = {"lang": "py", "root_id": task_id, "retries": 0}
+    if runs_left(message.headers):
+        # A task's limit is in the worker's code, so the message can only count the earlier attempts against it.
+        used = message.headers[ATTEMPTS]
+        defaults |= {"retries": used, ATTEMPTS: used, MAX_ATTEMPTS: message.headers[MAX_ATTEMPTS]}
     return Task(
-        with_due_time(message, {"lang": "py", "root_id": task_id, "retries": 0, **header.get("headers", {}), **ours}),
+        with_due_time(message, {**defaults, **header.get("headers", {}), **ours}),
         _body(message, own_types, whole=header.get("protocol") is not None),
         header.get("reply_to"),
     )

@@ -57,7 +57,7 @@ class SidekiqOptions(NamingOptions, RedisOptions):
     retry: Annotated[bool | int, BeforeValidator(_check_retry)] = True
     """How often Sidekiq retries a failed job: true (25 times), false, or a number.
 
-    A `retry` in the message's header `sidekiq` overrides it.
+    A `retry` in the message's header `sidekiq` overrides it. So does a moved job's own limit, unless this is false.
     """
     schedule: Literal["relay", "sidekiq"] = "relay"
     """The place where a job waits for its `run_at`: the outbox, or Sidekiq's own schedule, where its Web UI shows

@@ -11,6 +11,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from sinks.attempts import runs_left
 from sinks.base import Message, Unsendable
 from sinks.wire import digits_kept, is_number, json_text, nesting_depth, rfc3339_bytes, uuid_bytes, without_strings
 
@@ -143,7 +144,7 @@ class JobWriter:
         self._active_job = active_job
         self._enqueued = b',"enqueued_at":' + seconds(claimed_us)
         self._enqueued_text = rfc3339_bytes(claimed_us)
-        self._starts: dict[tuple[str, str], bytes] = {}
+        self._starts: dict[tuple[str, str, int | None], bytes] = {}
 
     def write(self, message: Message, queue: str, asked: Mapping[str, Any], *, scheduled: bool) -> bytes:
         """Return a message's JSON as a Sidekiq job.
@@ -151,11 +152,12 @@ class JobWriter:
         `asked` holds the job attributes from its header `sidekiq`; a `scheduled` job gets no `enqueued_at`. Raises
         `Unsendable` if the message is not JSON, or Sidekiq could not read it.
         """
-        start = None if asked else self._starts.get((message.kind, queue))
+        runs = runs_left(message.headers) if message.headers else None
+        start = None if asked else self._starts.get((message.kind, queue, runs))
         if start is None:
-            start = self._start(message.kind, queue, asked)
+            start = self._start(message.kind, queue, asked, runs)
             if not asked:
-                self._starts[message.kind, queue] = start
+                self._starts[message.kind, queue, runs] = start
         arguments = _arguments(message)
         make_data = self._active_job and "class" not in asked and "wrapped" not in asked
         _check_readable(arguments, DEEPEST - (3 if make_data else 1), "arguments")
@@ -168,16 +170,17 @@ class JobWriter:
         jid = message.message_id.hex[:24].encode()
         return _JOB % (start, jid, seconds(message.created_us), b"" if scheduled else self._enqueued, arguments)
 
-    def _start(self, kind: str, queue: str, asked: Mapping[str, Any]) -> bytes:
+    def _start(self, kind: str, queue: str, asked: Mapping[str, Any], runs: int | None) -> bytes:
         """Return the start of a job's JSON, without the closing brace: its class, queue, `retry` and the attributes
-        `asked`."""
+        `asked`. `runs` is what remains of a moved job's own limit."""
         wrapper = asked.get("class", ACTIVE_JOB_CLASS if self._active_job and "wrapped" not in asked else None)
         # Data that ActiveJob has serialized names its class itself.
         name = kind if "class" in asked else self._name_of(kind)
         names = {"class": wrapper, "wrapped": name} if wrapper else {"class": name}
         if name != kind:
             names[KIND] = kind
-        job = {**names, "retry": self._retry, **asked, "queue": queue}
+        retry = self._retry if runs is None or self._retry is False else runs - 1
+        job = {**names, "retry": retry, **asked, "queue": queue}
         if not wrapper:
             job.pop("wrapped", None)
         if (used := job.pop("retries_used", None)) and job["retry"]:

@@ -12,7 +12,7 @@ const worker = new Worker(
   async (job) => {
     const { id, name, data, opts, attemptsMade } = job;
     console.log(JSON.stringify({ id, name, data, opts, attemptsMade }));
-    if (name === "fails once" && attemptsMade === 0) throw new Error("as asked");
+    if (name === "doomed" || (name === "fails once" && attemptsMade === 0)) throw new Error("as asked");
   },
   { connection, prefix, settings: { backoffStrategy } },
 );

@@ -27,6 +27,14 @@ def send(self, *args, fail_first=False, **kwargs):
     redis.Redis.from_url(url).rpush("ran", json.dumps(note))
     return "result"
 
+@app.task(name="doomed", bind=True, max_retries=4)
+def doomed(self):
+    redis.Redis.from_url(url).rpush("ran", json.dumps({"limit": self.request.get("native_max_attempts")}))
+    try:
+        raise self.retry(countdown=0)
+    except celery.exceptions.MaxRetriesExceededError:
+        redis.Redis.from_url(url).set("given up", 1)
+
 app.worker_main(["worker", "--pool=solo", "--queues=celery,default,mail", "--without-mingle", "--without-gossip"])
 """
 
@@ -55,7 +63,7 @@ def celery_worker_on_rabbitmq(url: str, queue: str, notes: Path) -> AbstractCont
 
 
 def celery_worker(url: str, prefix: str = "") -> AbstractContextManager[Server]:
-    """It has the task `app.send`, and serves the queues `celery`, `default` and `mail`."""
+    """It has the tasks `app.send` and `doomed`, and serves the queues `celery`, `default` and `mail`."""
     return run_server([sys.executable, "-c", WORKER, url, prefix], ready=lambda: True, name="celery")
 
 

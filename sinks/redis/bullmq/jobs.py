@@ -19,6 +19,7 @@ from bullmq import Job
 from pydantic import ValidationError
 
 from relay.private_parts import private_parts
+from sinks.attempts import runs_left
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, JobOptions, is_queue_name
 from sinks.wire import destination_of, digits_kept, idempotency_key
@@ -114,6 +115,8 @@ class JobMaker:
     def _options(self, message: Message) -> dict[str, Any]:
         options = dict(self._defaults)
         headers = dict(message.headers)
+        if runs := runs_left(headers):
+            options["attempts"] = runs
         if (given := headers.pop(HEADER, None)) is not None:
             try:
                 options |= JobOptions.model_validate(given).given()

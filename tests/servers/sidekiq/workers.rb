@@ -54,6 +54,16 @@ class Flaky
   end
 end
 
+class Doomed
+  include Sidekiq::Job
+  sidekiq_retry_in { 0 }
+
+  def perform(*)
+    note(jid, by: "Doomed")
+    raise "always"
+  end
+end
+
 class Failing
   include Sidekiq::Job
 

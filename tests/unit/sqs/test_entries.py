@@ -326,3 +326,13 @@ def test_numbers_go_as_numbers_with_their_digits_where_sqs_takes_them(texts: lis
         found = attributes_by(one, attribute_types="typed")
         assert (found["n"], found["text"], found["kind"][0]) == ((expected, text), ("String", "1"), "String")
         assert attributes_by(one)["n"] == ("String", text)
+
+
+@pytest.mark.parametrize(("own", "packed"), [(5, False), (6, True)])
+def test_the_attempts_of_a_moved_job_are_the_first_headers_to_be_packed(own, packed):
+    attempts, others = {"native_attempts": 2, "native_max_attempts": 5}, {f"z{at}": "x" for at in range(own)}
+    attributes = maker().make(message(1, headers=attempts | others), 0, CLAIMED_US).fields["MessageAttributes"]
+    texts = {name: one["StringValue"] for name, one in attributes.items()}
+    assert len(texts) == 10
+    assert others.keys() <= texts.keys()
+    assert (json.loads(texts["headers"]) if packed else {name: int(texts[name]) for name in attempts}) == attempts

@@ -1,0 +1,29 @@
+"""The attempts that a moved job had used in its table, and its limit there. They travel as two headers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+ATTEMPTS: Final = "native_attempts"
+"""The header with the number of a job's attempts before its move."""
+MAX_ATTEMPTS: Final = "native_max_attempts"
+"""The header with the most attempts that a job may have in all, those before its move included."""
+MOST_RUNS: Final = 2**31 - 1
+"""The largest limit that is passed to a consumer."""
+
+
+def attempt_headers(attempts: int, max_attempts: int | None) -> dict[str, int]:
+    """Return the headers of a moved job; none if it has neither a limit nor an earlier attempt."""
+    # Tables write "no limit" as 0 or -1.
+    if max_attempts is not None and max_attempts > 0:
+        return {ATTEMPTS: max(attempts, 0), MAX_ATTEMPTS: max_attempts}
+    return {ATTEMPTS: attempts} if attempts > 0 else {}
+
+
+def runs_left(headers: Mapping[str, Any]) -> int | None:
+    """Return the most runs that a consumer may give a job, which is at least 1; None if the job has no limit."""
+    most = headers.get(MAX_ATTEMPTS)
+    if type(most) is not int or type(used := headers.get(ATTEMPTS)) is not int or used < 0:
+        return None
+    return min(max(most - used, 1), MOST_RUNS)
