@@ -25,6 +25,7 @@ from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.errors import ActionRequired
 from relay.statements import statement
+from sinks.attempts import attempt_headers
 from sinks.patterns import like
 
 MAX_KIND_LENGTH: Final = 255
@@ -342,12 +343,13 @@ def _insert(
 
 
 def message_headers(adoption: AdoptionSettings, job: Job, content: Content) -> dict[str, Any]:
-    """Return a message's headers: the job's own, `queue`, the translator's, `adopted_from` and `native_id`.
+    """Return a message's headers: the job's own, `queue`, the translator's, `adopted_from`, `native_id`, and
+    the job's attempts.
 
     Later ones override earlier ones. The job's own headers that begin with "relay." are dropped.
     """
     queue = {} if job.queue is None else {"queue": job.queue}
-    ours = {"adopted_from": adoption.name, "native_id": job.id}
+    ours = {"adopted_from": adoption.name, "native_id": job.id, **attempt_headers(job.attempts, job.max_attempts)}
     # Headers that begin with "relay." are instructions to sinks, which a job may not give.
     own = {name: value for name, value in job.headers.items() if not name.startswith("relay.")}
     return {**own, **queue, **content.headers, **ours}
