@@ -15,4 +15,5 @@ select r.worker from relay.live_relays r
 -- Messages, and all that refers to them or could write them again.
 truncate relay.outbox, relay.dead, relay.history_batches, relay.claims, relay.arrived, relay.withdrawn, relay.stuck_keys,
          relay.destinations, relay.handovers, relay.replays, relay.actions, relay.shadow_jobs, relay.moves, relay.ledger,
-         relay.relays, relay.witnesses, relay.rewinds, relay.figures, relay.figures_minutes, relay.figures_tallies
+         relay.relays, relay.witnesses, relay.rewinds, relay.figures, relay.figures_minutes, relay.figures_tallies,
+         relay.reserved_jobs

@@ -37,6 +37,8 @@ begin
     grant insert on relay.debezium_outbox to relay_writer;
     grant select on relay.head_starts to relay_writer;
     grant insert (adoption, source, job) on relay.shadow_jobs to relay_writer;
+    -- Locking a row needs UPDATE on some column.
+    grant select, delete, insert (adoption, source, job_id, job), update (reserved_at) on relay.own_reserved_jobs to relay_writer;
     grant execute on function relay.publish, relay.enqueue, relay.hash_of, relay.accept_debezium, relay.read_properties,
                               relay.shadow_job, relay.cancel, relay.reschedule, relay.publish_with_priority,
                               relay.enqueue_with_priority, relay.cancel_task
@@ -57,6 +59,7 @@ begin
       execute pg_catalog.format('grant %s on %s to relay_worker', v_rights, v_table);
     end loop;
     grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_worker;
+    grant select, delete, insert (adoption, source, job_id, job), update (reserved_at) on relay.own_reserved_jobs to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
                               relay.keep_history, relay.open_claims, relay.claimed_since

@@ -2150,7 +2150,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 38$$;
+    AS $$select 39$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -3215,6 +3215,36 @@ COMMENT ON COLUMN relay.own_changes.native IS 'Schema and name of the adopted ta
 
 COMMENT ON COLUMN relay.own_changes.slot IS 'A relay that finds all rows locked adds one, so no relay waits for another.';
 
+CREATE TABLE relay.reserved_jobs (
+    adoption text NOT NULL,
+    source regclass NOT NULL,
+    job_id text NOT NULL,
+    reserved_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    is_refused boolean DEFAULT false NOT NULL,
+    job json NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='2000', vacuum_truncate=off);
+
+COMMENT ON TABLE relay.reserved_jobs IS 'New jobs of a cut-over''s share, until a relay moves them or they return to their table.';
+
+COMMENT ON COLUMN relay.reserved_jobs.source IS 'The native table.';
+
+COMMENT ON COLUMN relay.reserved_jobs.is_refused IS 'True if the job could neither move nor return at the last try.';
+
+COMMENT ON COLUMN relay.reserved_jobs.job IS 'The native row, in the form of relay.outbox.native.';
+
+CREATE VIEW relay.own_reserved_jobs WITH (security_barrier='true') AS
+ SELECT adoption,
+    source,
+    job_id,
+    reserved_at,
+    job
+   FROM relay.reserved_jobs r
+  WHERE (has_table_privilege((source)::oid, 'select'::text) AND has_table_privilege((source)::oid, 'insert'::text) AND has_table_privilege((source)::oid, 'update, delete'::text) AND (NOT row_security_active((source)::oid)))
+  WITH CASCADED CHECK OPTION;
+
+COMMENT ON VIEW relay.own_reserved_jobs IS 'The reserved jobs of the tables that the current role may read and change. Triggers use it.';
+
 CREATE TABLE relay.paces (
     sink text NOT NULL,
     taken bigint DEFAULT 0 NOT NULL,
@@ -3531,6 +3561,9 @@ ALTER TABLE ONLY relay.relays
 
 ALTER TABLE ONLY relay.replays
     ADD CONSTRAINT replays_pkey PRIMARY KEY (id);
+
+ALTER TABLE ONLY relay.reserved_jobs
+    ADD CONSTRAINT reserved_jobs_pkey PRIMARY KEY (adoption, source, job_id);
 
 ALTER TABLE ONLY relay.rewinds
     ADD CONSTRAINT rewinds_pkey PRIMARY KEY (noticed_at, worker);

@@ -26,7 +26,7 @@ COMMITS = {
     35: "9517e5b",
     36: "6fdfab5",
     37: "d8ea1a5",
-    38: "8185629",
+    38: "3021cbe",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(schema for schema in COMMITS if schema < len(list(ROOT.glob("sql/migrations/*.sql"))))

@@ -123,6 +123,8 @@ def test_who_may_do_what_to_tables(world: World) -> None:
     assert {row[:3] for row in rows if row[1] == "relay_writer"} == {
         ("debezium_outbox", "relay_writer", "INSERT"),
         ("head_starts", "relay_writer", "SELECT"),
+        ("own_reserved_jobs", "relay_writer", "SELECT"),
+        ("own_reserved_jobs", "relay_writer", "DELETE"),
         ("outbox_id_seq", "relay_writer", "USAGE"),
     }
     changes = {row[2] for row in rows if row[1] == "relay_worker"} - {"SELECT", "INSERT", "UPDATE", "DELETE", "USAGE"}
@@ -141,6 +143,11 @@ def test_who_may_do_what_to_tables(world: World) -> None:
     assert set(world.rows(columns)) == {
         *((*column, "relay_writer", "INSERT") for column in allowed),
         *(("audit", name, "relay_worker", "INSERT") for name in audited),
+        *(
+            ("own_reserved_jobs", name, role, "UPDATE" if name == "reserved_at" else "INSERT")
+            for name in ("adoption", "source", "job_id", "job", "reserved_at")
+            for role in ("relay_writer", "relay_worker")
+        ),
     }
     assert {row[2] for row in rows if row[0] == "audit"} == {"SELECT"}, "nobody rewrites the audit log"
     of_actions = {row[2] for row in rows if row[:2] == ("actions", "relay_worker")}

@@ -12,6 +12,8 @@ NEITHER = (
     "select payloads from relay.history_batches",
     "select bodies from relay.history_batches",
     "select job from relay.shadow_jobs",
+    "select job from relay.reserved_jobs",
+    "select job from relay.own_reserved_jobs",
     "update relay.outbox set payload = '1'",
     "update relay.sinks set shards = 1",
     "delete from relay.routes",
