@@ -47,6 +47,9 @@ Optional statements:
     workers until the timestamptz `v_end`. Without it, the trigger sets the column `Library.run_at`.
 `undelay`: runs before `finish`, for those of its `ids` that have a head start. It deletes each row and inserts it
     again, so that no scheduler that has read the row can bring the job back.
+`wake`: notifies the library's workers of the jobs with these `ids`, which have returned to the main table.
+`unfinished`: counts the jobs with these `ids` that still wait after `finish`. If there are any, the batch is undone.
+`message_ids`: returns the id and the own message id of each job with these `ids`, both as text. Null: it has none.
 `version`: returns the version of the library's schema, as one text.
 `workers`: returns the library's own live workers, with the columns of `Worker`.
 
@@ -62,6 +65,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar, Final, Literal, LiteralString, NamedTuple, Self
 
+import psycopg
 from psycopg.sql import SQL, Composable, Composed, Identifier, Placeholder
 from pydantic import BaseModel, ConfigDict
 
@@ -238,11 +242,38 @@ class Library:
         """
 
     def warnings(self) -> list[str]:
-        """Return a warning for each missing privilege (see `denied`) without which jobs still move, but less safely.
-
-        Each names the grant and the risk.
+        """Return a warning for each fault with which jobs still move, but less safely, such as a missing privilege
+        (see `denied`). Each names the risk and the remedy.
         """
         return []
+
+    def cautions(self) -> list[str]:
+        """Return the risks that only the user can rule out. The plan and the start of a cut-over print them."""
+        return []
+
+    def inspect(self, conn: psycopg.Connection[Any]) -> list[str]:
+        """Ask the database what `check` cannot tell from column types, and return a text for each problem.
+
+        This is called after each `check` that passes, so it must be quick, and must need no privilege on the tables.
+        """
+        return []
+
+    def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:
+        """Return a text for each reason why jobs would stall, repeat or seem absent in a later step. It may read jobs.
+
+        Commands that count jobs, or start a cut-over, refuse these. A running relay does not ask.
+
+        Args:
+            filters: the statement parameters `queues` and `kinds`.
+        """
+        return []
+
+    def leave_out_failing_rows(self, conn: psycopg.Connection[Any]) -> Mapping[str, str] | None:
+        """After the values of some row have made a statement fail, make the statements leave out such rows.
+
+        Returns the reason for each such job by its id; None if nothing has changed, so that a retry would fail too.
+        """
+        return None
 
     def privileges(self) -> Mapping[tuple[str, str], str]:
         """Return the privileges that moves and rollbacks need, such as "select, insert", by (schema, table)."""
@@ -269,6 +300,18 @@ class Library:
         The default is the column that `run_at` names.
         """
         return None if self.run_at is None else TimeColumn(self.run_at, self.values().get("time_zone"))
+
+    def reserves_jobs(self) -> bool:
+        """Return whether relays get a head start without a `time_column`; see `cutover.reservations`."""
+        return False
+
+    def no_head_start(self) -> str:
+        """Return why the table allows no head start, if it has no `time_column` and does not reserve jobs."""
+        return f"{self.title} allows no head start"
+
+    def finishing_transaction(self) -> Composable:
+        """Return SQL for the id of the transaction that finishes job `j`, by which a rollback knows its row."""
+        return SQL(statement("adopt/rows/this_transaction").strip())
 
     def names(self) -> Mapping[str, Composable]:
         """Return the SQL for each `{placeholder}` of the library's statements."""

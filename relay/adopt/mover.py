@@ -18,15 +18,17 @@ import structlog
 
 from relay.adopt import table_checks
 from relay.adopt.cutover.head_start import RENEW_INTERVAL_S, HeadStart
+from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.cutover.shadow import copy
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.skipped import MAX_SKIPPED, SkipList
 from relay.adopt.throttle import Throttle, record_native_use
-from relay.adopt.transfer import Batch, FinishRefused, MoveMode, move
+from relay.adopt.transfer import Batch, FinishRefused, MoveMode, SkippedJob, move
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
+from relay.database.failures import is_row_error
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
 from relay.outage_retries import Backoff
 from relay.statements import statement
@@ -82,9 +84,9 @@ class Mover:
         self.failed = False
         """True if the last round ended in an error that needs an operator."""
         self.undone = False
-        """True if the last batch was rolled back because the database refused to mark one of its jobs as done.
+        """True if the last batch was rolled back because the database could not read or finish one of its jobs.
 
-        The next round looks for that job, and skips it.
+        The next round skips that job.
         """
         self._database = database
         self._wait = wait
@@ -95,6 +97,7 @@ class Mover:
         self._batch_jobs = adoption.batch_messages
         self.skip_list = SkipList(adoption.name)
         self._head_start = HeadStart(adoption, database)
+        self._reservations = Reservations(adoption, self._limits)
         self._throttle = Throttle(adoption)
         self._last = Batch()
         self._was_full = False
@@ -124,9 +127,9 @@ class Mover:
         """
         started, self.undone = time.monotonic(), False
         try:
-            waiting, batch = self._batch()
+            waiting, batch = self._batches()
             self._scan_sessions()
-            if batch is not None and self._mode.share and self._mode.may_return and self.adoption.at.time_column():
+            if batch is not None and self._mode.share and self._mode.may_return:
                 self._head_start.renew()
         except FinishRefused as error:
             return self._undo(error)
@@ -188,11 +191,36 @@ class Mover:
         cost, self._last_poll_s = min(poll_s, self._last_poll_s), poll_s
         return max(self._pause, min(cost / IDLE_POLL_FRACTION, MAX_SLOW_POLL_PAUSE_S))
 
-    def _batch(self) -> tuple[str | None, Batch | None]:
+    def _batches(self) -> tuple[str | None, Batch | None]:
+        """Move a batch of reserved jobs, if there are any, and one from the native table. Returns what `_batch` does.
+
+        If the values of some rows make a statement fail, those rows are skipped from now on.
+        """
+        try:
+            problem, first = self._batch(with_reserved=True)
+            if first is None or not first.from_reservations:
+                return problem, first
+            # In a transaction of its own, so that its failure does not undo the first.
+            second = self._batch(with_reserved=False)[1] or Batch()
+            skipped = first.skipped + second.skipped
+            return None, Batch(first.moved + second.moved, first.reserved + second.reserved, skipped=skipped)
+        except ActionRequired as error:
+            if not is_row_error(error.__cause__):
+                raise
+            with self._database.transaction() as conn:
+                conn.execute(statement("adopt/inventory/begin"))
+                failing = self.adoption.at.leave_out_failing_rows(conn)
+            if failing is None:
+                raise
+        self.skip_list.report([SkippedJob(job_id, "", reason) for job_id, reason in failing.items()])
+        self.undone, self.idle = True, False
+        return None, None
+
+    def _batch(self, *, with_reserved: bool) -> tuple[str | None, Batch | None]:
         """Move or shadow-copy one batch of jobs in one transaction, and return a problem to report and the batch.
 
         The problem is None unless native workers must stop first. The batch is None if no job may move now, such as
-        when the sink is paused or its backlog is full.
+        when the sink is paused or its backlog is full. If `with_reserved` is true, reserved jobs go first.
         """
         library: Library = self.adoption.at
         with self._database.transaction() as conn:
@@ -207,9 +235,12 @@ class Mover:
             if waiting is None:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
             self._throttle.detect(conn, self._mode.share)
+            is_full = paused is not None or waiting >= self.adoption.ahead
+            if is_full or not self._mode.share:
+                self._reservations.return_late(conn, self._mode)
             if not (self._mode.share or shadow):
                 return None, Batch()
-            if paused is not None or waiting >= self.adoption.ahead:
+            if is_full:
                 return None, None
             limit = min(self._batch_jobs, self.adoption.ahead - waiting)
             if shadow:
@@ -220,7 +251,8 @@ class Mover:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
             if conn.execute(statement("adopt/transfer/lock_order"), asked).fetchone() != (True,):
                 return None, None
-            return None, self._move(conn, self._throttle.limit(limit, self._last))
+            reserved = self._reservations.move(conn, self._mode, limit) if with_reserved else None
+            return None, reserved or self._move(conn, self._throttle.limit(limit, self._last))
 
     def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
         """Move up to `limit` jobs, in the open transaction of `conn`.
@@ -244,7 +276,7 @@ class Mover:
     def _check_tables(self, conn: psycopg.Connection[Any]) -> None:
         is_new = self._checked != self._database.connections
         if is_new or self._table_check.is_due():
-            table_checks.check(conn, self.adoption)
+            table_checks.check(conn, self.adoption, thorough=False)
             self._checked = self._database.connections
             self._table_check.restart()
         if is_new:

@@ -31,6 +31,8 @@ class RowFacts(NamedTuple):
 
     None if there is no such column. Null, false, "", `{}` and `[]` are no values.
     """
+    message_id: str | None = None
+    """The job's own message id, if its library has the statement `message_ids`."""
 
     @property
     def reason(self) -> str | None:
@@ -56,8 +58,11 @@ def read_facts(conn: psycopg.Connection[Any], adoption: AdoptionSettings, ids: S
     times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
     facts = SQL(statement("adopt/rows/row_facts")).format(times=_each(times), stay_if=_each(adoption.stay_if))
     rows = conn.execute(read_statement(library, facts), {**library.values(), "ids": ids, "save": True})
+    own: dict[str, str | None] = {}
+    if library.has("message_ids"):
+        own = dict(conn.execute(library.statement("message_ids"), {**library.values(), "ids": ids}).fetchall())
     return {
-        job_id: RowFacts(found[0], adoption.stay_if[int(found[1]) - 1] if found[1] else None)
+        job_id: RowFacts(found[0], adoption.stay_if[int(found[1]) - 1] if found[1] else None, own.get(job_id))
         for job_id, found in rows
         if found is not None
     }
@@ -68,7 +73,7 @@ def _each(columns: Sequence[str]) -> Composable:
 
 
 def message_id(database: str, library: Library, job: Job, facts: RowFacts) -> UUID:
-    """Derive a job's message id from its table, id, content and timestamps.
+    """Return a job's own message id as a UUID, or else derive one from its table, id, content and timestamps.
 
     A job that moves twice gets the same message id. A new job that reuses a lost job's id, after a failover or a
     restore, gets another one.
@@ -76,6 +81,11 @@ def message_id(database: str, library: Library, job: Job, facts: RowFacts) -> UU
     Args:
         database: the database's name. Two databases that send to one broker may have the same tables.
     """
+    if facts.message_id:
+        try:
+            return UUID(facts.message_id)
+        except ValueError:
+            return uuid5(NAMESPACE, json.dumps([database, *library.table, facts.message_id]))
     body = hashlib.blake2b(job.body, digest_size=16).hexdigest()
     return uuid5(NAMESPACE, json.dumps([database, library.name, *library.table, job.id, job.kind, body, facts.times]))
 
@@ -83,11 +93,12 @@ def message_id(database: str, library: Library, job: Job, facts: RowFacts) -> UU
 class Column(NamedTuple):
     """A column of the native table that a rollback saves and restores.
 
-    `can_change` is False for an identity that is always generated, which an update cannot set. `json_type` is "json" or
-    "jsonb" for a column of that type, else None.
+    `is_written` is False for a generated column. `can_change` is False for an identity that is always generated, which
+    an update cannot set. `json_type` is "json" or "jsonb" for a column of that type, else None.
     """
 
     name: str
+    is_written: bool
     can_change: bool
     json_type: str | None
 
@@ -118,9 +129,11 @@ def save_statement(conn: psycopg.Connection[Any], library: Library, *, needed: b
     """
     saved: Composable = SQL("null::json")
     if needed:
-        columns = writable_columns(conn, library)
+        columns = [one for one in saved_columns(conn, library) if one.is_written]
         names, texts = COMMA.join(one.label for one in columns), COMMA.join(one.text() for one in columns)
-        saved = SQL(statement("adopt/rows/row")).format(names=names, texts=texts)
+        saved = SQL(statement("adopt/rows/row")).format(
+            names=names, texts=texts, finished_by=library.finishing_transaction()
+        )
     return read_statement(library, saved)
 
 
@@ -134,6 +147,6 @@ def read_statement(library: Library, value: Composable) -> Composed:
     return SQL(statement("adopt/rows/save")).format(**library.names(), saved=value)
 
 
-def writable_columns(conn: psycopg.Connection[Any], library: Library) -> list[Column]:
+def saved_columns(conn: psycopg.Connection[Any], library: Library) -> list[Column]:
     schema, table = library.table
     return [Column(*row) for row in conn.execute(statement("adopt/rows/columns"), {"schema": schema, "table": table})]

@@ -147,15 +147,18 @@ class SkipList:
         return list(self._jobs)
 
     def add(self, left: Sequence[SkippedJob]) -> int:
-        """Add the skipped jobs `left` while the list has room, and return how many were added.
-
-        A warning is logged for the first job with each pair of kind and reason.
-        """
+        """Add and `report` the skipped jobs `left` while the list has room, and return how many were added."""
         before = len(self._jobs)
         for one in left:
             if one.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
                 continue
             self._jobs[one.id] = one, time.monotonic() + RETRY_AFTER_S
+            self.report([one])
+        return len(self._jobs) - before
+
+    def report(self, left: Sequence[SkippedJob]) -> None:
+        """Log a warning for the first job with each pair of kind and reason."""
+        for one in left:
             if (one.kind, one.reason) not in self._logged and len(self._logged) < MAX_SKIPPED:
                 self._logged.add((one.kind, one.reason))
                 log.warning(
@@ -166,7 +169,6 @@ class SkipList:
                     job=one.id,
                     reason=one.reason,
                 )
-        return len(self._jobs) - before
 
     def counts(self) -> list[dict[str, Any]]:
         """Return the `MAX_REPORTED` largest counts of skipped jobs by kind and reason. Any thread may call this.

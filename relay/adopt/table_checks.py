@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Any
 
@@ -10,21 +11,27 @@ import psycopg
 from psycopg import errors as pg
 
 from relay.adopt.library import Library, Tables
+from relay.adopt.transfer import filters
 from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.database.failures import is_row_error
 from relay.errors import ActionRequired, RelayError
 from relay.statements import statement
 
 
-def problems(conn: psycopg.Connection[Any], library: Library, stay_if: Sequence[str] = ()) -> list[str]:
+def problems(
+    conn: psycopg.Connection[Any], library: Library, stay_if: Sequence[str] = (), *, may_be_hidden: bool = False
+) -> list[str]:
     """Adapt `library` to its installed tables, and return a text for each reason why jobs cannot move from them.
 
     The reasons are a missing table or column, a wrong column type, and row security that hides rows from this role.
 
     Args:
         stay_if: further columns that the main table must have.
+        may_be_hidden: row security is no problem, as the caller reads no jobs.
     """
     found, secured = _tables(conn, library)
-    wrong = library.check(found)
+    wrong = library.check(found) or library.inspect(conn)
     if wrong and library.other_columns is not None:
         wrong = [*wrong, f"these versions work: {library.title}"]
     main = found.get(library.table, stay_if)
@@ -39,14 +46,72 @@ def problems(conn: psycopg.Connection[Any], library: Library, stay_if: Sequence[
             f"expected to see the rows of {'.'.join(table)}, got row security: the relay's role needs a policy, or "
             "bypassrls"
             for table in sorted(secured & library.expected().keys())
+            if not may_be_hidden
         ),
     ]
 
 
-def check(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:
-    """Adapt the adoption's library to its installed tables. Raises `ActionRequired` with all `problems`, if any."""
-    if wrong := problems(conn, adoption.at, adoption.stay_if):
+def check(conn: psycopg.Connection[Any], adoption: AdoptionSettings, *, thorough: bool = True) -> None:
+    """Adapt the adoption's library to its installed tables. Raises `ActionRequired` with all `problems`, if any.
+
+    Args:
+        thorough: also refuse what would fail or mislead in a later step. That may read the whole table.
+    """
+    wrong = problems(conn, adoption.at, adoption.stay_if)
+    if thorough and not wrong:
+        wrong = hidden_rows(conn, adoption.at) or adoption.at.hazards(conn, filters(adoption))
+    if wrong:
         raise ActionRequired("; ".join(wrong))
+
+
+def wrong_keys(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """Return the `problems` that do not depend on the role. There are none while the main table cannot be reached."""
+    return _if_reachable(database, adoption, lambda conn: problems(conn, adoption.at, may_be_hidden=True))
+
+
+def refusals(database: Database, adoption: AdoptionSettings, *, reading_jobs: bool) -> list[str]:
+    """Return all that `check` refuses, or the part of it that is found without reading jobs.
+
+    There is nothing while the main table cannot be reached.
+    """
+
+    def find(conn: psycopg.Connection[Any]) -> list[str]:
+        if (adoption.at.table, "select") in adoption.at.denied:
+            return []
+        wrong = problems(conn, adoption.at, adoption.stay_if) or hidden_rows(conn, adoption.at)
+        return wrong or (adoption.at.hazards(conn, filters(adoption)) if reading_jobs else [])
+
+    return _if_reachable(database, adoption, find)
+
+
+def _if_reachable(
+    database: Database, adoption: AdoptionSettings, find: Callable[[psycopg.Connection[Any]], list[str]]
+) -> list[str]:
+    # The application may create the table later, and this role need not be the one that moves jobs.
+    with suppress(RelayError), database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
+        if adoption.at.table in adapt(conn, adoption.at):
+            return find(conn)
+    return []
+
+
+def hidden_rows(conn: psycopg.Connection[Any], library: Library, role: str | None = None) -> list[str]:
+    """Return a text for each of the library's tables in which row security may hide some jobs from a role.
+
+    Args:
+        role: None is the connected role. For another role, only restrictive policies count, as no grant lifts them.
+    """
+    wanted = library.privileges()
+    asked = {"schemas": [schema for schema, _ in wanted], "tables": [table for _, table in wanted], "role": role}
+    return [
+        f"expected to see all rows of {table}, got row security: "
+        + (
+            f"the restrictive policy {restrictive} can hide jobs; exempt the relay's role from it, or give it bypassrls"
+            if restrictive
+            else f"its policies can hide jobs; run: create policy relay_worker on {table} to relay_worker using (true);"
+        )
+        for table, restrictive in conn.execute(statement("adopt/table_checks/hidden_rows"), asked)
+    ]
 
 
 def adapt(conn: psycopg.Connection[Any], library: Library) -> Tables:
@@ -131,6 +196,9 @@ def explain(error: RelayError, library: Library) -> str:
     about the relay's own tables.
     """
     cause = error.__cause__
+    if isinstance(cause, psycopg.Error) and is_row_error(cause) and cause.sqlstate != "P0001":
+        # The database's own text would quote the value.
+        return f"the database cannot handle a value of some job: {type(cause).__name__} ({cause.sqlstate})"
     text = (cause.diag.message_primary if isinstance(cause, psycopg.Error) else None) or str(error)
     if isinstance(cause, pg.InsufficientPrivilege):
         return f"{text}: the relay's role needs rights on the tables of {library.title}; see: relay adopt plan"

@@ -88,6 +88,8 @@ class Batch:
     copied: int = 0
     """The number of jobs processed for shadow copies, including those that got no copy."""
     skipped: list[SkippedJob] = field(default_factory=list)
+    from_reservations: bool = False
+    """True if the jobs were reserved ones, so that those in the native table have not had their turn."""
 
 
 class FinishRefused(Exception):
@@ -277,11 +279,19 @@ def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) ->
             finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
     except JOB_ERRORS as error:
         raise FinishRefused(error_summary(error)) from error
-    if finished != len(ids):
+    table = ".".join(library.table)
+    if finished != len(ids) or len(set(ids)) < len(ids):
+        is_shared = finished > len(set(ids))
+        cause = "several rows have the same id" if is_shared else "a trigger, a rule or row security is in the way"
         raise ActionRequired(
-            f"expected to finish {len(ids)} jobs of {'.'.join(library.table)}, got {finished}: a trigger, a rule or "
-            "row security of the table is in the way; nothing was moved"
+            f"expected to finish {len(ids)} jobs of {table}, got {finished}: {cause}; nothing was moved"
         )
+    if library.has("unfinished"):
+        conn.execute(statement("adopt/transfer/leave_schema"))
+        if conn.execute(library.statement("unfinished"), {**library.values(), "ids": ids}).fetchone() != (0,):
+            raise ActionRequired(
+                f"expected done to end the wait of jobs in {table}, got jobs that still wait; nothing was moved"
+            )
 
 
 def write(

@@ -13,12 +13,14 @@ from relay.commands import Globals
 from relay.commands.connection import database_of
 from relay.commands.options import duration, reason
 from relay.commands.output import confirm, print_json, print_notice
+from relay.errors import ConfigError
 from relay.terminal import counted
 
 if TYPE_CHECKING:
     from relay.admin.apply import HistoryLoss
     from relay.admin.apply_plan import Difference
     from relay.config.settings import Settings
+    from relay.database.connection import Database
 
 
 @click.command()
@@ -53,6 +55,7 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
                 f'Warning: relay run will move all due jobs of "{name}", with no rollback: [cutover.{name}] is missing'
             )
     with database_of(options, "relay apply") as (database, _):
+        _check_expressions(database, settings)
         changes = difference(database.query, settings)
         _warn_of_missing_units(changes, settings)
         losses = work.history_losses(database, changes)
@@ -84,6 +87,17 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
             changes = replace(changes, sinks=changes.sinks + last.sinks)
         unrouted = work.unrouted(database)
     _show(changes, as_json, losses, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+
+
+def _check_expressions(database: Database, settings: Settings) -> None:
+    """Raise `ConfigError` if an adoption has SQL among its keys, and does not fit its table."""
+    from relay.adopt import table_checks
+    from relay.adopt.own_table.options import TableOptions
+
+    for name, adoption in settings.adopt.items():
+        has_sql = isinstance(adoption.options, TableOptions) and adoption.options.has_sql
+        if has_sql and (problems := table_checks.wrong_keys(database, adoption)):
+            raise ConfigError([f"adopt.{name}: {problem}" for problem in problems])
 
 
 def _warn_of_missing_units(changes: Difference, settings: Settings) -> None:

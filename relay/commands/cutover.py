@@ -45,6 +45,8 @@ def start(options: Globals, name: str, as_json: bool) -> None:
 
     with adoption_of(options, name) as (database, adoption, _):
         log_counts(database, adoption, steps.start(database, adoption), print_notice)
+        for caution in adoption.at.cautions():
+            print_notice(f"warning: {caution}")
     text = f'the cut-over "{name}" has started: native workers run every job. Next: relay cutover set {name} 10'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)
 

@@ -46,14 +46,17 @@ def verify(
     Exit code 3 if a message is missing, duplicated, altered, out of order, or was never sent. It consumes nothing.
     """
     from relay.admin.dead import resolve_time
+    from relay.adopt import table_checks
     from relay.adopt.cutover import verify as work
     from relay.adopt.inventory import delivered_kind_warnings
 
-    with adoption_of(options, name) as (database, _, sink):
+    with adoption_of(options, name) as (database, adoption, sink):
         first, last = resolve_time(database, since), resolve_time(database, until)
         settings = sink_settings(options, sink)
         report = work.verify(database, name, settings, since=first, until=last, max_age=max_age, limit=limit)
         warnings = delivered_kind_warnings(database, name, settings)
+        refusals = table_checks.refusals(database, adoption, reading_jobs=False)
+        warnings += [f"jobs may be left in the native table: {one}" for one in refusals]
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
         print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings, "warnings": warnings})

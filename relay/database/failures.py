@@ -15,6 +15,8 @@ TRANSIENT_CODES = ("25006", "25P03", "55000", "55006", "55P03", "26000", "XX000"
 PUBLISHED_CODES = ("55000", "42P10")
 # Other errors have these codes too. The server's function tells them apart in any language.
 PUBLISHED_SOURCE = "CheckCmdReplicaIdentity"
+# SQLSTATE classes of an error that one row's values can cause, also inside a function that a statement calls.
+ROW_CLASSES = ("21", "22", "23", "2F", "38", "39", "54", "P0")
 
 
 Role = Literal["relay_writer", "relay_worker", "relay_viewer", "relay_operator", "owner"]
@@ -28,6 +30,11 @@ _OWNER: Final = (
 
 class TooLate(psycopg.OperationalError):
     """The server did not answer before the client's deadline."""
+
+
+def is_row_error(error: BaseException | None) -> bool:
+    """Return whether the values of a row can have caused the error. Its text may then quote them."""
+    return isinstance(error, psycopg.Error) and (error.sqlstate or "").startswith(ROW_CLASSES)
 
 
 def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError:

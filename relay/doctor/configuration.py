@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 from typing import Final
 
 from relay.admin.apply_plan import difference
+from relay.adopt import table_checks
 from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
 from relay.config.settings import Settings
 from relay.database.connection import Database
@@ -32,10 +33,12 @@ def invalid(settings: Settings) -> Iterator[Finding]:
 
 
 def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
-    """Yield a finding for each column or table that an adopted job library has in the database and that this release
-    does not know."""
+    """Yield a finding for each adoption that does not fit its table, and for each column or table that an adopted job
+    library has in the database and that this release does not know."""
     for name, adoption in settings.adopt.items():
-        # An incompatible table is reported by the relays that try to move its jobs.
+        for refusal in table_checks.refusals(database, adoption, reading_jobs=True):
+            yield KINDS["adoption_unfit"].found(f'adoption "{name}": {refusal}', f"relay adopt inventory {name}")
+        # A missing table or grant is reported by the relays that try to move its jobs.
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
                 yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")

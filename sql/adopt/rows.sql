@@ -13,21 +13,24 @@ array[coalesce(case when array_to_string(array[{times}]::text[], '') <> '' then 
 concat(j.{column})
 
 -- name: columns
--- The writable columns of a table, each with whether an update may set it, and with "json" or "jsonb" if it has that type.
-select a.attname::text, a.attidentity <> 'a' as changes,
+-- The columns of a table, each with whether an insert and an update may set it, and with "json" or "jsonb" if it has that type.
+select a.attname::text, a.attgenerated = '' as is_written, a.attidentity <> 'a' as changes,
        case t.typoutput::oid when 'pg_catalog.json_out'::regproc::oid then 'json'
                              when 'pg_catalog.jsonb_out'::regproc::oid then 'jsonb' end
   from pg_attribute a
   join pg_type t on t.oid = a.atttypid
   join pg_class c on c.oid = a.attrelid
   join pg_namespace n on n.oid = c.relnamespace
- where n.nspname = %(schema)s and c.relname = %(table)s and a.attnum > 0 and not a.attisdropped and a.attgenerated = ''
+ where n.nspname = %(schema)s and c.relname = %(table)s and a.attnum > 0 and not a.attisdropped
  order by a.attnum
 
 -- name: row
 -- The row j as a JSON object of texts from each type's output function: row_to_json would run casts that a type's owner defines.
--- The empty key holds the id of this transaction, which finishes the job.
-json_object(array['', {names}]::text[], array[pg_current_xact_id()::xid::text, {texts}]::text[])
+-- The empty key holds the id of the transaction that finishes the job.
+json_object(array['', {names}]::text[], array[{finished_by}, {texts}]::text[])
+
+-- name: this_transaction
+pg_current_xact_id()::xid::text
 
 -- name: save
 -- Reads the expression `saved` from the jobs with these ids. During a cut-over it is `row`, which is stored with each message.

@@ -21,6 +21,33 @@ select n.nspname::text, c.relname::text, a.attname::text, format_type(a.atttypid
   join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped
  where n.nspname = any (%(schemas)s::text[])
 
+-- name: hidden_rows
+-- The tables in which row security may hide some rows from the connected role, each with a restrictive policy if that is the
+-- cause. A permissive policy shows all rows if it is simply true. For another `role`, which may not exist yet, only restrictive
+-- policies count.
+with policies as (
+  select p.*, coalesce(pg_get_expr(p.polqual, p.polrelid), 'true') = 'true' as is_true
+    from pg_policy p
+   where exists (select from unnest(p.polroles) as given (id)
+                  where case when given.id = 0 then true
+                             when %(role)s::text is null then pg_has_role(given.id, 'usage')
+                             else given.id = to_regrole(%(role)s::text) end)
+)
+select format('%%I.%%I', w.schema, w.name), restrictive.name
+  from unnest(%(schemas)s::text[], %(tables)s::text[]) as w (schema, name)
+  join pg_namespace n on n.nspname = w.schema
+  join pg_class c on c.relnamespace = n.oid and c.relname = w.name
+ cross join lateral (select min(p.polname::text) from policies p
+                      where p.polrelid = c.oid and not p.polpermissive and not p.is_true) restrictive (name)
+ where case when %(role)s::text is not null then c.relrowsecurity and restrictive.name is not null
+            else row_security_active(c.oid)
+                 and (restrictive.name is not null
+                      or exists (select from unnest(array['r', 'w']) as needed (command)
+                                  where not exists (select from policies p
+                                                     where p.polrelid = c.oid and p.polpermissive and p.is_true
+                                                       and p.polcmd::text in ('*', needed.command)))) end
+ order by 1
+
 -- name: grants
 -- The statements that let relay_worker adopt a library's jobs, each with whether the connected role lacks that grant. The main
 -- table's sequence needs no grant, as a rollback restores a job with its id.

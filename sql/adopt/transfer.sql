@@ -3,8 +3,9 @@
 -- name: begin
 -- Takes the cut-over's lock in shared mode; a change of share waits for it, so no batch uses the old share afterwards. The lock
 -- timeout is short, because others would queue behind a waiting relay. Time formats are fixed, so that the library's triggers do
--- not depend on the settings of the role or the database.
+-- not depend on the settings of the role or the database. relay.moving keeps the trigger that reserves jobs out of the way.
 select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adoption)s), 0) as is_free,
+       set_config('relay.moving', 'on', true),
        set_config('lock_timeout', '200ms', true), set_config('TimeZone', 'UTC', true), set_config('DateStyle', 'ISO', true),
        set_config('IntervalStyle', 'postgres', true), set_config('extra_float_digits', '1', true),
        -- The jobs' locks need not outlast a write to disk. If a crash loses this commit, the jobs are in their table again and

@@ -5,12 +5,13 @@ the native table gives each new job of the share a time a few seconds ahead; to 
 Relays publish these times in `relay.head_starts`, and take a job with such a time at once. If no relay renews the time,
 it passes: native workers run the jobs, and the trigger changes no more of them.
 
+A table of your own whose jobs cannot be delayed in this way gets the trigger of `reservations` instead.
+
 A cut-over works without the trigger, so a failure to create or drop it is a warning, and fails no step.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -19,8 +20,10 @@ from psycopg import errors as pg
 from psycopg.sql import SQL, Identifier, Literal
 
 from relay.adopt import table_checks
+from relay.adopt.cutover import reservations
 from relay.adopt.library import Library, identifier
-from relay.adopt.transfer import filters
+from relay.adopt.sql_text import code_tokens
+from relay.adopt.transfer import MoveMode, filters
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
@@ -33,10 +36,9 @@ RENEW_INTERVAL_S: Final = 0.25
 """Seconds between renewals of a head start. Also the longest pause between a mover's polls while it has one."""
 LOCK_WAIT_S: Final = 10.0
 LOW_SHARE_WARNING: Final = (
-    "idle native workers take jobs before a relay sees them, so far fewer jobs can move than the share says"
+    "idle native workers take jobs before a relay sees them, so expect a share near 0 % while they keep up with new "
+    "jobs, and the full share only of a backlog"
 )
-_TOKEN: Final = re.compile(r"""[Ee]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|--[^\r\n]*|\w+|\S""", re.DOTALL)
-"""A string with escapes, a plain string, a quoted name, a comment, a word, or any other character."""
 
 
 class Trigger(NamedTuple):
@@ -62,6 +64,10 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
     """
     library: Library = adoption.at
     column = library.time_column()
+    if library.reserves_jobs():
+        source = reservations.trigger_source(conn, adoption)
+        parts: tuple[str, ...] = ("drop", "reserving_function", "deferred_trigger", "returning_trigger")
+        return Trigger(source, [definition(conn, adoption, name, source) for name in parts])
     if column is None:
         return None
     sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/head_start/new_row").strip()))
@@ -79,9 +85,29 @@ def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: 
     schema, table = adoption.at.table
     trigger = names(adoption)["trigger"]
     parts = {"function": Identifier(schema, trigger), "trigger": Identifier(trigger), "jobs": Identifier(schema, table)}
+    parts["returning"] = Identifier(f"relay_return_{adoption.name}")
     return (
         SQL(statement(f"adopt/cutover/head_start/{name}")).format(**parts, body=Literal(source)).as_string(conn).strip()
     )
+
+
+def is_possible(adoption: AdoptionSettings) -> bool:
+    """Return whether the configuration and the native table allow a head start. Call `table_checks.problems` first."""
+    return bool(adoption.head_start and (adoption.at.time_column() or adoption.at.reserves_jobs()))
+
+
+def why_none(adoption: AdoptionSettings) -> str:
+    """Return the warning for an adoption whose head start is not possible: the share to expect, and the reason."""
+    reason = adoption.at.no_head_start() if adoption.head_start else "head_start is 0"
+    return f"{LOW_SHARE_WARNING}: {reason}; see: relay docs migrating/cutover.md#head-start"
+
+
+def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[tuple[str, str]]:
+    """Return each role whose jobs would get no head start, with a GRANT that it lacks. The schema need not exist."""
+    library: Library = adoption.at
+    needed = ["select", *library.finishing()] if library.reserves_jobs() else []
+    asked = {**names(adoption), "privileges": needed}
+    return conn.execute(statement("adopt/cutover/head_start/missing_grants"), asked).fetchall()
 
 
 class HeadStart:
@@ -97,11 +123,13 @@ class HeadStart:
     def renew(self) -> None:
         """Extend the time until which the trigger delays new jobs, and update `on`.
 
-        Does nothing if `head_start` is 0, or within `RENEW_INTERVAL_S` of the last renewal. Call this only while the
+        Does nothing without a head start, or within `RENEW_INTERVAL_S` of the last renewal. Call this only while the
         mover can take jobs. Raises as `Database.query` does.
         """
-        if not self._adoption.head_start or not self._renewal.fire():
+        if not is_possible(self._adoption) or not self._renewal.fire():
             return
+        if self._adoption.at.reserves_jobs():
+            self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(self._adoption))
         ((self.on,),) = self._database.query(statement("adopt/cutover/head_start/renew"), names(self._adoption))
 
 
@@ -112,52 +140,65 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
     do not match the library, this silently does nothing.
     """
     with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
         if table_checks.problems(conn, adoption.at):
             return
-        trigger = trigger_of(conn, adoption)
+        trigger, grants = trigger_of(conn, adoption), missing_grants(conn, adoption)
     if trigger is None or not adoption.head_start:
-        reason = "head_start is 0" if trigger else f"{adoption.at.title} allows no head start"
-        on_notice(f"warning: {LOW_SHARE_WARNING}: {reason}; see: relay docs migrating/cutover.md#head-start")
+        on_notice(one_line(f"warning: {why_none(adoption)}"))
         return
-    if code_tokens(_installed(database, adoption) or "") != code_tokens(trigger.source):
+    if not is_installed(database, adoption, trigger):
         _alter(
             database, trigger.create, on_notice, f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
         )
-    for (role,) in database.query(statement("adopt/cutover/head_start/roles"), names(adoption)):
-        on_notice(
-            one_line(f'warning: jobs of role "{role}" get no head start until you run: grant relay_writer to "{role}"')
-        )
+    for role, grant in grants:
+        on_notice(one_line(f'warning: jobs of role "{role}" get no head start until you run: {grant}'))
+
+
+def is_installed(database: Database, adoption: AdoptionSettings, trigger: Trigger) -> bool:
+    """Return whether the native table has this trigger.
+
+    Comments do not count, because they differ between releases. Replacing the trigger for them would lock the native
+    table, and would need its owner.
+    """
+    return code_tokens(_installed(database, adoption) or "") == code_tokens(trigger.source)
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    """Wait up to 10 seconds for the head start to end, and drop its trigger, if the native table has it.
+    """Wait up to 10 seconds for the head start to end, drop its trigger, and return any jobs that it has reserved.
 
     The share must be 0, or the cut-over finished. If the drop fails, `on_notice` gets a warning and the SQL to run.
     """
-    if _installed(database, adoption) is None:
-        return
-    database.query(statement("adopt/cutover/head_start/wait"), names(adoption))
-    drop = definition(database.connection(), adoption, "drop")
-    _alter(database, [drop], on_notice, "the trigger for a head start changes no more jobs, but was not dropped")
+    if _installed(database, adoption) is not None:
+        database.query(statement("adopt/cutover/head_start/wait"), names(adoption))
+        drop = definition(database.connection(), adoption, "drop")
+        _alter(database, [drop], on_notice, "the trigger for a head start changes no more jobs, but was not dropped")
+    returned = 1
+    while returned:
+        with database.transaction() as conn:
+            conn.execute(statement("adopt/transfer/begin"), names(adoption))
+            returned = reservations.Reservations(adoption).return_late(conn, MoveMode(0, may_return=True))
+
+
+def overdue(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """Return a list with one warning if reserved jobs have neither moved nor returned to their table, else []."""
+    ((jobs,),) = database.query(statement("adopt/cutover/reservations/overdue"), names(adoption))
+    if not jobs:
+        return []
+    return [
+        f"new jobs that wait in relay.reserved_jobs: {jobs:,}. No relay has taken them, and they have not returned to "
+        f"their table; start a relay, or run: relay cutover rollback {adoption.name}"
+    ]
 
 
 def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a list with one warning if the native table should have a head-start trigger and lacks it, else []."""
-    if not adoption.head_start or adoption.at.time_column() is None or _installed(database, adoption) is not None:
+    if not is_possible(adoption) or _installed(database, adoption) is not None:
         return []
     return [
         f"{LOW_SHARE_WARNING}: the table has no trigger for a head start; "
         "relay cutover set creates it, or prints its SQL"
     ]
-
-
-def code_tokens(source: str) -> list[str]:
-    """Split SQL into tokens, without its `--` comments and white space.
-
-    The trigger's source includes the comments of its statements, which differ between releases. Replacing the trigger
-    for that would lock the native table, and would need its owner.
-    """
-    return [token for token in _TOKEN.findall(source) if not token.startswith("--")]
 
 
 def _installed(database: Database, adoption: AdoptionSettings) -> str | None:

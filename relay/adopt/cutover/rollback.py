@@ -15,21 +15,25 @@ from functools import partial
 from typing import Any, Final
 
 import psycopg
-from psycopg.sql import SQL, Composed
+from psycopg.sql import SQL, Composable, Composed
 
 from relay.admin import reshard
 from relay.adopt.library import Library, identifier
-from relay.adopt.rows import COMMA, Column, writable_columns
+from relay.adopt.rows import COMMA, Column, saved_columns
 from relay.adopt.transfer import JOB_ERRORS
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
+from relay.database.failures import is_row_error
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired, RelayError
 from relay.statements import statement
 
 JOBS_PER_RESTORE: Final = 1000
 """The number of jobs that one statement restores."""
+MESSAGES: Final = "adopt/cutover/rollback"
+RESERVED: Final = "adopt/cutover/reservations"
+"""The two places from which jobs return, each as the SQL file that has its statements `shapes` and `gone`."""
 
 Version = list[tuple[Any, ...]]
 """Identifies one halt of a sink: a single row with the `xmin` of the sink's row; empty if the sink is not halted."""
@@ -141,7 +145,6 @@ def _restore_pages(
     Returns the number of restored jobs, and the numbers of refused ones by constraint or error name. Raises
     `ActionRequired` if the sink is no longer halted at `version`.
     """
-    refused: Counter[str] = Counter()
     # One transaction, so that nobody can rewrite the table and the ctids stay valid.
     with database.transaction() as conn:
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
@@ -151,37 +154,39 @@ def _restore_pages(
         if places and adoption.at.has("lock"):
             conn.execute(statement("adopt/cutover/rollback/brief_wait"))
             conn.execute(adoption.at.statement("lock"), {})
-        back = sum(
-            _restore_accepted(conn, adoption, places[at : at + JOBS_PER_RESTORE], refused)
+        parts = [
+            restore_accepted(conn, adoption.at, places[at : at + JOBS_PER_RESTORE])
             for at in range(0, len(places), JOBS_PER_RESTORE)
-        )
-    return back, refused
+        ]
+    return sum(one.back for one in parts), sum((one.refused for one in parts), Counter[str]())
 
 
-def _restore_accepted(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, places: Sequence[str], refused: Counter[str]
-) -> int:
-    """Turn the messages with the ctids `places` back into jobs, and return the number that the native table accepted.
-
-    Each refused job stays a message, and is counted in `refused` under its constraint or error name.
-    """
+def restore_accepted(
+    conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: str = MESSAGES
+) -> RolledBack:
+    """Do the work of `restore` for the jobs that the native table accepts. The others stay where they are."""
 
     def put_back(part: list[str]) -> int:
         with conn.transaction():
-            return restore(conn, adoption.at, part)
+            return restore(conn, library, part, origin)
 
-    done = bisect_batch(places, put_back, lambda error: isinstance(error, (*JOB_ERRORS, psycopg.errors.RaiseException)))
+    # A rollback reports a missing grant, or a trigger that drops jobs. A relay must get past them, and sends the job.
+    others = (ActionRequired, psycopg.errors.InsufficientPrivilege) if origin == RESERVED else ()
+    refusals = (*JOB_ERRORS, *others)
+    done = bisect_batch(places, put_back, lambda error: isinstance(error, refusals) or is_row_error(error))
+    refused: Counter[str] = Counter()
     for _, error in done.refused:
         constraint = error.diag.constraint_name if isinstance(error, psycopg.Error) else None
         refused[constraint or type(error).__name__] += 1
-    return sum(done.results)
+    return RolledBack(sum(done.results), refused)
 
 
-def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[str]) -> int:
+def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: str = MESSAGES) -> int:
     """Turn messages back into jobs, and delete the messages, in the transaction that is open on `conn`.
 
     Args:
         places: the `ctid` of each message. Messages that are gone are ignored.
+        origin: `MESSAGES`, or `RESERVED` if the places are those of reserved jobs.
 
     Returns:
         The number of restored jobs.
@@ -190,15 +195,18 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
         psycopg.IntegrityError: the table refuses a job, such as a unique one that has been enqueued again.
         ActionRequired: a trigger, a rule or row security of the table dropped a job.
     """
-    columns = writable_columns(conn, library)
-    shapes = conn.execute(statement("adopt/cutover/rollback/shapes"), {"places": list(places)}).fetchall()
-    return sum(_restore(conn, library, [one for one in columns if one.name in had], part) for had, part in shapes)
+    columns, gone = saved_columns(conn, library), SQL(statement(f"{origin}/gone"))
+    shapes = conn.execute(statement(f"{origin}/shapes"), {"places": list(places)}).fetchall()
+    return sum(
+        _restore(conn, library, restore_statement(library, [one for one in columns if one.name in had], gone), part)
+        for had, part in shapes
+    )
 
 
-def _restore(conn: psycopg.Connection[Any], library: Library, columns: list[Column], places: list[str]) -> int:
+def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, places: list[str]) -> int:
     schema, table = library.table
     conn.execute(statement("adopt/transfer/enter_schema"), {"schema": schema})
-    row = conn.execute(_restore_statement(library, columns), {"places": list(places)}).fetchone()
+    row = conn.execute(query, {"places": list(places)}).fetchone()
     ids, kinds, queues, back = row or (None, None, None, 0)
     if back != len(ids or ()):
         raise ActionRequired(
@@ -209,13 +217,24 @@ def _restore(conn: psycopg.Connection[Any], library: Library, columns: list[Colu
         jobs = {"ids": ids, "their_kinds": kinds, "their_queues": queues}
         conn.execute(library.statement("restored"), {**library.values(), **jobs})
     conn.execute(statement("adopt/transfer/leave_schema"))
+    if ids and library.has("wake"):
+        # A job is better off in its table without a notification.
+        with suppress(*JOB_ERRORS), conn.transaction():
+            conn.execute(library.statement("wake"), {**library.values(), "ids": ids})
     return back
 
 
-def _restore_statement(library: Library, columns: Sequence[Column]) -> Composed:
-    changing = [one for one in columns if one.can_change and one.name not in library.identity()]
+def restore_statement(library: Library, saved: Sequence[Column], gone: Composable) -> Composed:
+    """Return the statement that writes the `saved` columns of the rows of the CTE `gone` back to the native table."""
+    columns = [one for one in saved if one.is_written]
+    changing = [one for one in columns if one.can_change]
+    # An update needs some column. It leaves the id alone if it can, as that would lock more.
+    changing = [one for one in changing if one.name not in library.identity()] or changing
+    if not changing:
+        raise psycopg.DataError("the saved row has no column to restore")
     same = [SQL("j.{0} operator(pg_catalog.=) (r.job).{0}").format(identifier(name)) for name in library.identity()]
     return SQL(statement("adopt/cutover/rollback/restore")).format(
+        gone=gone,
         jobs=library.names()["jobs"],
         columns=COMMA.join(identifier(one.name) for one in columns),
         values=COMMA.join(one.value() for one in columns),

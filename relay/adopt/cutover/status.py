@@ -167,7 +167,7 @@ def read_status(
     warnings = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
     warnings += missing_grants(database, adoption) if state.shadow else []
     warnings += head_start.missing(database, adoption) if state.share and state.finished_at is None else []
-    warnings += unknown
+    warnings += [*head_start.overdue(database, adoption), *unknown]
     native = _sum(counts)
     measured = _measured_share(database, adoption, native) if state.share and state.finished_at is None else None
     ours, ramp = count_messages(database, adoption), read_ramp(database, adoption.name)

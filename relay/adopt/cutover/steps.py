@@ -19,7 +19,7 @@ from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
-from relay.database.locks import NoticeCallback
+from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired
 from relay.statements import statement
 
@@ -163,8 +163,13 @@ def roll_back(
         ActionRequired: the cut-over is not running, or a trigger or a lock on the native table prevents the rollback.
     """
     line = set_share(database, adoption.name, 0, step="rollback")
-    with database.transaction() as conn:
-        table_checks.adapt(conn, adoption.at)
+
+    def read_tables() -> None:
+        with database.transaction() as conn:
+            conn.execute(statement("adopt/inventory/begin"))
+            table_checks.problems(conn, adoption.at)
+
+    retry_for_locks(read_tables, database, on_notice, schema=adoption.at.table[0])
     with naming_missing_grants(database, adoption):
         done = restore_waiting(database, adoption, sink, on_notice=on_notice, advance=advance, force=force)
     add_details(database, line, {"back": done.back, "refused": done.refused.total(), "force": force})

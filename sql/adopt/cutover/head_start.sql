@@ -48,7 +48,7 @@ drop function if exists {function}() cascade
 
 -- name: function
 create function {function}() returns trigger
-language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '50ms'
+language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
 as {body}
 
 -- name: trigger
@@ -57,13 +57,38 @@ create trigger {trigger} before insert on {jobs} for each row execute function {
 -- name: deferred_trigger
 create constraint trigger {trigger} after insert on {jobs} deferrable initially deferred for each row execute function {function}()
 
--- name: roles
--- Roles that can log in and insert jobs, and whose jobs get no head start.
-select r.rolname::text
-  from pg_roles r
- where r.rolcanlogin and has_any_column_privilege(r.oid, format('%%I.%%I', %(schema)s::text, %(table)s::text), 'insert')
-   and not (has_schema_privilege(r.oid, 'relay', 'usage') and has_table_privilege(r.oid, 'relay.head_starts', 'select'))
- order by 1
+-- name: reserving_function
+create function {function}() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC' set datestyle = 'ISO'
+set intervalstyle = 'postgres' set extra_float_digits = 1 set enable_seqscan = off set jit = off
+as {body}
+
+-- name: returning_trigger
+create trigger {returning} after update or delete on {jobs} for each statement execute function {function}()
+
+-- name: missing_grants
+-- The roles that insert jobs, each with a grant that the trigger needs when it runs as that role. These are the roles that can log
+-- in, and those that have the privilege in their own name. Relays insert only in a rollback.
+with producers as (
+  select r.oid, r.rolname::text as role, c.oid as native
+    from pg_roles r
+    join pg_class c on c.relname = %(table)s and has_any_column_privilege(r.oid, c.oid, 'insert')
+    join pg_namespace n on n.oid = c.relnamespace and n.nspname = %(schema)s
+   where not r.rolsuper and r.rolname !~ '^pg_|^relay_worker$'
+     and (r.rolcanlogin or r.oid = c.relowner or r.oid in (select g.grantee from aclexplode(c.relacl) g))
+     and not exists (select from pg_auth_members m where m.member = r.oid and m.roleid = to_regrole('relay_worker'))
+)
+select p.role, format('grant relay_writer to "%%s";', replace(p.role, '"', '""'))
+  from producers p
+ where not exists (select from pg_class h join pg_namespace n on n.oid = h.relnamespace
+                    where n.nspname = 'relay' and h.relname = 'head_starts' and has_schema_privilege(p.oid, n.oid, 'usage')
+                      and has_table_privilege(p.oid, h.oid, 'select'))
+ union all
+select p.role, format('grant %%s on %%I.%%I to %%I;', string_agg(needed, ', '), %(schema)s::text, %(table)s::text, p.role)
+  from producers p cross join unnest(%(privileges)s::text[]) needed
+ where not has_table_privilege(p.oid, p.native, needed)
+ group by p.role
+ order by 1, 2
 
 -- name: renew
 -- Extends the head start if the native table has the trigger, and returns whether it has. A job must not become due before an

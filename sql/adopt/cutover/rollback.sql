@@ -32,20 +32,24 @@ select array(select json_object_keys(o.native)), array_agg(o.ctid::text)
  group by 1
  order by min(o.id)
 
--- name: restore
--- Deletes messages and restores their jobs exactly: a row that the library keeps after a success is updated, and a deleted one is
--- inserted. Returns the jobs' ids, kinds and queues, and the number restored. The sink must be halted. The library's schema is in
--- the search_path, for its triggers, so every operator is qualified. Only the row version that the move wrote is updated: any
--- other row with that id may be another job, and the table's key then refuses the insert. Kept rows are locked first,
--- because the library's clean-up may delete one that this statement's snapshot still shows.
-with gone as materialized (
+-- name: gone
+-- Deletes the messages at `places`, and records that they were taken back.
+gone as materialized (
   delete from relay.outbox o
    where o.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and o.native is not null
   returning o.id, o.native, o.headers operator(pg_catalog.->>) 'adopted_from' as adoption,
             o.headers operator(pg_catalog.->>) 'native_id' as native_id, o.kind, o.headers operator(pg_catalog.->>) 'queue' as queue
 ), noted as (
   insert into relay.moves (adoption, ids) select g.adoption, pg_catalog.array_agg(g.id) from gone g group by g.adoption
-), back as materialized (
+)
+
+-- name: restore
+-- Restores the jobs of `gone` exactly: a row that the library keeps after a success is updated, and a deleted one is
+-- inserted. Returns the jobs' ids, kinds and queues, and the number restored. The sink must be halted. The library's schema is in
+-- the search_path, for its triggers, so every operator is qualified. Only the row version that the move wrote is updated: any
+-- other row with that id may be another job, and the table's key then refuses the insert. Kept rows are locked first,
+-- because the library's clean-up may delete one that this statement's snapshot still shows.
+with {gone}, back as materialized (
   select g.id, g.native, pg_catalog.json_populate_record(null::{jobs}, g.native) as job from gone g order by g.id
 ), kept as materialized (
   select array(select r.id
@@ -66,7 +70,7 @@ with gone as materialized (
   returning 1 as one
 )
 select pg_catalog.array_agg(g.native_id), pg_catalog.array_agg(g.kind), pg_catalog.array_agg(g.queue),
-       (select pg_catalog.count(*) from changed) operator(pg_catalog.+) (select pg_catalog.count(*) from added)
+       (select pg_catalog.count(*) from changed) operator(pg_catalog.+) (select pg_catalog.count(*) from added) as back
   from gone g
 
 -- name: release_keys

@@ -1,17 +1,18 @@
--- Statements of the library `table`. relay/adopt/library.py specifies each of them.
+-- Statements of the library `table`. relay/adopt/library.py specifies each of them, and relay/adopt/own_table/fragments.py
+-- fills their placeholders.
 
 -- name: take
 -- Safe beside workers that claim with "for update skip locked", or with an update that checks the state: both lock the row. The
 -- configuration defines which rows wait, and their order.
-  select t.{id}::text as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-         {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, null::text as headers
+  select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
+         {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
     from {jobs} t
    where {waiting}
      and ({due} or {is_due})
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
-     and t.{id} <> all (%(staying)s::text[]::{id_type}[])
-     and (%(share)s = 100 or relay.bucket_of({key}, t.{id}::text, null) < %(share)s)
+     and {not_staying}
+     and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
    order by {order}
    limit %(limit)s
      for update of t skip locked
@@ -20,14 +21,14 @@
 -- Like `take`, for a table with keys: no job passes one of its key that a worker has, as that may fail and wait again. Either
 -- the table says that it runs, or its row could not be locked.
 with first as materialized (
-  select t.{id} as id, {key} as key
+  select {id_parts}, {key} as key
     from {jobs} t
    where {waiting}
      and ({due} or {is_due})
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
-     and t.{id} <> all (%(staying)s::text[]::{id_type}[])
-     and (%(share)s = 100 or relay.bucket_of({key}, t.{id}::text, null) < %(share)s)
+     and {not_staying}
+     and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
      and ({key} is null or {key} <> all (array(select {key} from {stored} t where {running} and {key} is not null)))
    order by {order}
    limit %(limit)s + %(spare)s  -- others may hold the first ones
@@ -36,26 +37,65 @@ with first as materialized (
   select f.key as of_key, j.*
     from first f
     left join lateral (
-      select t.{id}::text as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-             {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority,
+      select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
+             {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
              ({waiting}) and ({due} or {is_due}) as waits
-        from {jobs} t where t.{id} = f.id offset 0 for update skip locked) j on true
+        from {jobs} t where {same_id} offset 0 for update skip locked) j on true
 )
-select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, null::text as headers
+select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers
   from (select l.*, array_agg(l.of_key) filter (where l.waits is not true) over (rows unbounded preceding) as held
           from locked l) l
  where l.waits and (l.key = any (l.held)) is not true
  limit %(limit)s
 
+-- name: take_reserved
+-- Like `take`, for jobs that the trigger has reserved. A job is left out if the table has an unfinished job of its key, which it
+-- must not pass. If the table has too many jobs to find that out quickly, all jobs with a key are left out.
+with unfinished as materialized (
+  select * from (select {key} as key from {stored} t where {has_keys} and {waiting} and {due}
+                  union all
+                 select {key} from {stored} t where {has_keys} and {running}) u
+   limit 1000
+)
+select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
+       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
+  from {jobs} t
+ where {waiting} and {id} is not null
+   and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
+   and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+   and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
+   and ({key} is null or (select count(*) from unfinished) < 1000
+                         and {key} <> all (array(select u.key from unfinished u where u.key is not null)))
+ order by {order}
+
+-- name: save
+select j.relay_id as id, {saved} as job
+  from (select t.*, {id} as relay_id from {jobs} t where %(save)s and {among_ids}) j
+
+-- name: message_ids
+select {id}, {message_id} from {jobs} t where {among_ids}
+
+-- name: unfinished
+-- A job that still waits after `update` would be sent again and again.
+select count(*) from {jobs} t where {among_ids} and {waiting}
+
+-- name: wake
+select count(({notify}) is null) from {jobs} t where {among_ids}
+
+-- name: skipped
+select null::text as kind, null::text as queue, f.reason, count(*) as jobs, min(f.id) as example
+  from unnest({failing_ids}::text[], {failing_reasons}::text[]) as f (id, reason)
+ group by f.reason
+
 -- name: delete
-delete from {jobs} t where t.{id} operator(pg_catalog.=) any (%(ids)s::text[]::{id_type}[])
+delete from {jobs} t where {among_ids}
 
 -- name: update
-update {jobs} t set {changes} where t.{id} operator(pg_catalog.=) any (%(ids)s::text[]::{id_type}[])
+update {jobs} t set {changes} where {among_ids}
 
 -- name: sample
-select t.{id}::text as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, null::text as headers,
+select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
+       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
        extract(epoch from now() - {created_at})::float8 as age
   from {jobs} t
  where {waiting}
@@ -79,48 +119,3 @@ select {kind} as kind, {queue} as queue,
    and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
    and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
  group by 1, 2
-
--- name: part_among
-t.{column} in ({values})
-
--- name: part_empty
-t.{column} is null
-
--- name: part_falling
-t.{column} desc
-
--- name: part_future
-t.{column} > now()
-
--- name: part_future_local
-t.{column} > now() at time zone %(time_zone)s
-
--- name: part_integer
-t.{column}::integer
-
--- name: part_past
-(t.{column} is null or t.{column} <= now())
-
--- name: part_past_local
-(t.{column} is null or t.{column} <= now() at time zone %(time_zone)s)
-
--- name: part_plain
-t.{column}
-
--- name: part_rising
-t.{column}
-
--- name: part_set
-{column} = {value}
-
--- name: part_set_now
-{column} = now()
-
--- name: part_set_now_local
-{column} = now() at time zone %(time_zone)s
-
--- name: part_text
-t.{column}::text
-
--- name: part_time_local
-(t.{column} at time zone %(time_zone)s)

@@ -180,9 +180,8 @@ def test_the_trigger_of_an_earlier_release_is_kept(half: Half) -> None:
 
 
 def test_a_table_that_allows_none_is_told(half: Half) -> None:
-    half.sql("alter table jobs alter run_at type timestamptz(0)")
-    (warning,) = half.turn_on()
-    assert "allows no head start" in warning
+    half.sql("alter table jobs alter run_at type timestamptz(0), drop constraint jobs_pkey")
+    assert half.turn_on() == [Facts("0 % ... microseconds ... index")]
     assert half.sql(TRIGGERS) == [(0,)]
 
 

@@ -1,0 +1,161 @@
+"""The head start of a table whose jobs cannot be delayed, because it has no due time with microseconds.
+
+When a new job of the share commits, a trigger finishes it as a move would, and saves its row in `relay.reserved_jobs`.
+So no native worker ever sees the job, and the application's transaction sees nothing unusual. A relay then makes the
+message from the saved row.
+
+A reserved job that does not move returns to its table, as in a rollback. Relays return the jobs that they skip, or have
+no room for. While no relay is ready, the trigger reserves nothing, and returns jobs at the table's next change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed, Identifier
+
+from relay.adopt.cutover import rollback
+from relay.adopt.libraries.table import Table
+from relay.adopt.library import identifier
+from relay.adopt.limits import SinkLimits
+from relay.adopt.own_table.fragments import AND, COMMA, literal, literal_array
+from relay.adopt.rows import saved_columns
+from relay.adopt.transfer import Batch, FinishRefused, MoveMode, filters, move
+from relay.config.adoptions import AdoptionSettings
+from relay.database.bisection import bisect_batch
+from relay.database.failures import is_row_error
+from relay.errors import ActionRequired
+from relay.statements import statement
+
+RETURNED_AT_ONCE: Final = 1000
+"""The most jobs that one transaction of a relay returns to their table."""
+
+
+def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
+    """Return the body of the trigger function that reserves and returns jobs. Call `table_checks.problems` first."""
+    table: Table = adoption.at
+    names, columns = table.names(), saved_columns(conn, table)
+    own = {
+        f"{alias}_is_new": AND.join(
+            _sql("is_new", alias=SQL(alias), column=identifier(one)) for one in table.identity()
+        )
+        for alias in ("t", "j")
+    }
+    own["source"] = _sql("source", table=literal(Identifier(*table.table).as_string(conn)))
+    wake = table.statement("wake", among_ids=table.sql.among_ids(_sql("returned_id")))
+    body = _sql(
+        "body", **own, jobs=names["jobs"], waiting=names["waiting"], lock=_sql("lock_key"),
+        sample=table.statement("sample", jobs=_sql("new_row", jobs=names["jobs"], **own)),
+        finish=table.statement(table.finishing()[0], among_ids=own["t_is_new"]),
+        names=COMMA.join(one.label for one in columns), texts=COMMA.join(one.text() for one in columns),
+        restore=rollback.restore_statement(table, columns, _sql("own_gone", **own)),
+        wake=_sql("wake", wake=wake) if table.has("wake") else SQL(""),
+    )  # fmt: skip
+    # The table's own triggers name other tables without their schema.
+    search_path = f"pg_catalog,{Identifier(table.table[0]).as_string(conn)},pg_temp"
+    values = {"adoption": adoption.name, "seconds": adoption.head_start, "columns": len(columns), "limit": 1}
+    return psycopg.ClientCursor(conn).mogrify(
+        body, {**table.values(), **filters(adoption), **values, "search_path": search_path}
+    )
+
+
+class _ReservedRows(Table):
+    """Some reserved jobs, in place of the table that they came from, so that `transfer.move` can move them."""
+
+    def __init__(self, conn: psycopg.Connection[Any], table: Table, places: Sequence[str], *, any_key: bool) -> None:
+        vars(self).update(vars(table))
+        self._places = literal_array(places)
+        self._any_key = any_key
+        columns = (SQL("{} as {}").format(one.value(), identifier(one.name)) for one in saved_columns(conn, table))
+        self._rows = _sql("rows", columns=COMMA.join(columns), jobs=identifier(*table.table), places=self._places)
+
+    def names(self) -> Mapping[str, Composable]:
+        return {**super().names(), "jobs": self._rows, **({"has_keys": SQL("false")} if self._any_key else {})}
+
+    def statement(self, name: str, **instead: Composable) -> Composed:
+        if name == "forget":
+            return _sql(name, places=self._places)
+        return super().statement("take_reserved" if name == "take" else name, **instead)
+
+    def has(self, name: str) -> bool:
+        return name != "unfinished" and super().has(name)
+
+    def finishing(self) -> Sequence[str]:
+        return ("forget",)
+
+    def finishing_transaction(self) -> Composable:
+        return _sql("finished_by")
+
+
+class Reservations:
+    """Moves or returns the reserved jobs of one adoption. Each method works in the open transaction of `conn`.
+
+    Args:
+        limits: the sink's limits; a job that exceeds them returns. None: no such check.
+    """
+
+    def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None = None) -> None:
+        self._adoption = adoption
+        self._limits = limits
+
+    def move(self, conn: psycopg.Connection[Any], mode: MoveMode, limit: int) -> Batch | None:
+        """Move up to `limit` of the oldest reserved jobs. Those that cannot move, or are not in the share, return.
+
+        The result is None if no job is reserved.
+        """
+        if not (places := self._lock(conn, limit, 0.0)):
+            return None
+        batch = self._move(conn, places, mode, any_key=False)
+        self._return(conn, places, mode)
+        return batch
+
+    def return_late(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
+        """Return the jobs whose head start is over, or any jobs at a share of 0. The result is how many have left."""
+        places = self._lock(conn, RETURNED_AT_ONCE, self._adoption.head_start if mode.share else 0.0)
+        return len(places) - self._return(conn, places, mode)
+
+    def _lock(self, conn: psycopg.Connection[Any], limit: int, age_s: float) -> list[str]:
+        if not isinstance(self._adoption.at, Table):
+            return []
+        schema, table = self._adoption.at.table
+        asked = {"adoption": self._adoption.name, "schema": schema, "table": table, "bytes": self._adoption.batch_bytes}
+        return [place for (place,) in conn.execute(_sql("lock"), {**asked, "limit": limit, "seconds": age_s})]
+
+    def _move(self, conn: psycopg.Connection[Any], places: list[str], mode: MoveMode, *, any_key: bool) -> Batch:
+        def work(part: list[str]) -> Batch:
+            rows = _ReservedRows(conn, self._adoption.at, part, any_key=any_key)
+            with conn.transaction():
+                batch = move(conn, self._adoption.model_copy(update={"at": rows}), len(part), (), mode, self._limits)
+                conn.execute(statement("adopt/transfer/leave_schema"))
+            return batch
+
+        parts = bisect_batch(places, work, _is_about_a_job).results
+        moved = sum(one.moved for one in parts)
+        skipped = [job for one in parts for job in one.skipped]
+        return Batch(moved, reserved=moved, skipped=skipped, from_reservations=True)
+
+    def _return(self, conn: psycopg.Connection[Any], places: list[str], mode: MoveMode) -> int:
+        """Return the jobs at `places` that are still reserved. The result is how many stay reserved nevertheless."""
+        if not (left := self._left(conn, places)):
+            return 0
+        conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
+        rollback.restore_accepted(conn, self._adoption.at, left, rollback.RESERVED)
+        # As after a rollback, a job that its table refuses is sent.
+        self._move(conn, self._left(conn, left), mode._replace(share=100, shadow=False), any_key=True)
+        if refused := self._left(conn, left):
+            conn.execute(_sql("mark_refused"), {"places": refused})
+        return len(refused)
+
+    def _left(self, conn: psycopg.Connection[Any], places: list[str]) -> list[str]:
+        return [place for (place,) in conn.execute(_sql("left"), {"places": places})] if places else []
+
+
+def _is_about_a_job(error: Exception) -> bool:
+    # Writers can store rows that are no job, and none of those may stop the others.
+    return is_row_error(error) or isinstance(error, FinishRefused | ActionRequired)
+
+
+def _sql(name: str, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/cutover/reservations/{name}").rstrip()).format(**parts)

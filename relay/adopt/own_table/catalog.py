@@ -1,0 +1,92 @@
+"""Reads the definition of a table of your own from the system catalog."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+import psycopg
+
+from relay.statements import statement
+
+
+class Column(NamedTuple):
+    name: str
+    quoted: str
+    """The name as it is written in SQL."""
+    type: str
+    """The type, without a length or a precision."""
+    not_null: bool
+    default: str | None
+    """The SQL of the default."""
+    is_generated: bool
+    labels: list[str]
+    """The values of its type, if that is an enum."""
+
+
+class Index(NamedTuple):
+    is_unique: bool
+    predicate: str | None
+    """The SQL condition of a partial index."""
+    columns: list[str | None]
+    """None stands for an expression."""
+    descending: list[bool]
+
+
+class Check(NamedTuple):
+    """A check constraint."""
+
+    name: str
+    sql: str
+    columns: list[str]
+
+
+@dataclass(frozen=True)
+class Definition:
+    """A table's columns, and what constrains or watches them."""
+
+    is_table: bool
+    """False for a view or a foreign table."""
+    has_row_security: bool
+    referenced_by: list[str]
+    """The tables that have a foreign key to this one."""
+    rules: list[str]
+    columns: dict[str, Column]
+    indexes: list[Index]
+    """The primary key comes first."""
+    checks: list[Check]
+    notifying_triggers: list[str]
+    """The source of each trigger function that sends a notification at an insert."""
+
+    def unique_keys(self) -> list[list[str]]:
+        """Return the sets of columns that are unique in the whole table, the primary key first."""
+        whole = [one.columns for one in self.indexes if one.is_unique and one.predicate is None]
+        return [list(filter(None, columns)) for columns in whole if all(columns)]
+
+    def is_unique(self, columns: Collection[str]) -> bool:
+        """Return whether an index ensures that no two rows have the same values in `columns`."""
+        return any(set(key) <= set(columns) for key in self.unique_keys())
+
+    def is_indexed(self, columns: Collection[str]) -> bool:
+        """Return whether an index finds any row by its values in `columns`."""
+        return any(one.predicate is None and one.columns[0] in columns for one in self.indexes)
+
+
+def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> Definition | None:
+    """Return the definition of the table with this schema and name; None if there is no such table."""
+    found = conn.execute(statement("adopt/own_table/catalog/table"), {"schema": table[0], "table": table[1]}).fetchone()
+    if found is None:
+        return None
+    oid, is_table, has_row_security, referenced_by, rules = found
+
+    def rows(name: str) -> list[Any]:
+        return conn.execute(statement(f"adopt/own_table/catalog/{name}"), {"oid": oid}).fetchall()
+
+    return Definition(
+        is_table, has_row_security, referenced_by, rules,
+        {row[0]: Column(*row) for row in rows("columns")},
+        [Index(*row) for row in rows("indexes")],
+        [Check(*row) for row in rows("checks")],
+        [source for (source,) in rows("notifying_triggers")],
+    )  # fmt: skip

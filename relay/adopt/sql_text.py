@@ -1,0 +1,43 @@
+"""Splits SQL text into tokens, to compare it, or to find the columns that it names."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_TOKEN: Final = re.compile(
+    r"""[Ee]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"(?:[^"]|"")*"|(\$\w*\$).*?\1|--[^\r\n]*|/\*.*?\*/|\w+|\S""", re.DOTALL
+)
+"""A string in one of its three forms, a quoted name, a comment, a word, or any other character."""
+
+
+def code_tokens(source: str) -> list[str]:
+    """Split SQL into tokens, without its comments and white space."""
+    return [found[0] for found in _TOKEN.finditer(source) if not found[0].startswith(("--", "/*"))]
+
+
+def names_in(source: str) -> set[str]:
+    """Return the words and quoted names of SQL text, spelled as in the system catalog."""
+    return {name for token in code_tokens(source) if (name := name_of(token))}
+
+
+def name_of(token: str) -> str | None:
+    """Return a word or a quoted name as the system catalog spells it; None for any other token."""
+    if len(token) > 1 and token.startswith('"'):
+        return token[1:-1].replace('""', '"')
+    return token.lower() if re.fullmatch(r"[^\W\d]\w*", token) else None
+
+
+def strings_in(source: str) -> list[str]:
+    """Return the values of the plain string constants in SQL text."""
+    return [token[1:-1].replace("''", "'") for token in code_tokens(source) if len(token) > 1 and token[0] == "'"]
+
+
+def is_one_expression(source: str) -> bool:
+    """Return whether SQL text stays inside parentheses that are put around it. Its syntax is not checked further."""
+    depth, tokens = 0, code_tokens(source)
+    for one in tokens:
+        depth += (one == "(") - (one == ")")
+        if depth < 0 or one in (";", "'", '"'):
+            return False
+    return depth == 0 and bool(tokens)

@@ -1,0 +1,45 @@
+-- What the system catalog says about a table of your own. Any role may read it.
+
+-- name: table
+select c.oid, c.relkind in ('r', 'p') as is_table, c.relrowsecurity,
+       array(select k.conrelid::regclass::text from pg_constraint k
+              where k.confrelid = c.oid and k.contype = 'f' and k.conparentid = 0 order by 1) as referenced_by,
+       array(select r.rulename::text from pg_rewrite r where r.ev_class = c.oid and r.ev_type <> '1' order by 1) as rules
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = %(schema)s and c.relname = %(table)s
+
+-- name: indexes
+-- The primary key comes first. An expression of an index has null in place of a column's name.
+select i.indisunique, pg_get_expr(i.indpred, i.indrelid, true) as predicate,
+       array(select a.attname::text
+               from unnest(i.indkey::smallint[]) with ordinality as k (number, nth)
+               left join pg_attribute a on a.attrelid = i.indrelid and a.attnum = k.number
+              where k.nth <= i.indnkeyatts order by k.nth) as columns,
+       array(select k.flags & 1 = 1 from unnest(i.indoption::smallint[]) with ordinality as k (flags, nth) order by k.nth)
+  from pg_index i
+ where i.indrelid = %(oid)s and i.indisvalid
+ order by i.indisprimary desc, i.indnkeyatts, i.indexrelid
+
+-- name: columns
+select a.attname::text, quote_ident(a.attname), format_type(a.atttypid, null), a.attnotnull,
+       pg_get_expr(d.adbin, d.adrelid), a.attgenerated <> '' or a.attidentity = 'a',
+       array(select e.enumlabel::text from pg_enum e where e.enumtypid = a.atttypid order by e.enumsortorder)
+  from pg_attribute a
+  left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
+ where a.attrelid = %(oid)s and a.attnum > 0 and not a.attisdropped
+ order by a.attnum
+
+-- name: checks
+select k.conname::text, pg_get_expr(k.conbin, k.conrelid),
+       array(select a.attname::text from pg_attribute a where a.attrelid = k.conrelid and a.attnum = any (k.conkey))
+  from pg_constraint k
+ where k.conrelid = %(oid)s and k.contype = 'c'
+ order by 1
+
+-- name: notifying_triggers
+-- The source of each function that notifies when a row is inserted.
+select p.prosrc
+  from pg_trigger t join pg_proc p on p.oid = t.tgfoid
+ where t.tgrelid = %(oid)s and not t.tgisinternal and t.tgtype & 4 = 4 and t.tgname !~ '^relay_'
+   and p.prosrc ~* '\m(pg_)?notify\M'
+ order by t.tgname

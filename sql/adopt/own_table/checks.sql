@@ -1,0 +1,51 @@
+-- Checks the keys of a table of your own against the database. Nothing here writes.
+
+-- name: type
+-- Needs no privilege on the table, and evaluates nothing. `where` refuses aggregates, and functions that return several rows.
+select {value} from (select (null::{jobs}).* offset 0) t where ({value}) is null limit 0
+
+-- name: type_name
+select format_type(%(oid)s, null)
+
+-- name: valid
+select from (select (null::{jobs}).* offset 0) t where {value} limit 0
+
+-- name: zone
+select now() at time zone %(time_zone)s is null
+
+-- name: assignable
+-- An empty insert would need a privilege. `coalesce` converts a constant to the column's type in the same way.
+coalesce({column}, {value}) is null
+
+-- name: shared_id
+-- The id of one of the first waiting jobs that another row has too.
+select min({id})
+  from {jobs} t
+ where ({id_values}) in (select {id_values} from {jobs} t where {waiting} limit 10000)
+ group by {id_values}
+having count(*) > 1
+ limit 1
+
+-- name: shared_message_id
+select min(j.id)
+  from (select {id} as id, {message_id} as message_id from {jobs} t where {waiting} limit 10000) j
+ where j.message_id is not null
+ group by j.message_id
+having count(*) > 1
+ limit 1
+
+-- name: changed
+-- The first waiting jobs with new values in some columns. If no job waits, one row of nulls stands in for them.
+(select {columns} from (select) one left join (select t.* from {jobs} t where {waiting} limit 100) t on true)
+
+-- name: new_column
+{value} as {column}
+
+-- name: typed
+coalesce(case when false then {column} end, {value})
+
+-- name: always_false
+select bool_and(({value}) is false) from {changed} t
+
+-- name: always_true
+select bool_and(({value}) is true) from {changed} t

@@ -1,0 +1,43 @@
+-- Finds the rows of a table of your own for which an expression fails.
+
+-- name: try_all
+-- Fails if a value of any unfinished job cannot be computed.
+select count(*) from {jobs} t where {candidates} and case when {unfinished} then num_nulls({values}) >= 0 end
+
+-- name: has_id
+1 / ({value} is not null)::integer
+
+-- name: try_one
+v_key := {key};
+perform {value} from (select v_row.*) t;
+
+-- name: search
+-- PostgreSQL can catch an error only in PL/pgSQL, which returns no rows. So the result goes into a setting of the transaction.
+#variable_conflict use_column
+declare
+  v_row {jobs};
+  v_key text;
+  v_waits boolean;
+  v_found json[] := array[]::json[];
+begin
+  for v_row in select t.* from {jobs} t where {candidates} loop
+    begin
+      v_key := 'where';
+      v_waits := true;
+      select {waiting} into v_waits from (select v_row.*) t where {unfinished};
+      continue when not found;
+{tries}
+    exception
+      when others then
+        v_found := v_found || (select json_build_array({row_name}, v_key, sqlstate, v_waits) from (select v_row.*) t);
+        exit when cardinality(v_found) > %(most)s;
+    end;
+  end loop;
+  perform set_config('relay.failing_rows', to_json(v_found)::text, true);
+end
+
+-- name: run
+do {body}
+
+-- name: result
+select current_setting('relay.failing_rows')
