@@ -1,33 +1,44 @@
-"""`relay adopt plan`: finds the queue libraries in a database, and lists what a cut-over of each needs."""
+"""`relay adopt plan`: finds the queues in a database, and lists what a cut-over of each needs."""
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from relay.adopt import table_checks
+from relay.adopt import plan_sinks, table_checks
+from relay.adopt.cutover import head_start
 from relay.adopt.inventory import read_inventory
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
+from relay.adopt.own_table.catalog import read_definition
+from relay.adopt.own_table.contents import draft_contents, draft_id
+from relay.adopt.own_table.draft import Draft
+from relay.adopt.own_table.sample import Sample
+from relay.adopt.own_table.vocabulary import looks_like_queue
+from relay.adopt.own_table.waiting_rows import draft_waiting
 from relay.adopt.skipped import Skipped
-from relay.config.adoptions import AdoptionSettings, AdoptKeys, usable_adoption
-from relay.config.registry import load_library
+from relay.adopt.toml_text import escaped, section
+from relay.config.adoptions import AdoptionSettings, AdoptKeys, CutoverSettings, usable_adoption
+from relay.config.key_paths import nearest
+from relay.config.registry import LIBRARIES, PlugInError, installed, load_library
 from relay.config.sources import Sources
 from relay.config.validation import fields_of
 from relay.database.connection import Database
-from relay.errors import ActionRequired, ConfigError
+from relay.errors import ActionRequired, ConfigError, UsageError
 from relay.statements import statement
+from sinks.base import BadOption
 
-NO_HEAD_START: Final = (
-    "This library allows no head start: beside idle native workers far fewer jobs move than the share says. "
-    "relay cutover status shows the measured share."
+Relation = tuple[str, str]
+
+KEY_ORDER: Final[tuple[str, ...]] = (
+    *("id", "message_id", "kind", "kind_is", "body", "otherwise", "headers", "queue", "key", "priority", "run_at"),
+    *("created_at", "time_zone", "attempts", "max_attempts", "state", "waiting", "running", "failed", "empty"),
+    *("locked_until", "where", "order", "done", "notify", "left_behind"),
 )
-
-JOB_SINKS: Final = ("sidekiq", "celery")
-"""The sink types whose jobs name their own queue, so that one sink can serve all jobs of an application."""
+"""The order in which the draft for a table of your own lists its keys."""
 
 
 @dataclass
@@ -42,7 +53,7 @@ class Plan:
     configuration: str
     """The TOML to add to relay.toml."""
     grants: list[str]
-    """The GRANT statements to run."""
+    """The statements that the owner of the tables runs: GRANTs, and the trigger for the head start."""
     changes: list[str]
     """Sentences on what changes for the application once its jobs move."""
     commands: list[str]
@@ -57,133 +68,217 @@ class Plan:
     """Sentences on the parts of the present configuration that the plan uses."""
     problem: str | None = None
     """The reason why the queue's jobs could not be read; None if they could."""
+    guesses: dict[str, str] = field(default_factory=dict)
+    """The keys of `configuration` that are guessed, each with what the guess rests on, or what to check."""
+    questions: list[str] = field(default_factory=list)
+    """Sentences on what only the user can know."""
+    left_behind: list[str] = field(default_factory=list)
+    """The columns of a table of your own whose values do not move with a job."""
+    trigger: list[str] = field(default_factory=list)
+    """Those of `grants` that install the trigger for the head start."""
 
 
-def make_plans(database: Database, libraries: Sequence[str], existing: Sources) -> list[Plan]:
-    """Return a cut-over plan for each installation found in the database.
+class Planner:
+    """Makes the plans for one database.
 
     Args:
-        libraries: names, such as "oban".
         existing: the present configuration. A plan uses its sinks and adoptions, and adds only what is missing.
+        sink_type: the type of the sink for a table of your own; None: the plan chooses one.
     """
-    taken = {name for section in ("sinks", "adopt") for name in existing.at(section) or ()}
-    tables = {(schema, name) for schema, name in database.query(statement("adopt/table_checks/tables"))}
-    plans: list[Plan] = []
-    for library in libraries:
-        found: type[Library] = load_library(library)
-        for keys in found.discover(tables):
-            adoption = _adoption(library, found, keys, taken)
-            with database.transaction() as conn:
+
+    def __init__(self, database: Database, existing: Sources, sink_type: str | None = None) -> None:
+        self._database = database
+        self._existing = existing
+        self._sink_type = sink_type
+        self._names = {name for part in ("sinks", "adopt") for name in existing.at(part) or ()}
+        self._tables = {
+            (schema, name): dict(zip(columns, types, strict=True))
+            for schema, name, columns, types in database.query(statement("adopt/own_table/sample/all_columns"))
+        }
+        self._of_libraries: set[Relation] = set()
+
+    def plans(self, wanted: str | None) -> list[Plan]:
+        """Return a plan for each installation of a library, and for each table that looks like a queue.
+
+        Args:
+            wanted: a library, or a table with or without its schema; None: all.
+
+        Raises:
+            UsageError: `wanted` is neither, or names tables in several schemas.
+        """
+        libraries = sorted(installed(LIBRARIES).keys() - {Table.name})
+        if wanted in libraries:
+            return list(self._library_plans(load_library(wanted), str(wanted), is_wanted=True))
+        plans = [plan for name in libraries for plan in self._plans_if_installed(name)]
+        if wanted not in (None, Table.name):
+            table = self._table_named(str(wanted), libraries)
+            return [one for one in plans if one.table == ".".join(table)] or [self._own_plan(table)]
+        configured = {one.at.table for one in self._adoptions() if isinstance(one.at, Table)}
+        own = [
+            self._own_plan(table)
+            for table, types in self._tables.items()
+            if table in configured or (table not in self._of_libraries and looks_like_queue(table[1], types))
+        ]
+        return own if wanted else [*plans, *own]
+
+    def _table_named(self, wanted: str, libraries: Sequence[str]) -> Relation:
+        given = wanted.replace('"', "")
+        for spell in (str, str.lower):
+            found = [one for one in self._tables if spell(given) in (spell(one[1]), spell(".".join(one)))]
+            if len(found) > 1:
+                raise UsageError(f'expected one table, got "{wanted}": choose {" or ".join(map(".".join, found))}')
+            if found:
+                return found[0]
+        known = [*libraries, *(name for _, name in self._tables)]
+        raise UsageError(f'expected a library or a table ({nearest(wanted, known)}), got "{wanted}"')
+
+    def _plans_if_installed(self, name: str) -> list[Plan]:
+        """Return the plans for a library. A package that its adapter lacks matters only if it seems in use."""
+        try:
+            return list(self._library_plans(load_library(name), name, is_wanted=False))
+        except PlugInError as error:
+            tables = [one for one in self._tables if one[1].startswith(name)]
+            self._of_libraries.update(tables)
+            return [Plan(name, name, name, ".".join(one), "", [], [], [], problem=str(error)) for one in tables[:1]]
+
+    def _library_plans(self, found: type[Library], library: str, *, is_wanted: bool) -> Iterator[Plan]:
+        for keys in found.discover(self._tables.keys()):
+            name = self._free_name("-".join([library, *map(str, keys.values())]))
+            adoption = _adoption(name, library, found, keys, found.suggested_sink["type"])
+            with self._database.transaction() as conn:
                 wrong = adoption.at.check(table_checks.adapt(conn, adoption.at))
             # A table with the right name but other columns, outside the default schema, is usually unrelated.
-            if not wrong or "schema" not in keys or len(libraries) == 1:
-                plans.append(_plan(database, _configured(database, existing, adoption) or adoption, keys, existing))
-                taken.add(adoption.name)
-    return plans
+            if wrong and "schema" in keys and not is_wanted:
+                continue
+            self._of_libraries.update(one for one in self._tables if not wrong and _belongs(one, adoption.at))
+            self._names.add(name)
+            if configured := self._configured(found, adoption.at.table):
+                yield self._existing_plan(configured)
+                continue
+            plan = self._plan(adoption)
+            # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
+            stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
+            self._configure(plan, found.suggested_sink, keys, stay_if)
+            yield plan
 
+    def _own_plan(self, table: Relation) -> Plan:
+        if configured := self._configured(Table, table):
+            return self._existing_plan(configured)
+        with self._database.transaction() as conn:
+            sample = Sample(conn, table)
+            conn.execute(statement("adopt/inventory/begin"))
+            definition = read_definition(conn, table)
+            if definition is None:
+                raise ActionRequired(f"the table {'.'.join(table)} has just been dropped")
+            draft = Draft(table[1], definition, sample)
+            for part in (draft_id, draft_waiting, draft_contents):
+                part(draft)
+        place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
+        keys = {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys}
+        name = self._free_name("-".join(place.values()))
+        self._names.add(name)
+        sink = plan_sinks.for_own_table(table[1], keys, self._sink_type, self._existing)
+        try:
+            plan = self._plan(_adoption(name, Table.name, Table, {**place, **keys}, sink["type"]))
+        except BadOption as error:
+            plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
+            plan.problem = f"complete the key {error.name} in this draft, add it to relay.toml, and run the plan again"
+        plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
+        plan.questions += draft.notes
+        plan.left_behind = keys.get("left_behind", [])
+        self._configure(plan, sink, escaped(place), escaped(keys))
+        return plan
 
-def _adoption(library: str, found: type[Library], keys: Mapping[str, Any], taken: set[str]) -> AdoptionSettings:
-    stem = re.sub(r"[^a-z0-9_-]", "_", "-".join([library, *map(str, keys.values())]).lower())[:55]
-    name = next(one for one in (stem, *(f"{stem}-{n + 2}" for n in range(len(taken)))) if one not in taken)
-    common = {key: value for key, value in keys.items() if key in fields_of(AdoptKeys)}
-    options = found.Options.model_validate({key: value for key, value in keys.items() if key not in common})
-    at = found.at(common.get("schema"), common.get("table"), found.suggested_sink["type"], options)
-    return AdoptionSettings(**common, library=library, sink=name, name=name, options=options, at=at)
+    def _free_name(self, text: str) -> str:
+        stem = re.sub(r"[^a-z0-9_-]", "_", text.lower())[:55]
+        names = (stem, *(f"{stem}-{n + 2}" for n in range(len(self._names))))
+        return next(one for one in names if one not in self._names)
 
+    def _adoptions(self) -> Iterator[AdoptionSettings]:
+        """Yield the valid adoptions of the configuration."""
+        for name in self._existing.at("adopt") or ():
+            with suppress(ConfigError):
+                yield usable_adoption(self._existing.copy(), name)
 
-def _configured(database: Database, existing: Sources, found: AdoptionSettings) -> AdoptionSettings | None:
-    """Return the first valid adoption of the configuration that has the same table as `found`."""
-    for name in existing.at("adopt") or ():
-        with suppress(ConfigError):
-            adoption = usable_adoption(existing.copy(), name)
-            if type(adoption.at) is type(found.at) and adoption.at.table == found.at.table:
-                with database.transaction() as conn:
-                    table_checks.adapt(conn, adoption.at)
-                return adoption
-    return None
+    def _configured(self, library: type[Library], table: Relation) -> AdoptionSettings | None:
+        return next((one for one in self._adoptions() if type(one.at) is library and one.at.table == table), None)
 
-
-def _plan(database: Database, adoption: AdoptionSettings, keys: Mapping[str, Any], existing: Sources) -> Plan:
-    library: Library = adoption.at
-    name = adoption.name
-    with database.transaction() as conn:
-        grants = [text for text, _ in table_checks.grants(conn, library)]
-    plan = Plan(
-        name, adoption.library, library.title, ".".join(library.table), "",
-        [*grants, "grant pg_read_all_stats to relay_worker;"],
-        [*library.changes, *([] if library.time_column() else [NO_HEAD_START])], list(_commands(name)),
-    )  # fmt: skip
-    try:
-        inventory = read_inventory(database, adoption, None)
-    except ActionRequired as error:
-        plan.problem = str(error)
-    else:
-        plan.version, plan.skipped, plan.unknown = inventory.version, inventory.problems, inventory.unknown
-        plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
-        plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
-    if existing.at("adopt", name) is not None:
+    def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
+        name = adoption.name
+        plan = self._plan(adoption if adoption.cutover else adoption.model_copy(update={"cutover": CutoverSettings()}))
         plan.existing.append(f"[adopt.{name}] adopts this table already.")
         if adoption.cutover is None:
             needs = "" if adoption.sink else ", which needs a sink there"
             plan.existing.append(f"It moves all jobs at once, with no rollback, until you add the cut-over{needs}.")
-            plan.configuration = _table(f"cutover.{name}", {})
+            plan.configuration = section(f"cutover.{name}", {})
         return plan
-    sink = _use_sink(plan, existing, library.suggested_sink)
-    # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
-    stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
-    sections = [
-        *([] if sink else [_table(f"sinks.{name}", {**library.suggested_sink, "url": _redis_url(existing)})]),
-        _table(f"adopt.{name}", {"library": adoption.library, **keys, "sink": sink or name, **stay_if}),
-        _table(f"cutover.{name}", {}),
-    ]
-    plan.configuration = "\n".join(sections)
-    return plan
+
+    def _plan(self, adoption: AdoptionSettings) -> Plan:
+        """Return a plan with all but the configuration."""
+        library: Library = adoption.at
+        table = ".".join(library.table)
+        commands = list(_commands(adoption.name))
+        plan = Plan(adoption.name, adoption.library, library.title, table, "", [], list(library.changes), commands)
+        try:
+            inventory = read_inventory(self._database, adoption, None)
+        except ActionRequired as error:
+            plan.problem = str(error)
+        else:
+            plan.version, plan.skipped, plan.unknown = inventory.version, inventory.problems, inventory.unknown
+            plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
+            plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
+        self._add_grants(plan, adoption)
+        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in library.cautions()]
+        return plan
+
+    def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> None:
+        """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share."""
+        with self._database.transaction() as conn:
+            conn.execute(statement("adopt/inventory/begin"))
+            fits = not table_checks.problems(conn, adoption.at, may_be_hidden=True)
+            plan.grants = [text for text, _ in table_checks.grants(conn, adoption.at)]
+            if fits and head_start.is_possible(adoption) and (trigger := head_start.trigger_of(conn, adoption)):
+                plan.trigger = [f"{one};" for one in trigger.create]
+                plan.grants += [*(grant for _, grant in head_start.missing_grants(conn, adoption)), *plan.trigger]
+            elif fits:
+                plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
+            plan.grants.append("grant pg_read_all_stats to relay_worker;")
+            plan.problem = (
+                plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.at, "relay_worker")) or None
+            )
+
+    def _configure(
+        self, plan: Plan, suggested: Mapping[str, Any], place: Mapping[str, Any], keys: Mapping[str, Any]
+    ) -> None:
+        """Write the plan's configuration, with a sink like the `suggested` one."""
+        sink = plan_sinks.choose(self._existing, suggested, any_keys=plan.library == Table.name)
+        plan.existing += sink.sentences if sink else []
+        adopt = {"library": plan.library, **place, "sink": sink.name if sink else plan.name, **keys}
+        sections = [
+            *([] if sink else [section(f"sinks.{plan.name}", plan_sinks.new_sink(self._existing, suggested))]),
+            section(f"adopt.{plan.name}", adopt, {key: f"guess: {why}" for key, why in plan.guesses.items()}),
+            section(f"cutover.{plan.name}", {}),
+        ]
+        plan.configuration = "\n".join(sections)
 
 
-def _use_sink(plan: Plan, existing: Sources, suggested: Mapping[str, Any]) -> str | None:
-    """Return the configured sink that is closest to the `suggested` keys, and say so in `plan`; None if none fits."""
-    fitting: dict[str, list[str]] = {}
-    for name, keys in _sinks(existing):
-        is_celery = keys.get("type") in ("rabbitmq", "sqs") and keys.get("envelope") == "celery"
-        own = {**keys, "type": "celery"} if is_celery else keys
-        # By their text, as the environment gives numbers as text.
-        other = [key for key, value in suggested.items() if str(own.get(key)).lower() != str(value)]
-        # A stream of another name has consumers that expect other messages.
-        if "type" not in other and (suggested["type"] in JOB_SINKS or not other):
-            fitting[name] = other
-    if not fitting:
-        return None
-    best = min(fitting, key=lambda name: len(fitting[name]))
-    others = ", ".join(name for name in fitting if name != best)
-    plan.existing.append(f"The jobs go to [sinks.{best}]." + (f" These sinks fit too: {others}." if others else ""))
-    plan.existing += [
-        f"To treat moved jobs as this library does, set {key} = {json.dumps(suggested[key])} in [sinks.{best}]. "
-        "That also applies to the sink's other jobs; if they need another value, add a second sink."
-        for key in fitting[best]
-    ]
-    return best
+def _adoption(
+    name: str, library: str, found: type[Library], keys: Mapping[str, Any], sink_type: str
+) -> AdoptionSettings:
+    common = {key: value for key, value in keys.items() if key in fields_of(AdoptKeys)}
+    options = found.Options.model_validate({key: value for key, value in keys.items() if key not in common})
+    at = found.at(common.get("schema"), common.get("table"), sink_type, options)
+    return AdoptionSettings(
+        **common, library=library, sink=name, name=name, options=options, at=at, cutover=CutoverSettings()
+    )
 
 
-def _redis_url(existing: Sources) -> str:
-    """Return the URL of a configured Redis as it is written, unless it contains a secret; else a variable to set."""
-    for name, keys in _sinks(existing):
-        url = str(keys.get("url"))
-        is_public = re.fullmatch(r"\$\{[^:}]+\}|rediss?://[^@?]+", url) and not existing.variable(
-            ("sinks", name, "url")
-        )
-        if keys.get("type") in (*JOB_SINKS, "redis-stream", "bullmq") and is_public:
-            return url
-    return "${REDIS_URL}"
-
-
-def _sinks(existing: Sources) -> list[tuple[str, dict[str, Any]]]:
-    return [(name, keys) for name, keys in (existing.copy().at("sinks") or {}).items() if isinstance(keys, dict)]
-
-
-def _table(name: str, keys: Mapping[str, Any]) -> str:
-    # JSON writes strings, numbers, booleans and lists of them as TOML does.
-    lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in keys.items()]
-    return f"[{name}]\n{''.join(lines)}"
+def _belongs(table: Relation, library: Library) -> bool:
+    """Return whether a table is one of the library's."""
+    prefix = library.name if library.table_prefix is None else library.table_prefix
+    has_own_schema = library.schema != Library.schema and table[0] == library.table[0] != Library.schema
+    is_named = table[0] == library.table[0] and bool(prefix) and table[1].startswith(prefix)
+    return table in library.relations().values() or has_own_schema or is_named
 
 
 def _commands(name: str) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from contextlib import closing
 from dataclasses import asdict
 from typing import TYPE_CHECKING
@@ -11,8 +12,7 @@ import click
 from relay.commands import Globals
 from relay.commands.adoptions import skipped_line
 from relay.commands.connection import open_database
-from relay.commands.output import print_json
-from relay.config.key_paths import nearest
+from relay.commands.output import print_json, print_notice
 from relay.errors import CheckFailed, UsageError
 from relay.terminal import counted, one_line, shown
 
@@ -26,51 +26,74 @@ One statement reads the whole native table.
 """
 
 
+SINK_TYPES = ("sidekiq", "kafka", "celery", "bullmq", "redis-stream", "sqs")
+
+
 @click.command()
-@click.argument("library", required=False)
+@click.argument("library", required=False, metavar="[LIBRARY|TABLE]")
+@click.option("--to", "sink_type", type=click.Choice(SINK_TYPES), help="The type of sink for a table of your own.")
+@click.option("--sql", "as_sql", is_flag=True, help="Print only the grants and the trigger, for psql.")
+@click.option("--toml", "as_toml", is_flag=True, help="Print only what to add to relay.toml.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
-def plan(options: Globals, library: str | None, as_json: bool) -> None:
-    """Find the queues of LIBRARY, or of all libraries, and print what a cut-over of each needs. Reads only.
+def plan(
+    options: Globals, library: str | None, sink_type: str | None, as_sql: bool, as_toml: bool, as_json: bool
+) -> None:
+    """Find the queues of known libraries, and tables that look like a queue or an outbox. Print what a cut-over of
+    each needs. Reads only.
 
     It prints what the configuration lacks, the grants, the jobs that will stay, what changes for the application, and
-    the next commands. Exit code 3 if it finds no queue, or one that it cannot read.
+    the next commands. For a table of your own it drafts the whole section, and marks each guess. Name a LIBRARY to see
+    only its queues, or any TABLE to get its draft. Exit code 3 if it finds no queue, or one that it cannot read.
     """
-    from relay.adopt.plan import make_plans
-    from relay.config.registry import LIBRARIES, installed
+    from relay.adopt.plan import Planner
 
-    known = sorted(installed(LIBRARIES))
-    if library is not None and library not in known:
-        raise UsageError(f'expected a library ({nearest(library, known)}), got "{library}"')
+    if as_sql + as_toml + as_json > 1:
+        raise UsageError("expected one of --sql, --toml and --json, got several")
     settings = options.base()
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)
     with closing(open_database(settings, name="relay adopt plan", timeout=timeout)) as database:
-        plans = make_plans(database, known if library is None else [library], settings.sources)
+        plans = Planner(database, settings.sources, sink_type).plans(library)
     if as_json:
         print_json({"plans": [asdict(one) for one in plans]})
-    else:
-        for one in plans:
-            _print_plan(one)
+    for one in [] if as_json else plans:
+        if as_sql or as_toml:
+            click.echo("\n".join(one.grants) if as_sql else one.configuration)
+            for line in [one.problem] if as_sql else [one.problem, *one.existing, *one.questions]:
+                if line:
+                    print_notice(one_line(f"{one.table}: {line}"))
+        else:
+            _print_plan(one, has_company=len(plans) > 1)
     if not plans:
         raise CheckFailed(
-            f"found no table of {library or 'a known library'} in this database; for a table of your own, see: "
-            "relay docs migrating/libraries/table.md"
+            f"found no table of {library or 'a known library'} in this database, and none that looks like a queue; "
+            "to draft the section for a table, run: relay adopt plan TABLE"
         )
-    if unread := [one.table for one in plans if one.problem]:
-        raise CheckFailed(f"the jobs of {', '.join(unread)} could not be read")
+    unread = [one for one in plans if one.problem]
+    # A table that only looks like a queue must not fail the plans of the others.
+    if len(unread) == len(plans) or any(not one.guesses for one in unread):
+        raise CheckFailed(f"the jobs of {', '.join(one.table for one in unread)} could not be read")
 
 
-def _print_plan(found: Plan) -> None:
+def _print_plan(found: Plan, *, has_company: bool) -> None:
     version = "" if found.version is None else f", schema version {found.version}"
     waiting = "" if found.waiting is None else f": {counted(found.waiting, 'job')} waiting"
     click.echo(one_line(f"{found.title} in {found.table}{version}{waiting}"))
     queues = [f"The new workers must listen to these queues: {', '.join(found.queues)}."] if found.queues else []
     remain = [f'If native workers will go on running these, set native_workers = "remain" in [adopt.{found.name}].']
+    command = shlex.join(["relay", "adopt", "plan", *([found.table] if has_company else []), "--sql"])
+    trigger = [f"-- The share also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
+    guesses = ["Read each guess above. The keys from state to where decide which rows move, and done what is left."]
     sections = {
         "Problem": [found.problem] if found.problem else [],
         "Already configured": found.existing,
         "Add to relay.toml": found.configuration.splitlines(),
-        "After relay migrate, grant": found.grants,
+        "Check": [*(guesses if found.guesses else []), *found.questions],
+        "Columns that stay behind": [", ".join(found.left_behind)] if found.left_behind else [],
+        "After relay migrate, grant": [
+            *(one for one in found.grants if one not in found.trigger),
+            *(trigger if found.trigger else []),
+        ],
         "Jobs that will stay": [*map(skipped_line, found.skipped), *(remain if found.skipped else [])],
         "Not known": found.unknown,
         "What changes for the application": [*found.changes, *queues],

@@ -1,0 +1,114 @@
+"""The names that people give to the columns and states of a jobs table, and which tables look like one.
+
+All names are in lower case without separators, so `run_at` also stands for `runAt`. The likelier name comes first.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+
+def _words(text: str) -> tuple[str, ...]:
+    return tuple(text.split())
+
+
+KIND: Final = _words(
+    "kind jobkind jobtype eventtype taskname tasktype jobname jobclass messagetype eventname type classname class "
+    "handler task job actor actorname function command action operation event name topic routingkey worker"
+)
+KIND_IN_BODY: Final = _words(
+    "function actorname jobclass taskname task displayname class eventtype jobtype kind type job handler event name"
+)
+BODY: Final = _words(
+    "payload args arguments eventdata taskdata jobdata eventpayload data params parameters kwargs input job event"
+)
+BODY_OR_TEXT: Final = _words("body message content value")
+"""Names of a payload that an email's own text may have too."""
+HEADERS: Final = _words("headers metadata meta attributes properties")
+HEADER: Final = re.compile(r"tenant|aggregate|trace|correlation|causation|organi[sz]ation|source|contenttype|.id$")
+MESSAGE_ID: Final = _words("messageid eventid uuid guid idempotencykey")
+QUEUE: Final = _words("queue queuename topic destination")
+KEY: Final = _words("partitionkey orderingkey messagekey aggregateid groupkey messagegroupid streamid key")
+PRIORITY: Final = _words("priority prio")
+RUN_AT: Final = _words(
+    "runat availableat scheduledat scheduledfor scheduled executeat executiontime runafter notbefore dueat due "
+    "visibleat processat processafter executeafter startafter performat deliverat sendat sendafter nextrunat "
+    "nextattemptat nextretryat nexttryat retryat retryafter delayeduntil eta vt"
+)
+LIKE_RUN_AT: Final = re.compile(r"^(run|avail|sched|due|next|retry|visible|exec|notbefore)(?!.*(ed(at|on)|count)$)")
+CREATED_AT: Final = _words("createdat insertedat enqueuedat queuedat created createdon occurredat occurredon timestamp")
+ATTEMPTS: Final = _words(
+    "attempts attempt attemptcount numattempts attemptsmade tries trycount retries retrycount numretries failures "
+    "failurecount failcount consecutivefailures errorcount"
+)
+MAX_ATTEMPTS: Final = _words("maxattempts maxtries attemptlimit maxfailures maxretries retrylimit maxretrycount")
+STATE: Final = re.compile(r"(status|state)$")
+LOCKED_UNTIL: Final = re.compile(
+    r"^(lock|lease|reserv|claim|invisible|visibility)\w*(until|expir\w*|timeout\w*|deadline)"
+)
+
+STATES: Final = {
+    "waiting": _words(
+        "pending queued new ready waiting available todo enqueued created open unsent unprocessed unpublished"
+    ),
+    "later": _words("scheduled delayed retry retrying retryable"),
+    "running": _words(
+        "running active processing inprogress started locked leased claimed reserved picked working executing "
+        "consumed sending publishing inflight busy"
+    ),
+    "failed": _words(
+        "failed dead error errored discarded rejected deadletter deadlettered abandoned exhausted poisoned aborted"
+    ),
+    "done": _words(
+        "done completed complete succeeded success successful finished processed sent published delivered dispatched "
+        "relayed handled"
+    ),
+    "cancelled": _words("cancelled canceled deleted"),
+}
+"""The states by their meaning. A column such as `published`, `is_sent` or `locked_at` says the same as its state."""
+BOOKKEEPING: Final = re.compile(
+    r"error|exception|backtrace|stacktrace|result|heartbeat|worker|lock|lease|owner|^version$|^last|^updated|^modified|"
+    r"(ed)(by|at|on)$|^mtime$|^expire|^ttl$|timeout|progress|duration"
+)
+"""Matches columns that workers keep for themselves, and that a consumer has no use for."""
+
+_QUEUE_NAME: Final = re.compile(r"job|task|queue|outbox")
+_OTHER_NAME: Final = re.compile(
+    r"(log|history|archive|results?|stats|dead\w*|dlq|runs|executions)s?$|^(failed|dead)|inbox"
+)
+
+
+def plain(name: str) -> str:
+    """Return a name as this module spells it."""
+    return re.sub(r"[\W_]", "", name).lower()
+
+
+def meaning_of_state(state: str) -> str | None:
+    """Return the key of `STATES` that has this state, or None."""
+    return next((meaning for meaning, states in STATES.items() if plain(state) in states), None)
+
+
+def meaning_of_mark(column: str) -> str | None:
+    """Return the key of `STATES` for a column that marks a state by being set, such as `published_at`, or None."""
+    meaning = meaning_of_state(
+        re.sub(r"^(is|has|date)(?=.{4})|(?<=.{4})(at|on|by|time|date|timestamp)(utc)?$", "", plain(column))
+    )
+    return None if meaning in ("waiting", "later") else meaning
+
+
+def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
+    """Return whether a table is probably a queue or an outbox, judging by its name and the types of its columns."""
+    names, name = {plain(column) for column in types}, plain(table)
+    has_body = not names.isdisjoint((*BODY, *BODY_OR_TEXT)) or any(one in ("json", "jsonb") for one in types.values())
+    has_attempts = not names.isdisjoint(ATTEMPTS)
+    has_lease = any(LOCKED_UNTIL.search(one) or meaning_of_mark(one) == "running" for one in names)
+    has_state = any(STATE.search(one) or meaning_of_mark(one) == "done" for one in names)
+    if _OTHER_NAME.search(name):
+        return False
+    if _QUEUE_NAME.search(name):
+        return has_body or has_attempts or has_lease or (has_state and "outbox" in name) or "queue" in name
+    if re.search("event|message|notification|webhook|mail", name):
+        return has_state and (has_attempts or has_lease or (has_body and not names.isdisjoint(KIND)))
+    return has_attempts and (has_state or has_lease) and (has_body or not names.isdisjoint(RUN_AT))

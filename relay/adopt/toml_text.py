@@ -1,0 +1,41 @@
+"""Writes sections of `relay.toml`."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from relay.terminal import one_line
+
+
+def section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}) -> str:
+    """Return the section `[name]` with these keys, and a comment after each key that has one."""
+    lines = [
+        f"{_key(key)} = {_value(value)}" + (f"  # {one_line(comments[key])}" if key in comments else "")
+        for key, value in keys.items()
+    ]
+    return "".join(f"{line}\n" for line in [f"[{name}]", *lines])
+
+
+def _key(key: str) -> str:
+    return key if re.fullmatch(r"[A-Za-z0-9_-]+", key) else _value(key)
+
+
+def _value(value: Any) -> str:
+    if isinstance(value, Mapping):
+        return f"{{ {', '.join(f'{_key(key)} = {_value(one)}' for key, one in value.items())} }}"
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(_value, value))}]"
+    # JSON writes strings, numbers and booleans as TOML does.
+    return json.dumps(value, ensure_ascii=False)
+
+
+def escaped(value: Any) -> Any:
+    """Return a value in whose strings the configuration's loader will find no `${…}` to expand."""
+    if isinstance(value, Mapping):
+        return {key: escaped(one) for key, one in value.items()}
+    if isinstance(value, list):
+        return [escaped(one) for one in value]
+    return value.replace("${", "$${") if isinstance(value, str) else value

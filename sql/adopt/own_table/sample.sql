@@ -1,0 +1,31 @@
+-- Reads a little of a table of your own, for the draft of its section.
+
+-- name: contents
+-- Some values of a column with JSON, text or bytes. A long one is left out.
+select s.value from (select {value} as value from {jobs} t where {column} is not null limit 200) s where octet_length(s.value) < 100000
+
+-- name: frequent
+-- The most frequent values of a column among the first rows.
+select s.value from (select concat({column}) as value from {jobs} t where {column} is not null limit 100000) s
+ group by s.value order by count(*) desc, s.value limit 30
+
+-- name: largest
+select max(s.value)::float8 from (select {column} as value from {jobs} t limit 1000) s
+
+-- name: surroundings
+-- The time zone that the application's sessions probably have, and the channels on which sessions have just begun to listen.
+select (select s.reset_val from pg_settings s where s.name = 'TimeZone'),
+       array(select distinct substring(a.query from '(?i)^\s*listen\s+"?([^";]+)') from pg_stat_activity a
+              where a.datname = current_database() and a.query ~* '^\s*listen\s+"?[^";]' and a.application_name not like 'outbox-relay %'
+              order by 1)
+
+-- name: all_columns
+-- The columns of every table that an application may have made, with their types.
+select n.nspname::text, c.relname::text, array_agg(a.attname::text), array_agg(format_type(a.atttypid, null))
+  from pg_class c
+  join pg_namespace n on n.oid = c.relnamespace
+  join pg_attribute a on a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped
+ where c.relkind in ('r', 'p') and not c.relispartition and c.relpersistence <> 't'
+   and n.nspname not in ('pg_catalog', 'information_schema', 'relay')
+ group by 1, 2
+ order by 1, 2
