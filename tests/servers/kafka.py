@@ -35,6 +35,8 @@ from tests.servers.proxy import FaultProxy
 
 VERSION = "4.1.0"
 JARS = (f"org.apache.kafka:kafka_2.13:{VERSION}", "org.slf4j:slf4j-simple:1.7.36")
+SHARE_GROUP_JARS = ("org.apache.kafka:kafka_2.13:4.4.0", JARS[1])
+"""A version in which share groups are no longer a preview."""
 IMAGE = f"apache/kafka:{VERSION}"
 IN_THE_IMAGE = """
 printf %s "$PROPERTIES" > /tmp/server.properties
@@ -75,6 +77,7 @@ class Broker:
     plugins: Path | None = None
     """A folder of compiled classes to add to the class path."""
     jvm: Sequence[str] = QUICK_JVM
+    jars: Sequence[str] = JARS
     server: Server | None = None
     _running: ExitStack = field(default_factory=ExitStack)
 
@@ -85,7 +88,7 @@ class Broker:
     def start(self, *, wait: bool = True) -> None:
         """Run it; it answers when this returns, unless told not to wait."""
         ready = self.answers if wait else lambda: True
-        argv = [*java(*self.jvm, plugins=self.plugins), "kafka.Kafka", str(self.properties)]
+        argv = [*java(*self.jvm, plugins=self.plugins, jars=self.jars), "kafka.Kafka", str(self.properties)]
         server = run_server(argv, ready=ready, name=f"kafka-{self.node}", timeout=START_TIMEOUT_S)
         self.server = self._running.enter_context(server)
 
@@ -297,15 +300,15 @@ def _record(message: Any) -> Record:
     return Record(*where, message.key(), message.value(), message.timestamp()[1], dict(message.headers() or []))
 
 
-def java(*options: str, plugins: Path | None = None) -> list[str]:
+def java(*options: str, plugins: Path | None = None, jars: Sequence[str] = JARS) -> list[str]:
     """A command line up to the class name, with Kafka's jars.
 
     Raises:
         ServerUnavailable: there is no Java, or no jars.
     """
-    jars = maven_jars(*JARS)
+    folder = maven_jars(*jars)
     logs = [f"-Dorg.slf4j.simpleLogger.{name}" for name in ("defaultLogLevel=warn", "log.kafka.authorizer.logger=info")]
-    return [java_program(), *logs, *options, "-cp", f"{jars}/*:{plugins}" if plugins else f"{jars}/*"]
+    return [java_program(), *logs, *options, "-cp", f"{folder}/*:{plugins}" if plugins else f"{folder}/*"]
 
 
 def java_source(source: Path, *arguments: str) -> list[str]:
@@ -315,7 +318,12 @@ def java_source(source: Path, *arguments: str) -> list[str]:
 
 @contextmanager
 def new_cluster(
-    brokers: int = 1, *, plugins: Path | None = None, jvm: Sequence[str] = QUICK_JVM, **settings: str | int
+    brokers: int = 1,
+    *,
+    plugins: Path | None = None,
+    jvm: Sequence[str] = QUICK_JVM,
+    jars: Sequence[str] = JARS,
+    **settings: str | int,
 ) -> Iterator[KafkaCluster]:
     """A running cluster of one's own.
 
@@ -336,6 +344,7 @@ def new_cluster(
                 stack.enter_context(FaultProxy(LOCALHOST, free_port())),
                 plugins=plugins,
                 jvm=jvm,
+                jars=jars,
             )
             for node in range(1, brokers + 1)
         ]
@@ -343,7 +352,7 @@ def new_cluster(
         for broker in nodes:
             broker.folder.mkdir()
             broker.properties.write_text(_properties(broker, nodes, settings))
-            tool = [*java("-Xmx128m", *CHEAP_JAVA, plugins=plugins), "kafka.tools.StorageTool"]
+            tool = [*java("-Xmx128m", *CHEAP_JAVA, plugins=plugins, jars=jars), "kafka.tools.StorageTool"]
             run_quietly(*tool, "format", "-t", identity, "-c", broker.properties)
         for broker in nodes:
             stack.callback(broker.kill)  # nobody needs its data any more
