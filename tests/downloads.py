@@ -59,6 +59,7 @@ DOWNLOADS = CORE | {
         (debian_root, "bookworm", "redis-server"),
         (debian_root, "bookworm", "pgbouncer"),
     ],
+    "Kafka 4.4, from Maven, for share groups": [(maven_jars, *kafka.SHARE_GROUP_JARS)],
     "NATS, from Debian, for its sink": [(debian_root, "trixie", "nats-server")],
     "RabbitMQ, from conda-forge, for its sink": [
         (conda_program, "rabbitmq-server", "rabbitmq-server", rabbitmq.VERSION)
