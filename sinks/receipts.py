@@ -157,6 +157,8 @@ class JobResult(NamedTuple):
     """A few words for people, such as the class of an error. Never an error's text, which may quote the payload."""
     is_expected: bool = True
     """False if nobody should wait for the result, as with a job that the broker has scheduled for later."""
+    is_settling: bool = False
+    """True if the job seems to have finished, and only the broker's evidence is still due. The job is not late."""
 
 
 FINISHED = JobResult("finished")
@@ -171,6 +173,18 @@ class Tracker(ABC):
     loses_jobs: ClassVar[bool] = False
     """True if a job can leave the broker without having finished. The subclass then overrides `gone`."""
 
+    def begin(self) -> None:
+        """Note where the consumers stand before a ramp's first step.
+
+        Raises `SinkUnavailable`, with the cause and the remedy, if later checks could not prove that jobs finish.
+        """
+
+    def observe(self, now: float) -> None:
+        """Note what has changed in the broker. Each check calls this before `results`, also if it has no jobs.
+
+        `now` is the database's time, in seconds since 1970.
+        """
+
     @abstractmethod
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         """Return one result for each job. If the sink has a `sole_destination`, a ramp's first call has no jobs."""
@@ -178,6 +192,10 @@ class Tracker(ABC):
     def gone(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[SentJob]:
         """Return the jobs that the broker will not give to a consumer again. This is rarely called, and may be slow."""
         return ()
+
+    def remove(self, destination: str, jobs: Sequence[SentJob]) -> int:
+        """Remove the jobs from the broker's list of given-up jobs, as they were sent again. Return how many it had."""
+        return 0
 
 
 class Tracked(ABC):

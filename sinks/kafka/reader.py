@@ -7,23 +7,17 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from typing import Any, Final
 
-from confluent_kafka import (
-    OFFSET_BEGINNING,
-    OFFSET_END,
-    Consumer,
-    ConsumerGroupTopicPartitions,
-    KafkaException,
-    TopicPartition,
-)
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.kafka.client import POLL_INTERVAL_S
 from sinks.kafka.errors import as_outage, describe, library_log
+from sinks.kafka.groups import GroupReader
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.records import MESSAGE_ID
 from sinks.receipts import Consumption, Stored, digest
@@ -33,6 +27,8 @@ Offsets = dict[tuple[str, int], int]
 
 MAX_RECORDS: Final = 1000
 """The most records that one `consume` call returns."""
+TYPE_INTERVAL_S: Final = 5.0
+"""The seconds between two requests for the type of a group without commits. Every broker lists its groups for one."""
 ID_HEADERS: Final = {"raw": MESSAGE_ID, "debezium": "id", "cloudevents": "ce_id", "cloudevents-structured": "ce_id"}
 """For each envelope, the name of the record header that holds the `message_id`."""
 _STRUCTURED_ID: Final = re.compile(rb'\{"specversion":"1.0","id":"([^"]*)"')
@@ -82,6 +78,8 @@ class TopicReader:
         self._options = options
         self._config = config
         self._timeout = config.send_timeout
+        self._type_due: dict[str, float] = {}
+        """By group, the monotonic time from which its type may be asked for again."""
 
     def read_back(self, topic: str, since_ms: int) -> Iterator[Stored]:
         """Yield the topic's committed records, from the timestamp `since_ms` (milliseconds since 1970) to its present
@@ -116,41 +114,36 @@ class TopicReader:
         found = []
         for group in named or self._groups():
             with self._consumer("read_committed", group) as consumer:
-                (committed,) = _offsets(consumer.committed([TopicPartition(topic, partition)], self._timeout)).values()
+                (committed,) = self._committed(consumer, group, [(topic, partition)]).values()
             if committed >= 0 or named:
                 detail = f"committed offset {committed}" if committed >= 0 else "no committed offset"
                 found.append(Consumption(group, "consumed" if committed > offset else "unread", detail))
         return found
 
-    def committed(self, topic: str) -> dict[str, Offsets]:
-        """Return the committed offsets in a topic: of the sink's `consumer_groups`, or else of each group with any."""
-        named, found = self._config.options.consumer_groups, {}
-        with as_outage():
-            admin = self._admin()
-            for group in named or self._groups():
-                asked = [ConsumerGroupTopicPartitions(group)]
-                answer = admin.list_consumer_group_offsets(asked, request_timeout=self._timeout)[group].result()
-                if (offsets := _offsets([one for one in answer.topic_partitions or () if one.topic == topic])) or named:
-                    found[group] = offsets
-        return found
-
-    def _admin(self) -> AdminClient:
+    def group_reader(self) -> GroupReader:
+        """Return a reader of the groups' state, with connections of its own."""
         admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
         admin.poll(0)
-        return admin
+        return GroupReader(admin, self._timeout)
 
     def _groups(self) -> list[str]:
         with as_outage():
-            admin = self._admin()
-            listed = admin.list_consumer_groups(request_timeout=self._timeout).result()
-        if listed.errors:
-            raise SinkUnavailable(f"consumer groups cannot be listed: {listed.errors[0]}", unknown=False)
-        return sorted(group.group_id for group in listed.valid)
+            return self.group_reader().names()
+
+    def _committed(self, consumer: Consumer, group: str, partitions: Iterable[tuple[str, int]]) -> Offsets:
+        """Return the offsets of `consumer`'s group, which are negative without a commit. Refuses a share group."""
+        asked = [TopicPartition(*where) for where in partitions]
+        found = _offsets(consumer.committed(asked, self._timeout)) if asked else {}
+        is_named = group in self._config.options.consumer_groups
+        if is_named and max(found.values(), default=0) < 0 and time.monotonic() >= self._type_due.get(group, 0):
+            self.group_reader().refuse_share_group(group)
+            self._type_due[group] = time.monotonic() + TYPE_INTERVAL_S
+        return found
 
     def _has_passed(self, group: str, ends: Offsets) -> bool:
         with self._consumer("read_committed", group) as consumer:
-            found = consumer.committed([TopicPartition(*where) for where in ends], self._timeout) if ends else []
-        starts = {where: OFFSET_BEGINNING if offset < 0 else offset for where, offset in _offsets(found).items()}
+            found = self._committed(consumer, group, ends)
+        starts = {where: OFFSET_BEGINNING if offset < 0 else offset for where, offset in found.items()}
         # Comparing offsets is not enough: a consumer does not commit past the marker that ends a transaction.
         return next(self._between(starts, ends), None) is None
 
@@ -224,7 +217,7 @@ class LagReader(TopicReader):
         consumer.poll(0)  # Serves its events, and renews a token.
         if not (partitions := _partitions(consumer, topic, self._timeout)):
             return 0
-        committed = _offsets(consumer.committed([TopicPartition(topic, one) for one in partitions], self._timeout))
+        committed = self._committed(consumer, group, [(topic, one) for one in partitions])
         # As timestamps, these two constants ask for the first and the end offsets, in one request for each broker.
         firsts, ends = (
             _offsets(consumer.offsets_for_times([TopicPartition(topic, one, at) for one in partitions], self._timeout))

@@ -1,27 +1,163 @@
-"""The results of a cut-over's jobs in Kafka: a record has finished when every consumer group has committed past it."""
+"""The results of a cut-over's jobs in Kafka: a record has finished when every consumer group has read and committed it.
+
+Kafka stores only a group's offset, and not how the group got there. So each check compares the group with the last
+check, and notes the `Gaps`. In a partition without a commit, a consumer starts at the end by default. The first commit
+there proves something only if the same consumers have held the partition since before the job.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import Any, Final, NamedTuple
 
-from sinks.kafka.reader import TopicReader
-from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
+from sinks.base import SinkUnavailable
+from sinks.gaps import Gaps
+from sinks.kafka.errors import as_outage
+from sinks.kafka.groups import Commit, Group, GroupReader, Partition
+from sinks.kafka.options import KafkaOptions
+from sinks.receipts import FINISHED, JobResult, SentJob, Tracker, digest
+
+_NO_START: Final = "it had no committed offset while its consumers started or changed"
+_RESET: Final = "its offset was set without a member of the group"
+_DELETED: Final = "Kafka deleted records that it had not committed"
+
+
+class _Snapshot(NamedTuple):
+    groups: dict[str, Group]
+    ranges: dict[Partition, tuple[int, int]]
+    """The first offset and the end offset of each partition with a leader that the sink's messages can reach."""
 
 
 class KafkaTracker(Tracker):
-    """The tracker of the Kafka sink. It compares the records' own offsets, so transaction markers do not matter."""
+    """The tracker of the Kafka sink. It compares the records' own offsets, so transaction markers do not matter.
 
-    def __init__(self, reader: Callable[[], TopicReader]) -> None:
-        self._reader = reader
+    `notes["groups"]` has, for each group, its members and its gaps. Without that key, as in a ramp that an earlier
+    release began, the offsets alone decide.
+    """
+
+    def __init__(self, reader: Callable[[], GroupReader], options: KafkaOptions, notes: dict[str, Any]) -> None:
+        self._reader, self._named, self._topic, self._notes = reader, options.consumer_groups, options.topic, notes
+
+    def begin(self) -> None:
+        groups, ranges = self._snapshot
+        if not ranges:
+            raise SinkUnavailable(f'topic "{self._topic}" is not available. Create it first', unknown=False)
+        for name in self._named:
+            if missing := [where[1] for where in sorted(ranges) if not self._reads(groups[name], where)]:
+                raise SinkUnavailable(
+                    f'group "{name}" has neither a consumer nor a committed offset in partition {missing[0]} of '
+                    f'"{self._topic}", so it may skip the first jobs. Start its consumers first',
+                    unknown=False,
+                )
+        if not any(self._reads(group, where) for group in groups.values() for where in ranges):
+            raise SinkUnavailable(
+                f'no consumer group reads a topic "{self._topic}". Start the consumers first. A share group does not '
+                "count, because the Kafka client cannot read its offsets",
+                unknown=False,
+            )
+        self._notes["groups"] = {}
+        self._follow(is_first=True)
+
+    def observe(self, now: float) -> None:
+        if "groups" in self._notes:
+            self._follow(is_first=False)
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         if not jobs:
             return []
-        places = [tuple(map(int, job.position.split(":"))) for job in jobs]
-        groups = self._reader().committed(destination)
-        found = [FINISHED if groups else JobResult("unknown", "no group has committed in this topic")] * len(jobs)
-        for group, committed in groups.items():
-            for at, (partition, offset) in enumerate(places):
-                if committed.get((destination, partition), -1) <= offset:
-                    found[at] = JobResult("unknown", f"not committed by group {group}")
-        return found
+        names = self._named or [
+            name for name, group in self._snapshot.groups.items() if any(at[0] == destination for at in group.commits)
+        ]
+        if not names:
+            return [JobResult("unknown", "no consumer group has committed in this topic")] * len(jobs)
+        return [self._result(names, destination, *map(int, job.position.split(":"))) for job in jobs]
+
+    def _result(self, names: Sequence[str], topic: str, partition: int, offset: int) -> JobResult:
+        where = topic, partition
+        for name in names:
+            commit = self._snapshot.groups[name].commits.get(where)
+            gaps = self._gaps(name, where) if "groups" in self._notes else None
+            # No check follows a partition while it has no leader, so `gaps` may end before the commit.
+            if commit is None or commit.offset <= offset or (gaps and gaps.next <= offset):
+                return JobResult("unknown", f"not committed by group {name}")
+            if gaps and (doubt := gaps.doubt(offset)):
+                return JobResult("unknown", f"group {name} may have skipped {partition}:{offset}, because {doubt}")
+        return FINISHED
+
+    @cached_property
+    def _snapshot(self) -> _Snapshot:
+        pattern = re.compile(
+            re.escape(self._topic.constant) if self._topic.constant else _pattern(self._topic.literals)
+        )
+        with as_outage():
+            reader = self._reader()
+            groups = reader.groups(self._named)
+            for name in self._named:
+                if not (groups[name].commits or groups[name].members):
+                    reader.refuse_share_group(name)
+            # After the groups: no commit is then beyond the end, and no member has started later than at that end.
+            return _Snapshot(groups, reader.ranges(reader.partitions(pattern.fullmatch)))
+
+    def _commit(self, group: Group, where: Partition) -> Commit | None:
+        """Return the group's commit, unless it is outside the partition's range: a consumer would not start there."""
+        commit, (first, end) = group.commits.get(where), self._snapshot.ranges.get(where, (0, -1))
+        return commit if commit and first <= commit.offset <= end else None
+
+    def _reads(self, group: Group, where: Partition) -> bool:
+        return where in group.assigned or self._commit(group, where) is not None
+
+    def _note(self, name: str) -> Any:
+        return self._notes["groups"].setdefault(name, {"members": [], "partitions": {}})
+
+    def _gaps(self, name: str, where: Partition) -> Gaps:
+        return Gaps(self._note(name)["partitions"].setdefault("{}:{}".format(*where), {}))
+
+    def _follow(self, *, is_first: bool) -> None:
+        groups, ranges = self._snapshot
+        for name in groups.keys() | self._notes["groups"].keys():
+            group = groups.get(name, Group({}, [], set()))
+            places = (group.commits.keys() | group.assigned) & ranges.keys()
+            if not places and name not in self._notes["groups"]:
+                continue
+            note = self._note(name)
+            noted = (key.rpartition(":") for key in note["partitions"])
+            members = [digest(member.encode()) for member in group.members]
+            for where in places | ({(topic, int(number)) for topic, _, number in noted} & ranges.keys()):
+                gaps, commit, (first, end) = self._gaps(name, where), self._commit(group, where), ranges[where]
+                is_held = where in group.assigned
+                doubt = _doubt(gaps, commit, first, note["members"], members, is_held=is_held)
+                if commit or doubt:
+                    gaps.move(commit.offset if commit else end, "" if is_first else doubt)
+                gaps.note.update(committed=commit is not None, epoch=bool(commit and commit.has_epoch), held=is_held)
+            note["members"] = members
+
+
+def _doubt(
+    gaps: Gaps, commit: Commit | None, first: int, before: list[int], members: list[int], *, is_held: bool
+) -> str:
+    """Return why a group may have skipped records of a partition since the last check; else an empty text.
+
+    Args:
+        first: the partition's first offset.
+        before: the group's members at the last check.
+        is_held: True if the partition is assigned to a member.
+    """
+    last = gaps.note
+    if not (last.get("committed") or last.get("held")):
+        return _NO_START
+    if first > gaps.next:
+        return _DELETED
+    if not (last["committed"] and commit):
+        is_same_start = last["held"] and is_held and before == members
+        return "" if is_same_start else _NO_START
+    # Kafka allows a reset only while a group has no members. Some clients never send an epoch.
+    if not ({*before} & {*members} or commit.has_epoch) and (last["epoch"] or not (before or members)):
+        return _RESET
+    return ""
+
+
+def _pattern(literals: Sequence[str]) -> str:
+    """Return a regular expression for at least all the names that a template with these literal texts can give."""
+    return ".*".join(["", *map(re.escape, literals), ""])

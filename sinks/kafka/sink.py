@@ -155,7 +155,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
         # Otherwise any group, such as an archiver, could stand in for consumers that have never started.
         if self.sole_destination and not self.config.options.consumer_groups:
             raise BadOption("consumer_groups", "the groups that run the jobs")
-        return KafkaTracker(self._reader)
+        return KafkaTracker(lambda: self._reader().group_reader(), self.config.options, notes)
 
     def check_window(self, wanted: Wanted) -> None:
         if not self.config.options.consumer_groups:

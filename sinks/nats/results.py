@@ -1,40 +1,95 @@
-"""The results of a cut-over's jobs in JetStream: a message has finished when its consumers have acknowledged it."""
+"""The results of a cut-over's jobs in JetStream: a message has finished when its consumers have acknowledged it.
+
+A consumer's floor of acknowledgements also passes the messages before its start, and those that the stream has deleted.
+So each check notes the `Gaps`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import cache, partial
-from typing import Any
+from typing import Any, Final
 
 from sinks.base import SinkUnavailable
+from sinks.gaps import Gaps
 from sinks.nats.connection import NatsConnection, Refused
-from sinks.nats.streams import consumers_of, filters_of
+from sinks.nats.streams import consumers_of, filters_of, streams_of
 from sinks.nats.subjects import matches
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
 
+_LATE: Final = "it was created later, and does not start at the first message"
+_DELETED: Final = "the stream deleted it before its delivery"
+
 
 class NatsTracker(Tracker):
-    """The tracker of the NATS sink. `call` runs a coroutine function with the sink's connection."""
+    """The tracker of the NATS sink.
 
-    def __init__(self, call: Callable[..., Any]) -> None:
+    Args:
+        call: runs a coroutine function with the sink's connection.
+        pattern: a subject with wildcards that matches all those of the sink.
+        notes: its key "streams" has the gaps, by stream and consumer. A ramp that an earlier release began has none.
+    """
+
+    def __init__(self, call: Callable[..., Any], pattern: str, notes: dict[str, Any]) -> None:
+        self._call, self._pattern, self._notes = call, pattern, notes
         # Each job may have a subject of its own, so a stream is asked only once.
-        self._consumers = cache(lambda stream: call(partial(_acknowledging, stream)))
+        self._consumers = cache(self._follow)
+        self._is_first = False
+
+    def begin(self) -> None:
+        self._notes["streams"], self._is_first = {}, True
+        streams = self._ask(partial(streams_of, subject=self._pattern))
+        if not [consumer for stream in streams for consumer in self._consumers(stream)]:
+            raise SinkUnavailable(
+                f'no consumer acknowledges "{self._pattern}", and a new one may skip the first jobs. Start the '
+                "consumers first",
+                unknown=False,
+            )
+
+    def observe(self, now: float) -> None:
+        for stream in list(self._notes.get("streams", ())):
+            self._consumers(stream)
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
         return [self._result(destination, *job.position.rsplit(":", 1)) for job in jobs]
 
     def _result(self, subject: str, stream: str, sequence: str) -> JobResult:
         result = JobResult("unknown", "no consumer acknowledges this subject")
-        for consumer in self._consumers(stream):
+        for consumer, gaps in self._consumers(stream):
             if any(matches(pattern or ">", subject) for pattern in filters_of(consumer)):
                 if consumer["ack_floor"]["stream_seq"] < int(sequence):
                     return JobResult("unknown", f"consumer {consumer['name']} has not acknowledged all up to it")
+                if doubt := gaps.doubt(int(sequence)):
+                    return JobResult("unknown", f"consumer {consumer['name']} may have skipped it, because {doubt}")
                 result = FINISHED
         return result
 
+    def _follow(self, stream: str) -> list[tuple[Any, Gaps]]:
+        """Return the stream's consumers that acknowledge messages, each with its gaps up to now."""
+        found = [
+            one for one in self._ask(partial(consumers_of, stream=stream)) if one["config"]["ack_policy"] != "none"
+        ]
+        if "streams" not in self._notes:
+            return [(consumer, Gaps({})) for consumer in found]
+        before, followed = self._notes["streams"].get(stream, {}), []
+        notes: dict[str, Any] = {}
+        self._notes["streams"][stream] = notes
+        for consumer in found:
+            name, delivered = f"{consumer['name']} {consumer['created']}", consumer["delivered"]
+            gaps = Gaps(notes.setdefault(name, before.get(name, {})))
+            is_late = name not in before and consumer["config"]["deliver_policy"] != "all"
+            is_idle = delivered["consumer_seq"] == gaps.note.get("deliveries", 0)
+            doubt = "" if self._is_first else _LATE if is_late else _DELETED if is_idle else ""
+            gaps.move(delivered["stream_seq"] + 1, doubt)
+            gaps.note["deliveries"] = delivered["consumer_seq"]
+            followed.append((consumer, gaps))
+        return followed
 
-async def _acknowledging(stream: str, connection: NatsConnection) -> list[Any]:
-    try:
-        return [one for one in await consumers_of(connection, stream) if one["config"]["ack_policy"] != "none"]
-    except Refused as error:
-        raise SinkUnavailable(str(error), unknown=False) from None
+    def _ask(self, request: Callable[[NatsConnection], Awaitable[Any]]) -> Any:
+        async def ask(connection: NatsConnection) -> Any:
+            try:
+                return await request(connection)
+            except Refused as error:
+                raise SinkUnavailable(str(error), unknown=False) from None
+
+        return self._call(ask)

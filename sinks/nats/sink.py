@@ -74,7 +74,7 @@ class NatsSink(PipelinedSink[NatsOptions, Publication, NatsConnection], Measured
         return Load(self.call(partial(self._depth, wanted)))
 
     def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
-        return NatsTracker(self.call)
+        return NatsTracker(self.call, self._maker.subjects.pattern, notes)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         yield from self.call(partial(examine, pattern=self._maker.subjects.pattern, backlog=backlog))

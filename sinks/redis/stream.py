@@ -162,7 +162,8 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         return Consumption(name, "consumed", detail)
 
     def tracker(self, ledger: str, notes: dict[str, Any]) -> Tracker:
-        return StreamTracker(lambda key, packed: self._reading().read(key, packed), self.config.options.consumer_groups)
+        groups, stream = self.config.options.consumer_groups, self.sole_destination
+        return StreamTracker(lambda key, packed: self._reading().read(key, packed), groups, stream, notes)
 
     def _last_id(self, stream: str) -> bytes:
         entries = self._read("XREVRANGE", stream, "+", "-", "COUNT", 1)

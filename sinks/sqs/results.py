@@ -2,61 +2,121 @@
 
 For each message that the dead-letter queue has gained, one of the oldest jobs counts as failed. For each message in the
 queue, visible or not, one of the newest counts as unknown. Consumers must have deleted the rest.
+
+The counts may be a minute old. So a job has finished only if none of the last minute's counts can have included it,
+and if it was sent before that minute. By then the dead-letter queue's count shows the job, if it went there.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sinks.aws.errors import AwsError
 from sinks.base import SinkUnavailable
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
 from sinks.sqs.client import SqsClient
 
-COUNT_LAG_S: Final = 2.0
-"""The seconds after its delivery for which a job is unknown, because the queue's counts may not include it yet."""
+COUNT_LAG_S: Final = 60.0
+"""The seconds that SQS documents for its counts to become consistent."""
 
 _DEAD: Final = JobResult("failed", "a message in the dead-letter queue")
 _IN_QUEUE: Final = JobResult("unknown", "not deleted, by the queue's counts")
 _DELAYED: Final = JobResult("unknown", "delayed, by the queue's counts", is_expected=False)
+_SETTLING: Final = JobResult("unknown", "the queue's counts may lag by a minute", is_settling=True)
+_EMPTIED: Final = JobResult("unknown", "messages were taken out of the dead-letter queue, which may hide its failure")
 _UNCOUNTED: Final = JobResult("unknown", "sent before the dead-letter queue was counted", is_expected=False)
 
 
-class SqsTracker(Tracker):
-    """The tracker of the SQS sink. `notes` has, for each queue, the number of dead letters that are not the ramp's."""
+class _Counts(NamedTuple):
+    """The numbers of messages of one queue at one check."""
 
-    def __init__(self, client: Callable[[], SqsClient], notes: dict[str, Any]) -> None:
-        self._client, self._notes = client, notes
+    held: int
+    """Those that are visible or in flight."""
+    delayed: int
+    dead: int
+    dead_in_flight: int
+
+
+class SqsTracker(Tracker):
+    """The tracker of the SQS sink.
+
+    `notes` has for each queue: "dead", the last count of dead letters; "failed", their gain; "held", the recent counts
+    with their times; and the ids of the last jobs that are "uncounted_upto" and "emptied_upto".
+    """
+
+    def __init__(self, client: Callable[[], SqsClient], queue: str | None, notes: dict[str, Any]) -> None:
+        self._client, self._queue, self._notes = client, queue, notes
+        self._counts: dict[str, _Counts] = {}
+        self._emptied: set[str] = set()
+        """The queues whose dead letters have become fewer since the last check."""
+        self._now = 0.0
+
+    def begin(self) -> None:
+        if self._queue and self._count(self._queue).dead_in_flight:
+            raise SinkUnavailable(
+                "a consumer reads the dead-letter queue, so failed jobs may vanish between two checks. Stop it first",
+                unknown=False,
+            )
+
+    def observe(self, now: float) -> None:
+        self._now = now
+        for queue in self._notes:
+            self._note(queue)
 
     def results(self, destination: str, jobs: Sequence[SentJob]) -> Sequence[JobResult]:
-        try:
-            # In the direction in which messages move, so that one which moves meanwhile is not missed.
-            counts, dead = self._client().counts(destination), self._dead_letters(destination)
-        except AwsError as error:
-            raise SinkUnavailable(str(error), unknown=False) from error
-        uncounted = max((job.id for job in jobs), default=0) if dead else 0
-        note = self._notes.setdefault(destination, {"dead": dead, "uncounted_upto": uncounted})
-        note["dead"] = min(note["dead"], dead)
-        failed, found = dead - note["dead"], []
+        counts, newest = self._count(destination), max((job.id for job in jobs), default=0)
+        if destination not in self._notes:
+            self._notes[destination] = {"dead": counts.dead, "uncounted_upto": newest if counts.dead else 0}
+            self._note(destination)
+        note = self._notes[destination]
+        if destination in self._emptied:
+            note["emptied_upto"] = max(newest, note.get("emptied_upto", 0))
+        failed, found = note["failed"], []
+        # An old count may be about none of the young jobs.
+        cleared = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(held for _, held in note["held"])
         for at, job in enumerate(jobs):
             newer = len(jobs) - at - 1
-            if at < failed:
+            if job.id <= note.get("emptied_upto", 0):
+                found.append(_EMPTIED)
+            elif failed:
+                failed -= 1
                 found.append(_DEAD)
-            elif newer < counts.visible + counts.in_flight or job.age_s < COUNT_LAG_S:
+            elif newer < counts.held:
                 found.append(_IN_QUEUE)
-            elif newer < counts.visible + counts.in_flight + counts.delayed:
+            elif newer < counts.held + counts.delayed:
                 found.append(_DELAYED)
+            elif at >= cleared:
+                found.append(_SETTLING)
             else:
                 found.append(_UNCOUNTED if job.id <= note["uncounted_upto"] else FINISHED)
         return found
 
-    def _dead_letters(self, queue: str) -> int:
+    def _note(self, queue: str) -> None:
+        note, counts = self._notes[queue], self._count(queue)
+        if counts.dead < note["dead"]:
+            self._emptied.add(queue)
+        failed = 0 if queue in self._emptied else note.get("failed", 0) + counts.dead - note["dead"]
+        recent = [one for one in note.get("held", ()) if one[0] > self._now - COUNT_LAG_S]
+        note.update(dead=counts.dead, failed=failed, held=[*recent, [self._now, counts.held]])
+
+    def _count(self, queue: str) -> _Counts:
+        if queue not in self._counts:
+            try:
+                # In the direction in which messages move, so that one which moves meanwhile is not missed.
+                own, dead = self._client().counts(queue), self._dead_letters(queue)
+            except AwsError as error:
+                raise SinkUnavailable(str(error), unknown=False) from error
+            self._counts[queue] = _Counts(own.visible + own.in_flight, own.delayed, *dead)
+        return self._counts[queue]
+
+    def _dead_letters(self, queue: str) -> tuple[int, int]:
+        """Return the number of all messages in the queue's dead-letter queue, and of those in flight."""
         client = self._client()
         url = client.destination(queue).result().address
         if not (arn := json.loads(client.attributes(url).get("RedrivePolicy") or "{}").get("deadLetterTargetArn")):
-            return 0
+            return 0, 0
         # SQS demands that it is in the account of its queue, whose URL differs by the name only.
         counts = client.counts(f"{url.rpartition('/')[0]}/{arn.rpartition(':')[2]}")
-        return counts.visible + counts.in_flight + counts.delayed
+        return counts.visible + counts.in_flight + counts.delayed, counts.in_flight

@@ -82,7 +82,7 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined):
     def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
         if str(self.config.options.envelope) == "celery":
             raise BadOption("envelope", 'another than "celery", whose workers also delete the tasks that fail')
-        return SqsTracker(self._open, notes)
+        return SqsTracker(self._open, self.sole_destination, notes)
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         if not backlog.destinations:

@@ -22,10 +22,12 @@ def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> 
     """Return the check `consumers` for the unfinished `jobs`, and note up to when all jobs have a result."""
     plan = progress.plan
     awaited = [job for job in jobs if job.result.state == "unknown" and job.result.is_expected]
+    progress.caught_up_at = min((job.at for job in awaited), default=now)
+    progress.is_settling = any(job.result.is_settling for job in awaited)
+    awaited = [job for job in awaited if not job.result.is_settling]
     oldest = min(awaited, key=lambda job: job.at, default=None)
-    progress.caught_up_at = oldest.at if oldest else now
     found = f"jobs without a result: {len(awaited):,}" + (f" (limit {plan.max_depth:,})" if plan.max_depth else "")
-    is_late = now - progress.caught_up_at > plan.max_age
+    is_late = oldest is not None and now - oldest.at > plan.max_age
     if oldest:
         found += f"; the oldest for {plan.age_text(now - oldest.at)}: {oldest.result.detail}"
     found += f". For slow jobs, raise --max-age. {WAIVER}" * is_late

@@ -203,7 +203,7 @@ def _is_proven(progress: Progress) -> bool:
 def _recheck_timeout(progress: Progress) -> str:
     """Return the reason to give up a lower share that stays unproven, as without jobs; else an empty text."""
     limit = progress.current.seconds + 3 * (progress.plan.max_age + progress.plan.interval)
-    if progress.recheck and progress.healthy_seconds > limit and not _is_proven(progress):
+    if progress.recheck and progress.healthy_seconds > limit and not (progress.is_settling or _is_proven(progress)):
         return f"no proof within {format_duration(limit)}, with {progress.proven_jobs:,} jobs"
     return ""
 

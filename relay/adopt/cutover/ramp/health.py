@@ -126,6 +126,7 @@ class Health:
         try:
             if tracker and now == progress.started_at:
                 self._broker.ask()
+                tracker.begin()
                 if self._broker.sole_destination:
                     tracker.results(self._broker.sole_destination, [])
             jobs.read(tracker, now, progress.sent_upto, [tally.since for tally in progress.tallies])
@@ -133,7 +134,9 @@ class Health:
             raise
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             self.close()
-            unknown = Check(name="consumers", result="unknown", found=f"{describe_error(error)}. {WAIVER}")
+            found = describe_error(error)
+            found += "" if "--without" in found else f". {WAIVER}"
+            unknown = Check(name="consumers", result="unknown", found=found)
             return {"consumers": lambda: unknown}
         if tracker is None:
             return {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
@@ -64,6 +64,8 @@ class MovedJobs:
             settled: the time before which no more deliveries can appear in the ledger, whose rows commit out of order.
             steps: the times at which the periods begin by which jobs are counted.
         """
+        if tracker:
+            tracker.observe(now)
         at, after, is_last = self._read_upto, 0, False
         while not is_last:
             asked = {**self._asked, "at": at, "after": after, "until": now}
@@ -93,7 +95,7 @@ class MovedJobs:
 
     def ask(self, tracker: Tracker, now: float) -> None:
         """Update the results of the unfinished jobs."""
-        for destination, jobs, sent in self._by_destination(now):
+        for destination, jobs, sent in by_destination(self.unfinished.values(), now):
             for job, result in zip(jobs, tracker.results(destination, sent), strict=True):
                 job.result = result
                 if result.state == "finished":
@@ -102,15 +104,18 @@ class MovedJobs:
 
     def gone(self, tracker: Tracker, now: float) -> set[int]:
         """Return the ids of the unfinished jobs that the broker will not give to a consumer again."""
-        return {job.id for name, _, sent in self._by_destination(now) for job in tracker.gone(name, sent)}
+        groups = by_destination(self.unfinished.values(), now)
+        return {job.id for name, _, sent in groups for job in tracker.gone(name, sent)}
 
-    def _by_destination(self, now: float) -> Iterator[tuple[str, list[MovedJob], list[SentJob]]]:
-        groups = defaultdict(list)
-        for job in self.unfinished.values():
-            if job.position:
-                groups[job.destination or ""].append(job)
-        for destination, jobs in groups.items():
-            yield destination, jobs, [SentJob(job.id, job.position or "", now - job.at) for job in jobs]
+
+def by_destination(jobs: Iterable[MovedJob], now: float) -> Iterator[tuple[str, list[MovedJob], list[SentJob]]]:
+    """Yield each destination with its jobs that have a receipt, also in the form that a `Tracker` takes."""
+    groups = defaultdict(list)
+    for job in jobs:
+        if job.position:
+            groups[job.destination or ""].append(job)
+    for destination, members in groups.items():
+        yield destination, members, [SentJob(job.id, job.position or "", now - job.at) for job in members]
 
 
 def database_now(database: Database) -> float:

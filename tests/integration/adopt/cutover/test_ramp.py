@@ -5,113 +5,25 @@ from __future__ import annotations
 import json
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.ramp import jobs as moved_jobs
 from relay.adopt.cutover.ramp.driver import Driver
-from relay.adopt.cutover.ramp.state import Plan, Step, read_ramp
-from relay.config.load import load
-from relay.database.connection import Database
+from relay.adopt.cutover.ramp.state import Step, read_ramp
 from relay.errors import CheckFailed, UsageError
-from relay.telemetry.stats import StoredStats
-from relay.telemetry.stats_collector import StatsCollector
-from relay.telemetry.stats_gauges import Gauges
 from tests.facts import Facts
-from tests.harness.cutover import Cutover
+from tests.integration.adopt.cutover.ramping import FAILED, FINISHED, HOUR, STARTED, TIMES, WAIVED, ramps
 from tests.servers.base import wait_until
-from tests.servers.kafka import new_name
 from tests.servers.proxy import FaultProxy
 
 pytestmark = pytest.mark.full
 
-TIMES = ("started_at", "step_at", "checked_at", "verified_at", "caught_up_at", "unknown_since", "complete_at")
-HOUR = 3600
-STARTED, FAILED, FINISHED = range(3)
-WAIVED = ["finished"]
-
-
-class Ramping:
-    """A cut-over at a share of 0, and a plan of 50 and 100 % that needs five jobs a step, and no time."""
-
-    def __init__(self, stack, outbox, redis, sink, seconds=0, **limits):
-        self.cutover, self.outbox, self.redis = Cutover(outbox, sink, share=0, head_start="0s"), outbox, redis
-        self.database = stack.enter_context(closing(Database(outbox.url, brief=True)))
-        settings = load(None, outbox.environment)
-        ahead = [Step(share=share, seconds=seconds) for share in (50, 100)]
-        self.plan = Plan(**{"steps": ahead, "min_jobs": 5, "max_age": HOUR, "interval": HOUR, **limits})
-        self.notices = []
-        given = (self.database, settings.adopt["jobs"], settings.sinks["main"], self.plan, self.notices.append)
-        self.new_driver = lambda: stack.enter_context(closing(Driver(*given)))
-        self.driver = self.new_driver()
-        # Jobs move only in `deliver`, so this row stands for the relay in between.
-        outbox.sql(
-            "insert into relay.relays (worker, seen_at, adoptions) values ('idle', now() + '1 h', %s)", '{"jobs": {}}'
-        )
-
-    def deliver(self, jobs=30, *, consume=True):
-        self.cutover.add(jobs)
-        self.cutover.drain()
-        if consume:
-            self.work()
-
-    def work(self, bit=FINISHED, jobs=10_000):
-        """Fetch jobs, and record their results as a worker does."""
-        for job in self.redis.rpop("queue:default", jobs) or ():
-            group, index = json.loads(job)["relay_result"].rsplit(":", 1)
-            self.redis.setbit(f"outbox-relay:pushes:{group}:results", 4 * int(index) + bit, 1)
-
-    def steps(self):
-        return [tuple(step.values()) for step in self.ramp.document()["steps"]]
-
-    def rounds(self, count=2):
-        """The state and the share after so many rounds. A step ends in the round after the one that completes it."""
-        for _ in range(count):
-            self.ramp = self.driver.round()
-        return self.ramp.state, steps.read_state(self.database, "jobs").share
-
-    def results(self):
-        return {
-            check.name: check.result
-            for check in self.ramp.progress.checks
-            if check.result != "passes" and check.name != "finished"
-        }
-
-    def age(self, seconds, *names):
-        """Move the stored times into the past."""
-        ramp = read_ramp(self.database, "jobs")
-        stored = ramp.progress.model_dump()
-        stored |= {name: stored[name] - seconds for name in names or TIMES if stored[name]}
-        steps.add_details(self.database, ramp.line, {"ramp": stored})
-
-    def fail(self, where, kind="Send", ago=0):
-        at = time.time() - ago
-        job = {"class": "Wrapper", "wrapped": kind, "failed_at": int(at * 1000) + 1, "error_class": "KeyError"}
-        self.redis.zadd(where, {json.dumps({**job, "error_message": "card 4111"}): time.time() + 15})
-
-    def gauge(self):
-        snapshot = StatsCollector(self.database, "a test").collect()
-        metrics = Gauges(lambda: StoredStats(0, 0, "a test", snapshot)).collect()
-        return [one.labels for metric in metrics if metric.name == "relay_ramp_state" for one in metric.samples]
-
 
 @pytest.fixture
 def ramping(outbox, redis_url, redis_client):
-    with ExitStack() as stack:
-
-        def make(sink=None, **plan):
-            keys = {
-                key: value
-                for key, value in {"type": "sidekiq", "url": redis_url, **(sink or {})}.items()
-                if value is not None
-            }
-            made = Ramping(stack, outbox, redis_client, keys, **plan)
-            made.driver.begin()
-            return made
-
+    with ramps(outbox, redis_url, redis_client) as make:
         yield make
 
 
@@ -249,25 +161,6 @@ def test_an_own_check_counts_and_is_never_stored(ramping):
     assert "100ms" in ramp.cutover("ramp", "--restart", "--check", "sleep 900; true", "--max-age", "100ms", code=3)
 
 
-def test_sqs_messages_in_flight_are_unknown_and_new_dead_letters_have_failed(ramping, elasticmq, monkeypatch):
-    monkeypatch.setattr("sinks.sqs.results.COUNT_LAG_S", 0)
-    boto, dead = elasticmq.boto(), elasticmq.new_queue()
-    boto.send_message(QueueUrl=dead, MessageBody="from last week")
-    arn = boto.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
-    queue = elasticmq.new_queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1}))
-    sink = {"type": "sqs", "url": None, "queue": queue, "client": elasticmq.client}
-    ramp = ramping(sink, steps=[Step(share=100, seconds=0)])
-    ramp.deliver(10)
-    first, *others = boto.receive_message(QueueUrl=queue, MaxNumberOfMessages=10, VisibilityTimeout=HOUR)["Messages"]
-    assert (ramp.rounds(3), ramp.steps()) == (("running", 100), [(100, 10, 0, 0, 10)])
-    for one in others:
-        boto.delete_message(QueueUrl=queue, ReceiptHandle=one["ReceiptHandle"])
-    boto.change_message_visibility(QueueUrl=queue, ReceiptHandle=first["ReceiptHandle"], VisibilityTimeout=0)
-    ramp.driver = ramp.new_driver()
-    wait_until(lambda: boto.receive_message(QueueUrl=queue) and ramp.rounds(1)[0] != "running")
-    assert (ramp.rounds(1), ramp.steps()) == (("stepped_back", 0), [(100, 10, 9, 1, 0)])
-
-
 @pytest.mark.parametrize(
     "sink",
     [
@@ -315,23 +208,6 @@ def test_a_broker_without_ages_is_judged_by_its_depth(ramping):
     ramp.driver.begin()
     ramp.redis.lpush("celery", *range(7))
     assert (ramp.rounds(1), ramp.results()["consumers"]) == (("stepped_back", 0), "fails")
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("named", [True, False], ids=["one topic", "a topic for each kind"])
-def test_neither_a_late_commit_nor_a_transaction_marker_in_kafka_is_trouble(ramping, kafka, named):
-    topic, group = kafka.new_topic(), new_name()
-    place = {"topic": topic, "consumer_groups": [group]} if named else {"topic": "{kind}"}
-    sink = {"type": "kafka", "client": kafka.client, "exactly_once": True, "claims_topic": new_name(), "url": None}
-    ramp = ramping({**sink, **place})
-    ramp.cutover.add(5000, topic)
-    ramp.cutover.drain()
-    assert (ramp.rounds(4), ramp.results()) == (("running", 50), {}), "the group has committed nothing"
-    ((last,),) = ramp.outbox.sql("select max(split_part(position, ':', 2)::int) from relay.ledger")
-    with closing(Consumer({**kafka.client, "group.id": group})) as consumer:
-        for offset, share in (last, 50), (last + 1, 100):
-            consumer.commit(offsets=[TopicPartition(topic, 0, offset)], asynchronous=False)
-            assert (ramp.rounds(3), ramp.results()) == (("running", share), {})
 
 
 def test_a_check_that_is_not_measured_stops_the_clock_and_then_steps_back(ramping, redis_url):

@@ -58,7 +58,12 @@ def test_only_healthy_consumers_reach_100(outbox, request, redis_url, redis_clie
     Cutover(outbox, sink, share=0, head_start="0s")
     with outbox.relay(), nullcontext() if behaviour == "stopped" else consumer(broker, behaviour, redis_url, **options):
         done = ramp(outbox, "2m" if behaviour == "healthy" else "12s")
-    result, ((share,),) = json.loads(done.stdout), outbox.sql("select share from relay.cutovers")
+    ((share,),) = outbox.sql("select share from relay.cutovers")
+    if (broker, behaviour) == ("kafka", "stopped"):
+        assert (done.returncode, share, outbox.sql("select from relay.ledger")) == (3, 0, [])
+        assert options["group"] in done.stderr
+        return
+    result = json.loads(done.stdout)
     steps = result["steps"]
     print(f"{broker}, {behaviour}: exit code {done.returncode} at {share} %; {steps}; {result['reason']}")
     assert "card 4111" not in done.stdout + done.stderr
