@@ -12,7 +12,7 @@ from relay.commands import Globals
 from relay.commands.adoptions import adoption_of, sink_settings
 from relay.commands.connection import warn_if_paused
 from relay.commands.options import duration, moment, reason, single_option
-from relay.commands.output import confirm, print_result
+from relay.commands.output import confirm, print_notice, print_result
 from relay.errors import RelayError, UsageError
 from relay.terminal import counted, print_table
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("name")
 @single_option("--from", "since", type=moment, metavar="TIME", help="Delivered since. Default: the last ramp's start.")
-@click.option("--wait", type=duration, default="10s", metavar="TIME", help="Time for running jobs to end (10s).")
+@click.option("--wait", type=duration, default="15s", metavar="TIME", help="Time for workers to report jobs (15s).")
 @reason()
 @click.option("--dry-run", is_flag=True, help="List the unfinished jobs and change nothing.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
@@ -40,7 +40,7 @@ def resend(
 ) -> None:
     """Send the moved jobs again that have not finished, and that the broker no longer has.
 
-    They come from the sink's history. A job that runs for longer than --wait looks lost, and then runs twice.
+    They come from the sink's history. Their originals are removed from Sidekiq's dead set, or BullMQ's failed jobs.
     """
     from relay.adopt.cutover.ramp.jobs import database_now
     from relay.adopt.cutover.ramp.state import read_ramp
@@ -57,20 +57,27 @@ def resend(
         else:
             raise UsageError(f'expected --from, as no ramp has followed the results of the jobs of "{name}"')
         notes = ramp.progress.notes if ramp else {}
-        jobs, lost = work.find_unfinished(database, name, sink_settings(options, sink), start, notes, wait)
-        sent = missing = 0
+        settings = sink_settings(options, sink)
+        jobs, lost = work.find_unfinished(database, name, settings, start, notes, wait)
+        sent = missing = removed = 0
         if lost and not dry_run:
             if not yes:
                 unknown = sum(job.result.state == "unknown" for job in lost)
                 risk = f" Those without a result ({unknown:,}) may have run already." * bool(unknown)
                 confirm(f"Send {counted(len(lost), 'job')} again?{risk}")
-            sent, missing = work.resend(database, name, sink, lost)
+            copied, missing = work.resend(database, name, sink, lost)
+            sent = len(copied)
+            try:
+                removed = work.remove_originals(database, name, settings, copied)
+            except RelayError as error:
+                print_notice(f"warning: do not retry the originals in the broker, which were not removed: {error}")
             warn_if_paused(database, sink)
     if dry_run and jobs and not as_json:
         print_jobs(jobs)
     text = f"would send {counted(len(lost), 'job')} again" if dry_run else f"{counted(sent, 'job')} will be sent again"
     text += f"; unfinished jobs that are left to the broker: {len(jobs) - len(lost):,}"
     counts = {"lost": len(lost), "resent": sent, "not_in_history": missing, "dry_run": dry_run}
+    counts["removed_originals"] = removed
     print_result(text, {"adoption": name, **counts, "unfinished": [job.document() for job in jobs]}, as_json=as_json)
     if missing:
         raise RelayError(f'the history of sink "{sink}" lacks {counted(missing, "job")}, which cannot be sent again')

@@ -6,10 +6,10 @@ import time
 from collections.abc import Sequence
 from contextlib import closing
 from copy import deepcopy
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from relay.adopt.cutover import steps
-from relay.adopt.cutover.ramp.jobs import MovedJob, MovedJobs, database_now, ledger_name
+from relay.adopt.cutover.ramp.jobs import MovedJob, MovedJobs, by_destination, database_now, ledger_name
 from relay.claims.ctid import Ids
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -18,6 +18,9 @@ from relay.history import replay
 from relay.statements import statement
 from sinks.base import BadOption, SinkUnavailable
 from sinks.receipts import Tracked
+
+LOOKS: Final = 3
+"""The number of times that a job which seems lost is looked for again."""
 
 
 class Unfinished(NamedTuple):
@@ -35,7 +38,8 @@ def find_unfinished(
 
     Args:
         notes: the ramp's `Progress.notes`.
-        wait_s: the seconds that running jobs get to end, as they look like lost ones. None: do not look for lost jobs.
+        wait_s: the seconds that workers get to report a job that they have just fetched.
+            None: do not look for lost jobs.
 
     Raises:
         UsageError: the sink has no evidence of finished jobs.
@@ -52,10 +56,12 @@ def find_unfinished(
             tracker = broker.tracker(ledger_name(database, adoption), deepcopy(notes))
             jobs.read(tracker, now, now)
             if wait_s is not None and (gone := jobs.gone(tracker, now)):
-                time.sleep(wait_s)
-                # In the direction in which jobs move: the outbox, the broker, the workers.
-                gone -= {number for (number,) in database.query(statement("adopt/cutover/ramp/retried"))}
-                gone &= jobs.gone(tracker, now)
+                # A job is out of sight for a moment after each fetch, so one with quick retries needs several looks.
+                for _ in range(LOOKS):
+                    time.sleep(wait_s / LOOKS)
+                    # In the direction in which jobs move: the outbox, the broker, the workers.
+                    gone -= {number for (number,) in database.query(statement("adopt/cutover/ramp/retried"))}
+                    gone &= jobs.gone(tracker, now)
                 jobs.ask(tracker, now)
         except BadOption as error:
             raise UsageError(f"{refusal}. {error.name}: expected {error.expected}") from None
@@ -73,10 +79,10 @@ def _without_copy(database: Database, adoption: str, sink: str, jobs: Sequence[M
     return [job for job in jobs if newest.get(job.message_id, job.id) <= job.id]
 
 
-def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob]) -> tuple[int, int]:
+def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob]) -> tuple[list[MovedJob], int]:
     """Copy jobs from the history to the outbox, as one replay in one transaction.
 
-    Returns the number of copies, and the number of jobs that the history lacks.
+    Returns the jobs that were copied, and the number of jobs that the history lacks.
 
     Raises:
         ActionRequired: the cut-over is not running, or a replay into the sink is unfinished.
@@ -90,4 +96,20 @@ def resend(database: Database, adoption: str, sink: str, jobs: Sequence[MovedJob
             one = replay.Replay(None, sink, sink, f"relay cutover resend {adoption}", last_batch=chosen[-1].batch)
             replay.begin(database, one)
             replay.write(conn, one, replay.ReplayStep(chosen, chosen[-1]), finished=True)
-    return len(chosen), len(wanted) - len(chosen)
+    copied = {place.message for place in chosen}
+    return [job for job in jobs if job.id in copied], len(wanted) - len(chosen)
+
+
+def remove_originals(database: Database, adoption: str, sink: SinkSettings, jobs: Sequence[MovedJob]) -> int:
+    """Remove jobs that were sent again from the broker's given-up jobs, where a retry would run them a second time.
+
+    Returns their number. Raises `RelayError` if the broker does not answer, or refuses.
+    """
+    with closing(sink.sink_class(sink.config)) as broker:
+        if not isinstance(broker, Tracked):
+            return 0
+        tracker = broker.tracker(ledger_name(database, adoption), {})
+        try:
+            return sum(tracker.remove(name, sent) for name, _, sent in by_destination(jobs, database_now(database)))
+        except SinkUnavailable as error:
+            raise RelayError(error.reason) from error

@@ -25,6 +25,19 @@ for at = 2, #ARGV do
 end
 return states
 """
+# A job that somebody has retried meanwhile is no longer in the set, and stays.
+_REMOVE: Final = """
+local removed = 0
+for at = 2, #ARGV do
+  if redis.call('ZREM', KEYS[1], ARGV[at]) == 1 then
+    for _, part in ipairs({'', ':logs', ':dependencies', ':processed', ':failed', ':unsuccessful'}) do
+      redis.call('DEL', ARGV[1] .. ARGV[at] .. part)
+    end
+    removed = removed + 1
+  end
+end
+return removed
+"""
 _RESULTS: Final = {
     b"completed": FINISHED,
     b"failed": JobResult("failed", "no attempt left"),
@@ -54,10 +67,18 @@ class BullMqTracker(Tracker):
         # A job that was removed without a trace has most likely completed, and must not run again.
         return [job for job, state in zip(jobs, self._states(destination, jobs), strict=True) if state == b"failed"]
 
-    def _states(self, queue: str, jobs: Sequence[SentJob]) -> Iterator[bytes]:
-        key, ids, states = self._key(queue, "completed"), [job.position.encode() for job in jobs], []
+    def remove(self, destination: str, jobs: Sequence[SentJob]) -> int:
+        return sum(self._run(_REMOVE, destination, "failed", jobs))
+
+    def _run(self, script: str, queue: str, part: str, jobs: Sequence[SentJob]) -> Iterator[Any]:
+        """Yield the script's reply for each page of the jobs. Its key is this part of the queue."""
+        key, ids = self._key(queue, part), [job.position for job in jobs]
         for at in range(0, len(ids), PAGE):
-            states += self._read(key, request("EVAL", _STATES, 1, key, self._key(queue, ""), *ids[at : at + PAGE]))
+            yield self._read(key, request("EVAL", script, 1, key, self._key(queue, ""), *ids[at : at + PAGE]))
+
+    def _states(self, queue: str, jobs: Sequence[SentJob]) -> Iterator[bytes]:
+        ids = [job.position.encode() for job in jobs]
+        states = [state for page in self._run(_STATES, queue, "completed", jobs) for state in page]
         ended = self._ended(queue) if b"removed" in states else {}
         return (ended.get(job, state) if state == b"removed" else state for job, state in zip(ids, states, strict=True))
 

@@ -31,3 +31,12 @@ class RetriedOnce < ActiveJob::Base
     raise KeyError if executions == 1
   end
 end
+
+class Long
+  include Sidekiq::Job
+
+  def perform(number)
+    Sidekiq.redis { |redis| redis.call("RPUSH", "began", number) }
+    sleep 0.1 until Sidekiq.redis { |redis| redis.call("LPOP", "go") }
+  end
+end

@@ -35,6 +35,15 @@ def celery(records=True, prefix="", backend=None, database=None):
         if not self.request.retries:
             raise self.retry(exc=KeyError(), countdown=3600 if database else 0)
 
+    @app.task(name="Elsewhere", bind=True)
+    def elsewhere(self, number):
+        raise self.retry(exc=KeyError(), countdown=0, queue="slow", priority=6)
+
+    @app.task(name="Long")
+    def long(number):
+        notes.rpush("began", number)
+        notes.blpop("go")
+
     @app.task(name="Failing")
     def failing(number):
         raise KeyError("card 4111")
