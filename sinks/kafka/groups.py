@@ -94,7 +94,7 @@ class GroupReader:
         oldest version of the request for the list of groups shows that it does exist.
         """
         timeout = min(self._timeout, TYPE_TIMEOUT_S)
-        # Brokers that lack these requests have no share groups.
+        # Brokers that lack these requests have no share groups. A later client may lack the deprecated method.
         with suppress(KafkaException, AttributeError), warnings.catch_warnings():
             warnings.filterwarnings("ignore", "list_groups", DeprecationWarning)
             if not self._admin.list_groups(name, timeout=timeout):

@@ -88,6 +88,8 @@ def test_the_named_command_makes_every_lost_job_run(outbox, redis_url, redis_cli
             wait_until(lambda: not outbox.sql("select from relay.outbox"))
             # Tasks that a killed worker has fetched would return only after Celery's visibility timeout.
             wait_until(lambda: not redis_client.exists("celery", "unacked"), timeout=120)
+        # The jobs in a killed Sidekiq's last heartbeat count as running for a minute.
+        wait_until(lambda: not redis_client.keys("*:work"), timeout=120, interval=0.5)
         assert (done.returncode, redis_client.llen("ran")) == (3, 0)
         moved = sorted(payload[0] for (payload,) in outbox.sql("select payload from relay.history"))
         (named,) = re.findall(r"relay (cutover resend .*)", done.stderr)
