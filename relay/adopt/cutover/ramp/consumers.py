@@ -23,7 +23,7 @@ def overdue_jobs(jobs: Collection[MovedJob], progress: Progress, now: float) -> 
     plan = progress.plan
     awaited = [job for job in jobs if job.result.state == "unknown" and job.result.is_expected]
     progress.caught_up_at = min((job.at for job in awaited), default=now)
-    progress.is_settling = any(job.result.is_settling for job in awaited)
+    progress.settling = sum(job.result.is_settling and job.step == len(progress.tallies) - 1 for job in awaited)
     awaited = [job for job in awaited if not job.result.is_settling]
     oldest = min(awaited, key=lambda job: job.at, default=None)
     found = f"jobs without a result: {len(awaited):,}" + (f" (limit {plan.max_depth:,})" if plan.max_depth else "")

@@ -133,7 +133,8 @@ class Driver:
         if was_watched and not (before.unknown_since or progress.unknown_since):
             progress.healthy_seconds += now - before.checked_at
         seconds = min(progress.current.seconds, self._plan.max_age) if progress.recheck else progress.current.seconds
-        if progress.healthy_seconds >= seconds and progress.proven_jobs >= self._plan.min_jobs:
+        # With the settling jobs, or the step would wait for the broker's evidence twice.
+        if progress.healthy_seconds >= seconds and progress.proven_jobs + progress.settling >= self._plan.min_jobs:
             progress.complete_at = progress.complete_at or now
             if progress.sent_upto >= progress.complete_at:
                 progress.sent_at = progress.sent_at or now
@@ -196,6 +197,8 @@ def _is_proven(progress: Progress) -> bool:
     """Return whether the step is complete, and a later check has found a relay at work and all its jobs' results."""
     if progress.sent_at is None or progress.sent_at == progress.checked_at or progress.unknown_since:
         return False
+    if progress.proven_jobs < progress.plan.min_jobs:
+        return False
     has_caught_up = "consumers" in progress.plan.without or progress.caught_up_at >= progress.sent_at
     return has_caught_up and (progress.relay_at or 0) > progress.sent_at
 
@@ -203,7 +206,7 @@ def _is_proven(progress: Progress) -> bool:
 def _recheck_timeout(progress: Progress) -> str:
     """Return the reason to give up a lower share that stays unproven, as without jobs; else an empty text."""
     limit = progress.current.seconds + 3 * (progress.plan.max_age + progress.plan.interval)
-    if progress.recheck and progress.healthy_seconds > limit and not (progress.is_settling or _is_proven(progress)):
+    if progress.recheck and progress.healthy_seconds > limit and not (progress.settling or _is_proven(progress)):
         return f"no proof within {format_duration(limit)}, with {progress.proven_jobs:,} jobs"
     return ""
 

@@ -108,8 +108,8 @@ class Progress(BaseModel):
     """The end of the period that clean runs of `verify` cover."""
     caught_up_at: float
     """The time before which the consumers have dealt with every delivered job, as far as the broker shows."""
-    is_settling: bool = False
-    """True if some jobs only wait for the broker's evidence that they have finished."""
+    settling: int = 0
+    """The number of the current step's jobs that only wait for the broker's evidence that they have finished."""
     sent_upto: float = 0.0
     """The time before which every due job has left the outbox."""
     relay_at: float | None = None

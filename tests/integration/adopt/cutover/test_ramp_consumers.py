@@ -20,7 +20,7 @@ pytestmark = [
     pytest.mark.parametrize("redis_url", ["redis:7.0"], indirect=True),
 ]
 
-PLAN = ["10,50,100", "--time", "1s", "--min-jobs", "5", "--interval", "300ms"]
+PLAN = ["--time", "1s", "--min-jobs", "5", "--interval", "300ms"]
 
 
 def prepare(broker, request, url):
@@ -39,7 +39,7 @@ def prepare(broker, request, url):
     return {"type": broker.replace("stream", "redis-stream"), "url": url}, {}
 
 
-def ramp(outbox, max_age):
+def ramp(outbox, max_age, shares="10,50,100"):
     def produce(stop):
         insert = "insert into jobs (kind, payload) select 'Send', json_build_array(%s + n) from generate_series(0, 4) n"
         for first in count(0, 5):
@@ -48,7 +48,7 @@ def ramp(outbox, max_age):
             outbox.sql(insert, first)
 
     with in_background(produce):
-        return outbox.run_relay("cutover", "ramp", "jobs", *PLAN, "--max-age", max_age, "--json", timeout=400)
+        return outbox.run_relay("cutover", "ramp", "jobs", shares, *PLAN, "--max-age", max_age, "--json", timeout=400)
 
 
 @pytest.mark.parametrize("behaviour", ["healthy", "stopped", "failing", "crashing"])
@@ -56,8 +56,10 @@ def ramp(outbox, max_age):
 def test_only_healthy_consumers_reach_100(outbox, request, redis_url, redis_client, broker, behaviour):
     sink, options = prepare(broker, request, redis_url)
     Cutover(outbox, sink, share=0, head_start="0s")
+    # Each step waits a minute for SQS's counts.
+    shares = "100" if (broker, behaviour) == ("sqs", "healthy") else "10,50,100"
     with outbox.relay(), nullcontext() if behaviour == "stopped" else consumer(broker, behaviour, redis_url, **options):
-        done = ramp(outbox, "2m" if behaviour == "healthy" else "12s")
+        done = ramp(outbox, "2m" if behaviour == "healthy" else "12s", shares)
     ((share,),) = outbox.sql("select share from relay.cutovers")
     if (broker, behaviour) == ("kafka", "stopped"):
         assert (done.returncode, share, outbox.sql("select from relay.ledger")) == (3, 0, [])
@@ -69,7 +71,7 @@ def test_only_healthy_consumers_reach_100(outbox, request, redis_url, redis_clie
     assert "card 4111" not in done.stdout + done.stderr
     if behaviour == "healthy":
         assert (done.returncode, share) == (0, 100)
-        assert [(step["finished"] >= 5, step["failed"]) for step in steps] == [(True, 0)] * 3
+        assert [(step["finished"] >= 5, step["failed"]) for step in steps] == [(True, 0)] * len(shares.split(","))
         assert sum(step["finished"] for step in steps) <= redis_client.llen("ran")
     else:
         assert (done.returncode, share) == (3, 0)

@@ -191,7 +191,7 @@ def test_a_kafka_ramp_of_the_last_release_goes_on_by_its_offsets(ramping, kafka)
     topic.reset(0)
     ramp = ramping(topic.sink)
     stored = read_ramp(ramp.database, "jobs")
-    old = stored.progress.model_dump(exclude={"is_settling"}) | {"notes": {}}
+    old = stored.progress.model_dump(exclude={"settling"}) | {"notes": {}}
     steps.add_details(ramp.database, stored.line, {"ramp": old})
     ramp.deliver(10)
     topic.reset(10)
@@ -354,7 +354,7 @@ def test_sqs_counts_that_are_a_minute_old_prove_nothing(ramping, elasticmq, skip
         skip(46)
         assert (ramp.rounds(3), ramp.steps()) == (("running", 100), [(100, 10, 0, 0, 10)])
     skip(15)
-    assert ramp.rounds(3) == (("done", 100) if works else ("stepped_back", 0))
+    assert ramp.rounds(1) == (("done", 100) if works else ("stepped_back", 0))
 
 
 def test_an_emptied_dead_letter_queue_hides_no_failure(ramping, elasticmq, skip):
