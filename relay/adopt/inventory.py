@@ -16,6 +16,7 @@ from psycopg.rows import dict_row
 from psycopg.sql import SQL
 
 from relay.adopt import table_checks
+from relay.adopt.examples import Example, examples
 from relay.adopt.library import Library
 from relay.adopt.ruby.base import RubyLibrary
 from relay.adopt.skipped import SAMPLE, Skipped, list_skipped, sampled
@@ -79,19 +80,27 @@ class Inventory:
     """The version of the library's schema; None if it is unknown."""
     warnings: list[str] = field(default_factory=list)
     """Warnings of jobs that move, but that the sink's usual consumers cannot run."""
+    examples: list[Example] = field(default_factory=list)
+    """One job of each kind, as the sink would send it."""
 
     def document(self) -> dict[str, Any]:
         return asdict(self)
 
 
 def read_inventory(
-    database: Database, adoption: AdoptionSettings, sink: SinkSettings | None, sample: int = SAMPLE
+    database: Database,
+    adoption: AdoptionSettings,
+    sink: SinkSettings | None,
+    sample: int = SAMPLE,
+    *,
+    payload: bool = False,
 ) -> Inventory:
     """Count and sample the adoption's jobs. Also list native workers, database sessions, and who may write jobs.
 
     Args:
         sink: the sink whose limits the jobs are checked against; None: no such check.
         sample: the maximum number of jobs to examine.
+        payload: leave the values in the examples unmasked.
 
     Raises:
         ActionRequired: the tables are missing, or do not match the library.
@@ -112,9 +121,17 @@ def read_inventory(
         grants = cursor.execute(statement("adopt/inventory/grants"), {"schema": schema, "table": table}).fetchall()
     jobs = [job for page in pages for job in page]
     _describe(counts, jobs)
+    shown = examples(adoption, sink, jobs, payload=payload)
+    warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
+    known = {one.reason for one in skipped}
+    warnings += [
+        f"job {one.id} of {one.kind} would move, and then be dead: {one.refusal}"
+        for one in shown
+        if one.refusal and one.refusal not in known
+    ]
     return Inventory(
         library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped, workers, sessions, grants,
-        unknown, version, kind_warnings(adoption, sink, (count.kind for count in counts)),
+        unknown, version, warnings, shown,
     )  # fmt: skip
 
 

@@ -43,7 +43,7 @@ class SinkLimits:
         if len(data or b"") > largest:
             return f"sink {self._sink.name} takes at most {largest:,} bytes"
         try:
-            name = self._instance.destination(self._message(content, headers))
+            name = self._instance.destination(message_of(content, headers))
         except Unsendable as error:
             return str(error)
         except Exception:  # noqa: BLE001 - a plug-in may raise anything; the send will report it
@@ -53,8 +53,10 @@ class SinkLimits:
             return f"the name of its destination is not valid in {self._sink.type}"
         return None
 
-    def _message(self, content: Content, headers: Mapping[str, Any]) -> Message:
-        payload = None if content.payload is None else content.payload.encode("utf-8", "replace")
-        return Message(
-            0, content.kind, content.key, payload, content.body, read_headers(json.dumps(headers)), uuid4(), 1, 0
-        )
+
+def message_of(content: Content, headers: Mapping[str, Any]) -> Message:
+    """Return the message that a sink would get for a job, with a made-up id and time."""
+    payload = None if content.payload is None else content.payload.encode("utf-8", "replace")
+    return Message(
+        0, content.kind, content.key, payload, content.body, read_headers(json.dumps(headers)), uuid4(), 1, 0
+    )

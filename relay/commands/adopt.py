@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import closing
+from dataclasses import asdict
 from typing import TYPE_CHECKING
 
 import click
@@ -12,7 +13,8 @@ from relay.commands import Globals
 from relay.commands.adopt_plan import STATEMENT_TIMEOUT_S, plan
 from relay.commands.adoptions import skipped_line
 from relay.commands.connection import open_database
-from relay.commands.output import age, print_json
+from relay.commands.options import show_options
+from relay.commands.output import age, print_fields, print_json
 from relay.config.key_paths import nearest
 from relay.errors import CheckFailed, ConfigError, UsageError
 from relay.terminal import counted, one_line, print_table
@@ -51,12 +53,14 @@ def list_libraries(as_json: bool) -> None:
 
 @adopt.command()
 @click.argument("name")
-@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@show_options
 @click.option("--database-url", metavar="URL", help="Read this database, such as a standby, instead.")
 @click.option("--sample", type=click.IntRange(1), default=10_000, show_default=True, help="Jobs to examine.")
 @click.pass_obj
-def inventory(options: Globals, name: str, as_json: bool, database_url: str | None, sample: int) -> None:
+def inventory(options: Globals, name: str, payload: bool, as_json: bool, database_url: str | None, sample: int) -> None:
     """Count the jobs of NAME: an adoption of the configuration, or a library.
+
+    It shows one job of each kind as the sink would send it, with its values masked unless you pass --payload.
 
     Reads only. Exit code 3 if jobs cannot be moved as they are, or the sink would refuse them.
     """
@@ -68,7 +72,7 @@ def inventory(options: Globals, name: str, as_json: bool, database_url: str | No
     adoption = _adoption(settings, name)
     timeout = max(STATEMENT_TIMEOUT_S, settings.database.timeout)
     with closing(open_database(settings, name="relay adopt inventory", timeout=timeout)) as database:
-        found = read_inventory(database, adoption, settings.sinks.get(adoption.sink or ""), sample)
+        found = read_inventory(database, adoption, settings.sinks.get(adoption.sink or ""), sample, payload=payload)
     if as_json:
         print_json(found.document())
     else:
@@ -95,6 +99,13 @@ def _adoption(settings: Settings, name: str) -> AdoptionSettings:
 
 def _print(found: Inventory) -> None:
     print_table(TITLES, [_cells(count) for count in found.counts])
+    for example in found.examples:
+        click.echo("\n" + one_line(f"Job {example.id} of {example.kind}, as its consumer would get it:"))
+        print_fields(
+            {f"  {name}": value for name, value in asdict(example).items() if value and name not in ("id", "kind")}
+        )
+    if found.examples:
+        click.echo()
     scope = "all that wait" if found.complete else "the oldest"
     lines = [f"{counted(found.sampled, 'job')} examined: {scope}"]
     lines += [*map(skipped_line, found.problems), *(f"warning: {line}" for line in [*found.unknown, *found.warnings])]

@@ -53,7 +53,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "reshard": ["relay reshard orders 64 --dry-run"],
     "adopt list": ["relay adopt list"],
     "adopt plan": ["relay adopt plan", "relay adopt plan solid_queue"],
-    "adopt inventory": ["relay adopt inventory good_job"],
+    "adopt inventory": ["relay adopt inventory good_job", "relay adopt inventory jobs --payload"],
     "cutover status": ["relay cutover status", "relay cutover status jobs"],
     "cutover start": ["relay cutover start jobs"],
     "cutover shadow": ["relay cutover shadow jobs", "relay cutover shadow jobs --off"],

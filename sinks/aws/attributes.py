@@ -41,7 +41,8 @@ def add_headers(
 
     A header becomes an attribute of its own if SQS allows its name and value, the name is not the relay's, and the
     limit of ten leaves room. Those in `named` get room first, and a moved job's attempts last. The others go together
-    into the attribute `headers`, as a JSON object. Raises `Unsendable` if one in `named` has a character that SQS forbids.
+    into the attribute `headers`, as a JSON object. Raises `Unsendable` if one in `named` has a character that SQS
+    forbids.
     """
     fitting: dict[str, str] = {}
     packed: dict[str, Any] = {}

@@ -16,6 +16,7 @@ from sinks.envelopes.celery import named, task_id_of
 from sinks.envelopes.celery_client import ClientHeader, ContentTypes, client_header
 from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
 from sinks.names import NamingOptions
+from sinks.preview import Preview, Previewed, task_preview
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
@@ -70,7 +71,7 @@ class CeleryOptions(NamingOptions, RedisOptions):
         return queue
 
 
-class CelerySink(JobSink[CeleryOptions], Tracked):
+class CelerySink(JobSink[CeleryOptions], Tracked, Previewed):
     """A sink that pushes each message as a Celery task to a queue in Redis. The kind gives the task's name."""
 
     Options = CeleryOptions
@@ -119,6 +120,9 @@ class CelerySink(JobSink[CeleryOptions], Tracked):
 
     def job_id(self, message: Message) -> str:
         return task_id_of(message)
+
+    def preview(self, message: Message) -> Preview:
+        return task_preview(message, self.config.options)
 
     def tracker(self, ledger: str, notes: dict[str, object]) -> Tracker:
         return CeleryTracker(self._primary, ledger, self.config.options.prefix)

@@ -11,19 +11,20 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
-from sinks.base import SHADOW, Batch, Message, SinkConfig
+from sinks.base import SHADOW, Batch, Message, SinkConfig, read_headers
 from sinks.doctor import NOT_A_CLASS, Backlog, Finding
 from sinks.names import NamingOptions, is_ruby_class, listed
+from sinks.preview import Preview, Previewed
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
 from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
-from sinks.redis.sidekiq_job import KIND, QUEUE_NAMES, JobWriter, attributes, is_queue_name
+from sinks.redis.sidekiq_job import KIND, OURS, QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
 from sinks.template import Template
 from sinks.window import FailedJob, KeepsFailures, Load, Wanted
-from sinks.wire import DUE_AT, destination_of, due_at, replay_of
+from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of
 
 FAILED_PAGE = 500
 """The number of failed jobs that one request reads."""
@@ -66,7 +67,7 @@ class SidekiqOptions(NamingOptions, RedisOptions):
     """The text that `naming` puts between namespaces. In a kind, dots, slashes, backslashes and colons part them."""
 
 
-class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
+class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked, Previewed):
     """A sink that pushes each message as a Sidekiq job to Redis. The kind gives the job's class."""
 
     Options = SidekiqOptions
@@ -162,7 +163,7 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
     def pusher(self, batch: Batch) -> Callable[[Message], Push]:
         options = self.config.options
         sink, largest, claimed_us = self.config.name, self.fence.largest_argument, batch.claimed_us
-        jobs = JobWriter(claimed_us, options.retry, active_job=options.active_job, name_of=options.name_of)
+        jobs = self._writer(claimed_us)
         schedule = Command(self._key("schedule"), "ZADD", self._key("schedule"), many=True)
         lpush = cache(self._lpush)
 
@@ -183,6 +184,19 @@ class SidekiqSink(JobSink[SidekiqOptions], KeepsFailures, Tracked):
             return command, bulk(job), 1
 
         return push
+
+    def preview(self, message: Message) -> Preview:
+        asked, template = attributes(message.headers), self.config.options.queue
+        queue = asked.get("queue") or template.render(message, self.config.name)
+        self._lpush(queue)  # It refuses an invalid name.
+        job = read_headers(self._writer(0).write(message, queue, asked, scheduled=False))
+        arguments, retry = digits_kept(job["args"]).encode(), {"retry": job.pop("retry")}
+        others = {name: value for name, value in job.items() if name not in OURS}
+        return Preview(job.get("wrapped") or job["class"], arguments, others, retry)
+
+    def _writer(self, claimed_us: int) -> JobWriter:
+        options = self.config.options
+        return JobWriter(claimed_us, options.retry, active_job=options.active_job, name_of=options.name_of)
 
     def _lpush(self, queue: str) -> Command:
         if not is_queue_name(queue):

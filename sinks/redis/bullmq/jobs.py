@@ -20,7 +20,8 @@ from pydantic import ValidationError
 
 from relay.private_parts import private_parts
 from sinks.attempts import runs_left
-from sinks.base import BadOption, Message, SinkConfig, Unsendable
+from sinks.base import BadOption, Message, SinkConfig, Unsendable, read_headers
+from sinks.preview import Preview
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, JobOptions, is_queue_name
 from sinks.wire import destination_of, digits_kept, idempotency_key
 
@@ -111,6 +112,14 @@ class JobMaker:
         add = scripts.addPrioritizedJob if job.priority else scripts.addStandardJob
         script, (identity, _, options, *_) = add(job, now_ms)
         return EncodedJob(name, job_id, script, (identity, message.payload, options))
+
+    def preview(self, message: Message) -> Preview:
+        """Return the name, the data and the options of a message's job. Raises `Unsendable` as `make` does."""
+        self.make(message, 0)
+        options = self._options(message)
+        retry = {"attempts": 1} | {name: options[name] for name in ("attempts", "backoff") if name in options}
+        headers = read_headers(options.get("outboxHeaders", "{}"))
+        return Preview(self._config.options.name_of(message.kind), message.payload, headers, retry)
 
     def _options(self, message: Message) -> dict[str, Any]:
         options = dict(self._defaults)

@@ -28,6 +28,7 @@ from sinks.base import (
 )
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
+from sinks.preview import Preview, Previewed
 from sinks.receipts import Receipt, Tracked, Tracker, digest
 from sinks.redis.bullmq.cluster import ClusterQueues
 from sinks.redis.bullmq.doctor import examine_version
@@ -49,9 +50,9 @@ from sinks.wire import json_text
 _CLUSTER_REFUSAL = "a node of a Redis Cluster: its URL begins with redis+cluster://"
 
 
-class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined):
+class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined, Previewed):
     """The sink of `type = "bullmq"`. It adds each batch in one call of a script, or on a cluster in one for each queue.
-    The kind is the job's name.
+    The kind gives the job's name.
     """
 
     Options = BullMqOptions
@@ -82,6 +83,9 @@ class BullMqSink(Sink[BullMqOptions], Measured, Tracked, Examined):
     @property
     def sole_destination(self) -> str | None:
         return self.config.options.queue.constant
+
+    def preview(self, message: Message) -> Preview:
+        return self._maker.preview(message)
 
     def destination(self, message: Message) -> str | None:
         return self._maker.queue_of(message)
