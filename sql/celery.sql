@@ -29,6 +29,13 @@ set local idle_in_transaction_session_timeout = {timeout_ms}
 -- name: commit
 commit
 
+-- name: rollback
+rollback
+
+-- name: has_written
+-- Returns a row if the transaction has changed or locked one.
+select 1 where pg_catalog.txid_current_if_assigned() is not null
+
 -- name: savepoint
 savepoint relay_task
 

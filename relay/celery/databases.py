@@ -1,4 +1,7 @@
-"""Opens connections with the application's driver and settings, but outside its pool."""
+"""Opens connections with the application's driver and settings, but outside its pool.
+
+An engine's `creator` may still take them from a pool. Such a connection goes back as it came.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,11 @@ import os
 import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from contextvars import ContextVar
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from relay.errors import ConfigError
 from relay.private_parts import private_parts
@@ -19,6 +22,8 @@ from relay.write.connections import Call, run_sync
 
 _connect_timeout_s: Final[ContextVar[int | None]] = ContextVar("outbox_connect_timeout_s", default=None)
 """The time limit for connecting. It is set only in the pool's threads."""
+_is_own: Final = ContextVar("outbox_connection_is_own", default=False)
+"""True if SQLAlchemy has opened this thread's connection itself, and not got it from a function of the application."""
 
 
 def database_of(app: Any) -> Any:
@@ -70,6 +75,16 @@ def database_for(setting: Any) -> Database | None:
     return None if hasattr(setting, "execute") and not hasattr(setting, "pool") else _sqlalchemy_database(setting)
 
 
+class Opened(NamedTuple):
+    """A connection in autocommit mode."""
+
+    conn: Any
+    descriptor: int
+    """The descriptor of its socket."""
+    is_borrowed: bool = False
+    """True if it may belong to a pool of the application, which then waits for it."""
+
+
 class Database(ABC):
     """A source of connections for the pool."""
 
@@ -79,8 +94,8 @@ class Database(ABC):
     """The number of hosts that the driver may try."""
 
     @abstractmethod
-    def connect(self, timeout_s: float, closing: ExitStack) -> tuple[Any, int]:
-        """Open a connection in autocommit mode, which `closing` closes. Return it with its socket's descriptor."""
+    def connect(self, timeout_s: float, closing: ExitStack) -> Opened:
+        """Open a connection, which `closing` closes."""
 
     def host(self, serve: Callable[[], None]) -> None:
         """Run the function that uses the connections of this thread."""
@@ -103,7 +118,7 @@ class _DjangoDatabase(Database):
         self.identity = alias, *(str(model.settings_dict[name]) for name in ("NAME", "HOST", "PORT", "USER"))
         self.hosts = str(model.settings_dict["HOST"]).count(",") + 1
 
-    def connect(self, timeout_s: float, closing: ExitStack) -> tuple[Any, int]:
+    def connect(self, timeout_s: float, closing: ExitStack) -> Opened:
         from django.db import connections
 
         settings, alias = self._model.settings_dict, self._model.alias
@@ -113,7 +128,7 @@ class _DjangoDatabase(Database):
         conn = connections[alias] = type(self._model)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
         closing.callback(conn.close)
         conn.ensure_connection()
-        return conn, conn.connection.fileno()
+        return Opened(conn, conn.connection.fileno())
 
 
 class _SqlAlchemyDatabase(Database):
@@ -147,14 +162,24 @@ class _SqlAlchemyDatabase(Database):
 
         self._new_engine = new_engine
 
-    def connect(self, timeout_s: float, closing: ExitStack) -> tuple[Any, int]:
+    def connect(self, timeout_s: float, closing: ExitStack) -> Opened:
+        from sqlalchemy import event
+        from sqlalchemy.pool import NullPool
+
         _connect_timeout_s.set(_for_libpq(timeout_s))
-        conn = closing.enter_context(self._new_engine().connect())
+        _is_own.set(False)
+        engine = self._new_engine()
+        conn = closing.enter_context(engine.connect())
         closing.callback(conn.invalidate)
         conn.connection.commit()  # A listener may have set a role, and left its transaction open.
         driver = conn.connection.driver_connection
         channel = driver._transport.get_extra_info("socket") if self._is_async else driver
-        return conn.execution_options(isolation_level="AUTOCOMMIT"), channel.fileno()
+        # With a `creator`, closing may return the connection to the application's pool. SQLAlchemy's option
+        # `isolation_level` would also overwrite its level, and reset both to the engine's defaults at best.
+        dbapi = conn.connection.dbapi_connection
+        event.listen(engine.pool, "close", partial(_restore, dbapi.autocommit))
+        dbapi.autocommit = True
+        return Opened(conn, channel.fileno(), isinstance(engine.pool, NullPool) and not _is_own.get())
 
     def host(self, serve: Callable[[], None]) -> None:
         if not self._is_async:
@@ -172,9 +197,17 @@ class _SqlAlchemyDatabase(Database):
 _sqlalchemy_database: Final = cache(_SqlAlchemyDatabase)
 
 
+def _restore(autocommit: bool, dbapi: Any, record: Any) -> None:
+    # A connection that refuses this is broken, and no pool hands that out again.
+    with suppress(Exception):
+        dbapi.rollback()
+        dbapi.autocommit = autocommit
+
+
 def _connect_briefly(dialect: Any, record: Any, args: Any, params: Any) -> Any:
     if (seconds := _connect_timeout_s.get()) is None:
         return None
+    _is_own.set(True)
     return dialect.connect(*args, **{**params, "timeout" if dialect.is_async else "connect_timeout": seconds})
 
 

@@ -65,7 +65,9 @@ class _Link:
     """The connection of one thread."""
 
     def __init__(self) -> None:
+        self._database: Database
         self._conn: Any = None
+        self._is_borrowed = False
         self._socket: socket.socket | None = None
         self._closing = ExitStack()
 
@@ -74,19 +76,23 @@ class _Link:
         try:
             self._transact(job)
         except Exception as error:  # noqa: BLE001 - the caller gets it
+            self._roll_back()
             self.close()
             # The server may have restarted, or become a standby. Only a new connection finds its successor.
             if was_open and not (job.committing or job.abandoned):
                 self.run(job)
             else:
                 job.error = error
+        if self._is_borrowed:
+            self.close()
 
     def _transact(self, job: _Job) -> None:
         database = job.database
         if self._conn is None:
             # The time limit of libpq applies to each host in a list.
             job.allow(job.timeout_s * database.hosts)
-            self._conn, descriptor = database.connect(job.timeout_s, self._closing)
+            self._database = database
+            self._conn, descriptor, self._is_borrowed = database.connect(job.timeout_s, self._closing)
             self._socket = self._closing.enter_context(socket.socket(fileno=socket.dup(descriptor)))
         job.allow(job.timeout_s)
         # Without autocommit, a statement that the caller has given up on cannot take effect later.
@@ -101,7 +107,8 @@ class _Link:
 
     def interrupt(self) -> None:
         """Wake the thread if it waits for the server."""
-        if (own := self._socket) is not None:
+        # A pool may never get a broken connection back. The server's own time limit ends the wait for a borrowed one.
+        if (own := self._socket) is not None and not self._is_borrowed:
             with suppress(OSError):
                 own.shutdown(socket.SHUT_RDWR)
 
@@ -109,6 +116,11 @@ class _Link:
         self._conn = self._socket = None
         with suppress(Exception):
             self._closing.close()
+
+    def _roll_back(self) -> None:
+        if self._conn is not None and self._is_borrowed:
+            with suppress(Exception):
+                self._database.run_script(self._conn, statement("celery/rollback"))
 
 
 class Pool:
