@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from relay.celery.databases import is_database_error, sqlstate_of
 from relay.celery.rows import insert
 from relay.celery.sends import Ending, Send, end, log, rows_in, send_alone
+from relay.private_parts import private_parts
 from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
 _IDLE: Final = 0
+_IN_TRANSACTION: Final = 2
 _FAILED: Final = 3
 """libpq's status of a transaction that can only roll back."""
 _READ_ONLY: Final = "25006"
@@ -68,7 +71,16 @@ class DjangoTasks(Tasks):
             setattr(conn, name, partial(self._observe, name, vars(conn).get(name)))
 
     def is_open(self) -> bool:
-        return is_in_transaction(self.conn)
+        return is_in_transaction(self.conn) and not self.follows_commit()
+
+    def follows_commit(self) -> bool:
+        """Return whether the application commits by hand, and has changed nothing since it last did."""
+        conn = self.conn
+        if conn.in_atomic_block or not is_in_transaction(conn):
+            return False
+        with private_parts("django"):
+            has_committed = conn.run_commit_hooks_on_set_autocommit_on  # Each commit sets it, until autocommit is on.
+        return bool(has_committed) and not self._is_doomed() and not has_written(conn.connection, if_unknown=True)
 
     def add(self, sends: Sequence[Send]) -> None:
         conn = self.conn
@@ -108,6 +120,17 @@ def is_in_transaction(conn: Any) -> bool:
 def has_failed(driver: Any) -> bool:
     """Return whether a statement has failed in the transaction of a driver's connection."""
     return getattr(getattr(driver, "info", None), "transaction_status", None) == _FAILED
+
+
+def has_written(driver: Any, *, if_unknown: bool) -> bool:
+    """Ask the server whether the open transaction of a synchronous driver's connection has changed or locked a row."""
+    if getattr(getattr(driver, "info", None), "transaction_status", None) != _IN_TRANSACTION:
+        return False
+    # If the connection is lost, the application learns that from its own next statement.
+    with suppress(Exception), driver.cursor() as cursor:
+        cursor.execute(statement("celery/has_written"))
+        return bool(cursor.rowcount)
+    return if_unknown
 
 
 def drop(sends: Sequence[Send]) -> None:

@@ -1,23 +1,33 @@
 """Tasks that wait in memory until SQLAlchemy commits.
 
 `delay` cannot await a statement, so an asynchronous session or connection writes its tasks when it is about to commit.
-A synchronous session does the same, for another reason. It begins a transaction with any read, as in
-`session.commit(); task.delay(order.id)`, and nobody commits that one. Such a task must not be lost.
+A synchronous session does the same, for another reason. It begins a transaction with any read, and nobody may commit
+that one. Its task must not be lost.
+
+A task that follows a commit, with no change in between, belongs to that commit: `session.commit();
+task.delay(order.id)`. It joins no later transaction, unless the application has begun one explicitly.
 """
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from relay.celery.joined import Tasks, drop, has_failed, try_insert
+from relay.celery.joined import Tasks, drop, has_failed, has_written, try_insert
 from relay.celery.rows import insert
 from relay.celery.sends import Send, end, log, rows_in, send_alone
+from relay.private_parts import private_parts
 from relay.write.sessions import write_connection
 
-CHANGE: Final = re.compile(r"\s*(insert|update|delete|merge)\b", re.IGNORECASE)
+CHANGE: Final = re.compile(
+    r"(?:\s|--[^\n]*+|/\*.*?\*/)*+(?:with\b.*?[()]\s*+)?(?:insert|update|delete|merge|truncate)\b",
+    re.IGNORECASE | re.DOTALL,
+)
+"""Matches a statement that changes rows, also behind comments or in a WITH."""
 
 
 class SessionTasks(Tasks):
@@ -37,6 +47,8 @@ class SessionTasks(Tasks):
         self._ended = self._committed = False
         """True if a transaction has ended since the session was bound; and if one has committed."""
         self._committing: Any = None
+        self._connections: list[Any] = []
+        """The connections of the current transaction."""
         event.listen(session, "after_begin", self._after_begin)
         event.listen(session, "transient_to_pending", self._note_change)
         event.listen(session, "before_commit", self._before_commit)
@@ -54,12 +66,28 @@ class SessionTasks(Tasks):
 
     def is_open(self) -> bool:
         """Return whether a task would join a transaction. The first one of a block may still have to begin."""
-        return self.conn.in_transaction() or not (self._ended or getattr(self.conn, "autocommit", False))
+        if self.conn.in_transaction():
+            return not self._follows_commit()
+        return not (self._ended or getattr(self.conn, "autocommit", False))
+
+    def _follows_commit(self) -> bool:
+        """Return whether the open transaction has begun by itself after a commit, and has only read."""
+        session = self.conn
+        origin = getattr(session.get_transaction(), "origin", None)
+        is_implicit = getattr(origin, "name", None) == "AUTOBEGIN" and not session.in_nested_transaction()
+        # A task must not overtake one that has joined the transaction.
+        if not (self._committed and is_implicit) or self._tasks or self._has_changes():
+            return False
+        return not any(map(_has_written, self._connections))
+
+    def _has_changes(self) -> bool:
+        session = self.conn
+        return self._changed or bool(session.deleted) or any(map(session.is_modified, session.dirty))
 
     def add(self, sends: Sequence[Send]) -> None:
         session = self.conn
         transaction = session.get_nested_transaction() or session.get_transaction() or self._begin()
-        self._changed = self._changed or bool(session.deleted) or any(map(session.is_modified, session.dirty))
+        self._changed = self._has_changes()
         self._tasks += [(send, transaction) for send in sends]
 
     def before_wait(self) -> None:
@@ -93,6 +121,8 @@ class SessionTasks(Tasks):
     def _after_begin(self, session: Any, transaction: Any, connection: Any) -> None:
         from sqlalchemy import event
 
+        if connection not in self._connections:
+            self._connections.append(connection)
         if not event.contains(connection, "before_cursor_execute", self._before_statement):
             event.listen(connection, "before_cursor_execute", self._before_statement)
 
@@ -122,11 +152,20 @@ class SessionTasks(Tasks):
 
     def _after_rollback(self, session: Any) -> None:
         savepoint = session.get_nested_transaction()
-        end(self._take(lambda _, transaction: savepoint is None or _is_within(transaction, savepoint)), "dropped")
+        sends = self._take(lambda _, transaction: savepoint is None or _is_within(transaction, savepoint))
+        end(sends, "dropped")
+        if rows := rows_in(sends):
+            # Without changes, the application may not have meant the rollback to undo anything.
+            level, text = (
+                logging.INFO if self._changed else logging.WARNING,
+                "a rollback has dropped task %s (%d in all)",
+            )
+            log.log(level, text, rows[0].kind, len(rows), extra={"code": "tasks_dropped"})
 
     def _after_transaction_end(self, session: Any, transaction: Any) -> None:
         if transaction.parent is None:
             changed, self._changed, self._ended = self._changed, False, True
+            self._connections = []
             self._end("dropped")
             self._release(dropped=changed)
 
@@ -141,6 +180,13 @@ class SessionTasks(Tasks):
         elif sends:
             text = "a session was closed with uncommitted changes, so its tasks are dropped: %d"
             log.warning(text, len(sends), extra={"code": "tasks_dropped"})
+
+
+def _has_written(conn: Any) -> bool:
+    """Return whether the server knows of a change that no statement's text shows, such as that of a function."""
+    if conn.dialect.is_async or conn.closed or conn.invalidated:
+        return False
+    return has_written(conn.connection.dbapi_connection, if_unknown=False)
 
 
 def _is_within(transaction: Any, outer: Any) -> bool:
@@ -158,12 +204,20 @@ class ConnectionTasks(Tasks):
         self._savepoints: list[int] = []
         """The numbers of the open savepoints."""
         self._last_savepoint = 0
+        self._committed = self._only_reads = False
+        """True if a transaction has committed; and if the open one has begun by itself, and has shown no change."""
         for name in "savepoint", "release_savepoint", "commit", "rollback_savepoint", "rollback":
             event.listen(conn, name, getattr(self, f"_on_{name}"))
+        event.listen(conn, "before_cursor_execute", self._before_statement)
+        # No event tells such a transaction from one that the application begins.
+        with private_parts("sqlalchemy"):
+            conn._autobegin = partial(self._autobegin, conn._autobegin)
 
     def is_open(self) -> bool:
         conn = self.conn
-        return conn.in_transaction() and getattr(conn.connection.dbapi_connection, "autocommit", None) is not True
+        if not conn.in_transaction() or getattr(conn.connection.dbapi_connection, "autocommit", None) is True:
+            return False
+        return not (self._committed and self._only_reads) or bool(self._savepoints) or _has_written(conn)
 
     def add(self, sends: Sequence[Send]) -> None:
         if self.conn.dialect.is_async:
@@ -179,6 +233,16 @@ class ConnectionTasks(Tasks):
             return super().cancel(message_id)
         before, self._unwritten = self._unwritten, [send for send in self._unwritten if send.message_id != message_id]
         return len(before) > len(self._unwritten) or None
+
+    def _autobegin(self, autobegin: Callable[[], None]) -> None:
+        was_open = self.conn.in_transaction()
+        autobegin()
+        if not was_open:
+            self._only_reads = self.conn.in_transaction()
+
+    def _before_statement(self, connection: Any, cursor: Any, sql: str, *_: object) -> None:
+        if self._only_reads and CHANGE.match(sql):
+            self._only_reads = False
 
     def _write(self) -> None:
         sends, self._unwritten = self._unwritten, []
@@ -201,7 +265,7 @@ class ConnectionTasks(Tasks):
 
     def _on_commit(self, *_: object) -> None:
         self._write()
-        self._savepoints = []
+        self._savepoints, self._committed, self._only_reads = [], True, False
         self._end("committed")
 
     def _on_rollback_savepoint(self, *_: object) -> None:
@@ -209,5 +273,5 @@ class ConnectionTasks(Tasks):
         self._end("dropped", self._savepoints.pop() if self._savepoints else 0)
 
     def _on_rollback(self, *_: object) -> None:
-        self._unwritten, self._savepoints = [], []
+        self._unwritten, self._savepoints, self._only_reads = [], [], False
         self._end("dropped")

@@ -9,7 +9,7 @@ from functools import wraps
 from typing import Any, Final
 
 from relay.celery.databases import uses_django
-from relay.celery.joined import is_in_transaction
+from relay.celery.joined import DjangoTasks, is_in_transaction
 from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
 from relay.private_parts import private_parts
@@ -71,6 +71,8 @@ def judge(sent: Sent, alias: str) -> None:
     if callback and callback.follows_commit:
         # A transaction inside the callback does not help: a crash can come before it.
         sent.record("after_commit", "callback", callback.registered_at)
+    elif isinstance(tasks := tasks_of(conn), DjangoTasks) and tasks.follows_commit():
+        sent.record("after_commit")
     elif _has_transaction(conn):
         _at_end(conn, lambda committed: sent.record("in_transaction" if committed else "rolled_back"))
     elif any(map(_has_transaction, _connections())):

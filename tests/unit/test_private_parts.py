@@ -28,6 +28,9 @@ SESSION = """
 import relay, sqlalchemy.orm
 relay.publish(sqlalchemy.orm.Session(binds={object: sqlalchemy.create_engine("sqlite://")}).begin().session, "k", 1)
 """
+BOUND = (
+    "import relay.celery, sqlalchemy; relay.celery.bind(sqlalchemy.create_engine('sqlite://').connect()).__enter__()"
+)
 MOVED = [
     ("aiohttp", "_factory", "import sinks.http.sink"),
     ("asgiref", "_work_thread", CELERY),
@@ -39,6 +42,7 @@ MOVED = [
     ("django", "_from_testcase", "from relay.report import in_django; in_django.install()"),
     ("kombu", "_reraise_as_library_errors", CELERY),
     ("redis", "_sock", "import sinks.redis.stream"),
+    ("sqlalchemy", "_autobegin", BOUND),
     ("sqlalchemy", "_flushing", SESSION),
     ("uvicorn", "H11Protocol", "import relay.dashboard.server"),
 ]

@@ -66,6 +66,15 @@ def test_bound(session):
         session.rollback()
 
 
+def test_loop(session):
+    with bind(session):
+        for _ in range(3):
+            session.add(order := Order())
+            session.commit()
+            mail.delay(order.id)  # -> after_commit
+        session.rollback()
+
+
 def test_listener(session):
     sa.event.listen(session, "after_commit", lambda _: mail.delay())  # -> after_commit
     with bind(session), session.begin():
