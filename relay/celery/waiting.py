@@ -49,6 +49,8 @@ class SessionTasks(Tasks):
         self._committing: Any = None
         self._connections: list[Any] = []
         """The connections of the current transaction."""
+        self._is_wrapped = False
+        """True if an outer transaction outlasts the commits, as a test's does. The server then reports old changes."""
         event.listen(session, "after_begin", self._after_begin)
         event.listen(session, "transient_to_pending", self._note_change)
         event.listen(session, "before_commit", self._before_commit)
@@ -78,7 +80,7 @@ class SessionTasks(Tasks):
         # A task must not overtake one that has joined the transaction.
         if not (self._committed and is_implicit) or self._tasks or self._has_changes():
             return False
-        return not any(map(_has_written, self._connections))
+        return self._is_wrapped or not any(map(_has_written, self._connections))
 
     def _has_changes(self) -> bool:
         session = self.conn
@@ -148,6 +150,7 @@ class SessionTasks(Tasks):
     def _after_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
             self._changed, self._committed = False, True
+            self._is_wrapped |= any(conn.in_transaction() for conn in self._connections)
             self._end("committed")
 
     def _after_rollback(self, session: Any) -> None:
