@@ -34,7 +34,7 @@ class Previewed(ABC):
         """Return the job that `send` would make of a message. Raises `Unsendable` if it would reject the message."""
 
 
-def preview(sink: Sink | None, message: Message) -> Preview:
+def preview(sink: Sink | Previewed | None, message: Message) -> Preview:
     """Return a message as the sink's consumer would get it, without an envelope for events. May raise `Unsendable`."""
     if isinstance(sink, Previewed):
         return sink.preview(message)
