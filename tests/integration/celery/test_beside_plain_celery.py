@@ -90,9 +90,9 @@ def test_a_borrowed_connection_goes_back_unchanged_after_a_timeout(new_app, lend
 
 
 @both
-def test_djangos_pool_is_left_alone(app_with, sent, outbox):
+def test_djangos_pool_is_left_alone(app_with, sent, outbox, monkeypatch):
     with django_database(outbox.url, "default") as connection:
-        connection.settings_dict["OPTIONS"]["pool"] = {"min_size": 1, "max_size": 1}
+        monkeypatch.setitem(connection.settings_dict["OPTIONS"], "pool", {"min_size": 1, "max_size": 1})
         try:
             add = app_with(outbox_database=None).add
             for number in range(3):
@@ -103,6 +103,7 @@ def test_djangos_pool_is_left_alone(app_with, sent, outbox):
                 connection.close()
             assert connection.pool.get_stats()["requests_num"] == 3
         finally:
+            connection.close()
             connection.close_pool()
     assert (sent(), outbox.sql("select count(*) from orders")) == (3, [(0,)])
 
