@@ -42,9 +42,15 @@ adopt.add_command(plan)
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 def list_libraries(as_json: bool) -> None:
     """List the libraries whose jobs can be adopted."""
-    from relay.config.registry import LIBRARIES, installed, load_library
+    from relay.config.registry import LIBRARIES, PlugInError, installed, load_library
 
-    titles = {name: str(load_library(name).title) for name in sorted(installed(LIBRARIES))}
+    def title(name: str) -> str:
+        try:
+            return str(load_library(name).title)
+        except PlugInError as error:
+            return f"cannot be used yet: {error}"
+
+    titles = {name: title(name) for name in sorted(installed(LIBRARIES))}
     if as_json:
         print_json({"libraries": titles})
     else:

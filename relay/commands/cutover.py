@@ -43,8 +43,9 @@ def start(options: Globals, name: str, as_json: bool) -> None:
     from relay.adopt.cutover import steps
     from relay.adopt.cutover.status import log_counts
 
-    with adoption_of(options, name) as (database, adoption, _):
-        log_counts(database, adoption, steps.start(database, adoption), print_notice)
+    with adoption_of(options, name) as (database, adoption, sink):
+        settings = options.usable().sinks.get(sink)
+        log_counts(database, adoption, steps.start(database, adoption), print_notice, settings)
         for caution in adoption.at.cautions():
             print_notice(f"warning: {caution}")
     text = f'the cut-over "{name}" has started: native workers run every job. Next: relay cutover set {name} 10'

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 from pathlib import Path
@@ -21,6 +22,7 @@ from tests.harness.installations import (
     make_repository,
 )
 from tests.redis_sinks import entries
+from tests.servers.base import autocommit
 from tests.servers.packages import run_quietly
 
 pytestmark = pytest.mark.timeout(900)
@@ -102,6 +104,31 @@ def test_a_git_url_replaces_an_earlier_release_delivers_and_takes_a_further_extr
     (app / "relay.toml").write_text('sinks.x.type = "memory"\nadopt.jobs = { library = "delayed_job", sink = "x" }\n')
     follow_advice(installation, ["config", "check"], "delayed-job", cwd=app, RELAY_DATABASE_URL="postgresql:///app")
     installation.python("-c", "import relay.adopt.libraries.delayed_job")
+
+
+def test_the_commands_of_the_migration_guide_need_no_other_extra(tmp_path, app, database_url, redis_url):
+    installation = installed(tmp_path, "uv", FROM_CHECKOUT, cwd=copy_checkout(tmp_path / "checkout"))
+    env = {"RELAY_DATABASE_URL": database_url, "REDIS_URL": redis_url}
+    with autocommit(database_url) as conn:
+        conn.execute((ROOT / "examples/leave-a-table-queue/jobs.sql").read_bytes())
+        (app / "relay.toml").write_text(installation.run("relay", ["adopt", "plan", "--toml"], cwd=app, **env).stdout)
+        pages = "".join(page.read_text() for page in sorted(ROOT.glob("docs/migrating/*.md")))
+        shown = dict.fromkeys(re.findall(r"relay ((?:adopt|cutover) \w+|verify|doctor|audit|status)\b", pages))
+        assert len(shown) > 12
+        for command in ("migrate", "apply", "adopt list", *shown):
+            words = command.split()
+            name = ["jobs"] * (words[0] in ("cutover", "verify") or "inventory" in words)
+            rest = {"set": ["10"], "ramp": ["20", "--max-age", "1s", "--interval", "100ms"], "rollback": ["--yes"]}.get(
+                words[-1], []
+            )
+            done = installation.run("relay", [*words, *name, *rest], cwd=app, **env)
+            assert "No module named" not in done.stderr, command
+        conn.execute("create table delayed_jobs (id int)")
+    plans = json.loads(installation.run("relay", ["adopt", "plan", "--json"], cwd=app, **env).stdout)["plans"]
+    assert [(one["library"], "[delayed-job]" in str(one["problem"])) for one in plans] == [
+        ("delayed_job", True),
+        ("table", False),
+    ]
 
 
 @pytest.mark.long

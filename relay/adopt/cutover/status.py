@@ -219,11 +219,20 @@ def log_details(current: CutoverStatus) -> dict[str, Any]:
     return {"native": current.native._asdict(), "relay": current.relay._asdict()}
 
 
-def log_counts(database: Database, adoption: AdoptionSettings, line: int, on_notice: NoticeCallback) -> None:
-    """Add the counts of both sides to the log row `line` of a change of share. `on_notice` gets warnings and errors."""
+def log_counts(
+    database: Database,
+    adoption: AdoptionSettings,
+    line: int,
+    on_notice: NoticeCallback,
+    sink: SinkSettings | None = None,
+) -> None:
+    """Add the counts of both sides to the log row `line` of a change of share. `on_notice` gets warnings and errors.
+
+    With `sink`, it also warns of kinds that the sink's consumers cannot run.
+    """
     try:
         # The smallest sample: only the counts are needed, and examining jobs would delay the command.
-        current = read_status(database, adoption, sample=1)
+        current = read_status(database, adoption, sink, sample=1)
         add_details(database, line, {**log_details(current), "before": baseline(database, current, adoption)})
         for warning in current.warnings:
             on_notice(one_line(f"warning: {warning}"))

@@ -77,8 +77,6 @@ class DelayedJob(ActiveJobLibrary):
         recurring = SQL(r"j.handler like E'%%\nschedule_options:%%' and j.handler is not null")
         rules.append(Rule(recurring, "it is a schedule of delayed_job_recurring"))
         rules.append(Rule(SQL("j.run_at is null"), "it has no run_at, so no worker runs it"))
-        if self.place.sink_type == "sidekiq":
-            rules.append(Rule(SQL("j.queue is not null and j.queue = ''"), "its queue has an empty name"))
         return rules
 
     def names(self) -> Mapping[str, Composable]:

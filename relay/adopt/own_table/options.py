@@ -18,7 +18,7 @@ NULL: Final = "null()"
 class Expression(BaseModel):
     """An SQL expression, which any key that names a column also takes, as in `{ sql = "to_timestamp(due)" }`."""
 
-    model_config = ConfigDict(extra="forbid", frozen=True)
+    model_config = ConfigDict(extra="forbid", frozen=True, title="expression")
 
     sql: str
     """The expression. It can name the row's columns, and the row itself as `t`. Functions, types and tables of your

@@ -83,8 +83,8 @@ class ActiveJobLibrary(RubyLibrary):
             return Untranslatable("expected a job of ActiveJob, with job_id and arguments")
         if self.place.sink_type not in {None, "sidekiq"}:
             return Content(name, text, key=job.key)
-        if job.queue is not None and not _QUEUE.fullmatch(job.queue):
-            return Untranslatable("Sidekiq takes queue names that are not empty and have no control characters")
+        if job.queue and not _QUEUE.fullmatch(job.queue):
+            return Untranslatable("Sidekiq takes queue names that have no control characters")
         if _is_suspect(text) and not _is_writable(data, DEEPEST):
             return Untranslatable(
                 f"Sidekiq takes {DEEPEST} levels of arrays and objects, and numbers that are Floats of Ruby"

@@ -126,14 +126,14 @@ class TestDelayedJob(DelayedJobSide, LibraryContract):
         conn.execute("update delayed_jobs set completed_at = now()")
         self.assert_only_these_move(url, conn, self.add(conn), {})
 
-    def test_job_with_an_empty_queue_stays_with_a_reason_if_its_sink_is_sidekiq(
+    def test_job_with_an_empty_queue_moves_to_sidekiq_too(
         self, url: str, conn: psycopg.Connection[Any], monkeypatch: pytest.MonkeyPatch
     ) -> None:
         empty, none = self.add(conn, 2)
         conn.execute("update delayed_jobs set queue = case id when %s then '' end", [int(empty)])
         assert self.waiting(conn) == [2, 0]
         monkeypatch.setattr(DelayedJob, "at", lambda *_: DelayedJob(Place(sink_type="sidekiq"), DelayedJobOptions()))
-        self.assert_only_these_move(url, conn, [none], {empty: "empty name"})
+        self.assert_only_these_move(url, conn, [empty, none], {})
 
     def test_job_of_a_worker_that_died_is_taken_when_max_run_time_is_over(
         self, url: str, conn: psycopg.Connection[Any]

@@ -1,15 +1,18 @@
-"""A jobs table of one's own: one that loses its finished jobs, and one with odd names that keeps them."""
+"""A jobs table of one's own: one that loses its finished jobs, one with odd names that keeps them, and one in SQL."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, ClassVar
 
+import psycopg
 import pytest
 
 from relay.adopt.libraries.table import Table
 from relay.adopt.transfer import move
 from relay.statements import statement
 from tests.contract.adopt.stand_in import Conn, StandIn
+from tests.servers.base import wait_until
 
 PLAIN = """
 create table jobs (
@@ -148,3 +151,52 @@ class TestTableWithKeys(TestOddTable):
             self.complete(conn, running)
             self.move_all(mover)
         assert self.ids(conn)[2:] == [locked, behind_running, behind_locked]
+
+
+class TestTableInSql(StandIn):
+    """A key of two columns, a due time in milliseconds, and the kind and the attempts inside the payload."""
+
+    library = Table
+    table = "jobs"
+    options: ClassVar = {
+        "id": ["tenant", "n"],
+        "kind": {"sql": "payload ->> 'task'"},
+        "queue": "queue",
+        "run_at": {"sql": "to_timestamp(due / 1000.0)"},
+        "attempts": {"sql": "(payload ->> 'tries')::int"},
+        "where": "not picked",
+        "running": {"sql": "picked"},
+        "order": ["n"],
+    }
+    made = """
+        create table jobs (tenant text default 'a "b", %%c', n bigserial, queue text, payload jsonb, due bigint,
+                           picked boolean not null default false, primary key (tenant, n))
+    """
+    insert = """
+        insert into jobs (queue, payload, due)
+        values (%(queue)s, jsonb_build_object('task', %(kind)s::text, 'tries', %(attempts)s::int),
+                floor((extract(epoch from now()) + coalesce(%(due_in)s, 0)) * 1000))
+        returning json_build_array(tenant, n)::text
+    """
+    take = """
+        update jobs set picked = true where n = (
+          select n from jobs where not picked and due <= extract(epoch from now()) * 1000
+           order by n limit 1 for update skip locked) returning json_build_array(tenant, n)::text
+    """
+    done = "delete from jobs where n = (%(id)s::json ->> 1)::bigint"
+    select = "select * from jobs where n = (%(id)s::json ->> 1)::bigint"
+
+    def poison(self, conn: Conn) -> str | None:
+        return None  # tests/integration/adopt/own_table has the rows for which an expression fails.
+
+    @pytest.fixture
+    def url(self, relay_database_url: str) -> Iterator[str]:
+        with psycopg.connect(relay_database_url, autocommit=True) as self._relay:
+            yield relay_database_url
+
+    def give_head_start(self, url: str, conn: Conn, share: int) -> dict[str, Any] | None:
+        """The trigger reserves jobs only while a relay's session lasts."""
+        keys = super().give_head_start(url, conn, share)
+        hold = statement("adopt/cutover/reservations/hold_lock")
+        wait_until(lambda: self._relay.execute(hold, {"adoption": "jobs"}).fetchone() == (True,))
+        return keys

@@ -42,6 +42,11 @@ def check(types: dict[str, str], **options: Any) -> list[str]:
             'table = "jobs"\nkind = "kind"\nstate = "status"',
             "adopt.jobs.waiting: ... state ... waiting ... got nothing",
         ),
+        ('table = "jobs"\nkind = "kind"\nbody = { sqll = "a" }', 'adopt.jobs.body: ... column ... { sql = "..." }'),
+        ('table = "jobs"\nkind = "kind"\nid = []', "adopt.jobs.id: ... at least one column"),
+        ('table = "jobs"\nkind = "kind"\nwhere = "a) or (b"', "adopt.jobs.where: ... parentheses"),
+        ('table = "jobs"\nkind = { sql = "1; drop table jobs" }', "adopt.jobs.kind: ... semicolon"),
+        ('table = "jobs"\nkind = { sql = " " }', "adopt.jobs.kind: ... one SQL expression"),
         (
             'table = "jobs"\nkind = "kind"\nfailed = ["bad"]',
             "adopt.jobs.state: ... column ... got nothing",

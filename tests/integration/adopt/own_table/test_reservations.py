@@ -77,10 +77,8 @@ def test_an_insert_returns_jobs_when_the_relay_is_frozen(shop):
     begin(shop)
     shop.app.execute(ADD)
     shop.sql(
-
-            "update relay.head_starts set ends = array[now()]; update relay.reserved_jobs set reserved_at = now() - "
-            "'2 h'::interval"
-
+        "update relay.head_starts set ends = array[now()]; update relay.reserved_jobs set reserved_at = now() - "
+        "'2 h'::interval"
     )
     assert shop.relay("cutover", "status", "jobs") == Facts("relay.reserved_jobs: 20")
     shop.app.execute("insert into jobs default values")
