@@ -153,7 +153,7 @@ def form_of(annotation: Any, metadata: Sequence[Any] = ()) -> Form:
         item = form_of(arguments[1])
         return Form(f"table of {_plural(item)}", {"type": "object", "additionalProperties": item.schema}, item.model)
     if issubclass(annotation, BaseModel):
-        return Form("table", link_to(annotation), annotation)
+        return Form(annotation.model_config.get("title") or "table", link_to(annotation), annotation)
     return _plain(annotation, metadata)
 
 

@@ -32,7 +32,9 @@ def _section(level: int, title: str, model: Model, path: str) -> Iterator[str]:
             own = f"{path}.{key.name}"
             # The tables of a sink or a cut-over are usually written inline, so their titles are short.
             short = _path(own, key.form).partition(".NAME.")[2]
-            inner.setdefault(key.form.model, (f"`{short}`" if short else _header(own, key.form), _path(own, key.form)))
+            named = (key.form.model.model_config.get("title") or "").capitalize()
+            title_of_key = f"`{short}`" if short else _header(own, key.form)
+            inner.setdefault(key.form.model, (named or title_of_key, _path(own, key.form)))
     variants = VARIANTS.get(model)
     choices = {f"`{name}` {variants.noun}": options for name, options in variants.models().items()} if variants else {}
 
