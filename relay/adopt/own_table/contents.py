@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from relay.adopt.jobs import Parsed
 from relay.adopt.own_table import vocabulary as words
 from relay.adopt.own_table.catalog import Column
-from relay.adopt.own_table.checks import BODIES, NUMBERS, TIMES
+from relay.adopt.own_table.checks import BODIES, NUMBERS
 from relay.adopt.own_table.draft import JSONS, TEXTS, Draft, quoted, sql
 from relay.adopt.sql_text import code_tokens, name_of
 
@@ -34,36 +34,20 @@ def draft_id(draft: Draft) -> None:
 def draft_contents(draft: Draft) -> None:
     """Add the keys about a job's contents to `draft`, and list the columns that remain. Call this last."""
     kind = draft.set_column("kind", words.KIND, TEXTS)
-    draft.set_column("queue", words.QUEUE, TEXTS)
+    if column := draft.take(words.QUEUE, TEXTS):
+        draft.set("queue", column.name, "jobs of all queues move; if one is for failed jobs, leave it out with where")
     draft.set_column("key", words.KEY)
     draft.set_column("priority", words.PRIORITY, NUMBERS)
-    headers = draft.take(words.HEADERS, JSONS) or _json_column(draft, words.HEADERS)
     body = _body(draft)
     if kind is None and not (body and _kind_in_body(draft, body)):
         queue = draft.keys.get("queue")
         draft.set("kind" if queue else "kind_is", queue or draft.table, "no column seems to have a job's kind")
-    _headers(draft, headers)
+    _headers(draft)
     _order(draft)
     _notify(draft)
-    draft.take_all(lambda one: one.name in _id_columns(draft))
+    draft.take_all(lambda one: one.name in draft.id_columns)
     if draft.free:
         draft.set("left_behind", list(draft.free), "their values do not move with a job")
-    draft.notes += [
-        f"If {one.name} says whether or when a job may run, use it in where or run_at."
-        for one in draft.free.values()
-        if (one.type in (*TIMES, "boolean") or one.labels) and not words.BOOKKEEPING.search(words.plain(one.name))
-    ]
-
-
-def _id_columns(draft: Draft) -> list[str]:
-    given = draft.keys["id"]
-    return [given] if isinstance(given, str) else list(given)
-
-
-def _json_column(draft: Draft, names: Sequence[str]) -> Column | None:
-    """Take a column with one of these names in which the sample has only JSON."""
-    found = [one for one in draft.matching(names, BODIES) if _has_json(draft, one)]
-    return next(draft.taken(found), None)
 
 
 def _has_json(draft: Draft, column: Column) -> bool:
@@ -76,19 +60,28 @@ def _is_useful(column: Column) -> bool:
     return not words.BOOKKEEPING.search(words.plain(column.name))
 
 
+def _payload_columns(draft: Draft, own: Sequence[Column]) -> list[Column]:
+    """Return those of a job's `own` columns that may have its whole payload, the likeliest first."""
+    if any(words.ADDRESSEE.search(words.plain(one.name)) for one in own):
+        return []
+    if named := draft.matching(words.BODY, BODIES) or draft.matching(words.BODY_OR_TEXT, (*JSONS, "bytea")):
+        return named
+    texts = draft.matching(words.BODY_OR_TEXT, TEXTS)
+    facts = [
+        one for one in own if not (words.HEADER.search(words.plain(one.name)) or words.plain(one.name) in words.HEADERS)
+    ]
+    if len(facts) == 1 and (facts[0].type in JSONS or facts[0] in texts):
+        return facts
+    # Without a sample, an email's text is told from a message's payload by its subject.
+    is_message = "kind" in draft.keys and not draft.matching(("subject", "title"))
+    named = [one for one in texts if (is_message or draft.sample.contents(one)) and _has_json(draft, one)]
+    return named or draft.matching(words.LIKE_BODY, BODIES)
+
+
 def _body(draft: Draft) -> Column | None:
     """Draft the key `body`. Returns its column; None if the payload is built from several."""
-    own = [one for one in draft.free.values() if _is_useful(one) and one.name not in _id_columns(draft)]
-    facts = [one for one in own if not words.HEADER.search(words.plain(one.name))]
-    named = draft.matching(words.BODY, BODIES) or draft.matching(words.BODY_OR_TEXT, (*JSONS, "bytea"))
-    if not named and len(facts) == 1:
-        named = [one for one in facts if one.type in JSONS or words.plain(one.name) in words.BODY_OR_TEXT]
-    if not named:
-        named = [
-            one
-            for one in draft.matching(words.BODY_OR_TEXT, TEXTS)
-            if draft.sample.contents(one) and _has_json(draft, one)
-        ]
+    own = [one for one in draft.free.values() if _is_useful(one) and one.name not in draft.id_columns]
+    named = _payload_columns(draft, own)
     if not named or {words.plain(one.name) for one in named} >= {"args", "kwargs"}:
         parts = list(draft.taken(named or own))
         draft.set("body", sql(_json_object(parts)), "no single column seems to have the payload")
@@ -110,29 +103,32 @@ def _kind_in_body(draft: Draft, body: Column) -> bool:
     fields = [name for one in values if isinstance(one, dict) for name, value in one.items() if isinstance(value, str)]
     usual = {words.plain(name): name for name in fields if 2 * fields.count(name) > len(values)}
     if name := next((usual[one] for one in words.KIND_IN_BODY if one in usual), None):
-        text = f"convert_from({body.quoted}, 'UTF8')" if body.type == "bytea" else body.quoted
-        draft.set(
-            "kind", sql(f"{text}{'' if body.type in JSONS else '::json'} ->> {quoted(name)}"), "most jobs have it"
-        )
+        draft.set("kind", sql(f"{_as_json(body, 'json')} ->> {quoted(name)}"), "most jobs have it")
     return name is not None
 
 
-def _headers(draft: Draft, column: Column | None) -> None:
+def _as_json(column: Column, wanted: str) -> str:
+    """Return the SQL that converts a column to the `wanted` type, which is json or jsonb."""
+    text = f"convert_from({column.quoted}, 'UTF8')" if column.type == "bytea" else column.quoted
+    return text if column.type in (wanted, "jsonb") else f"{text}::{wanted}"
+
+
+def _headers(draft: Draft) -> None:
+    column = next(draft.taken(one for one in draft.matching(words.HEADERS, BODIES) if _has_json(draft, one)), None)
     others = draft.take_all(
-        lambda one: (
-            _is_useful(one) and words.HEADER.search(words.plain(one.name)) and one.name not in _id_columns(draft)
-        )
+        lambda one: _is_useful(one) and words.HEADER.search(words.plain(one.name)) and one.name not in draft.id_columns
     )
-    if not others:
-        if column:
-            draft.set("headers", column.name)
-        return
-    text = f"jsonb_strip_nulls({_json_object(others)})"
+    parts = [f"jsonb_strip_nulls({_json_object(others)})"] if others else []
     if column:
         # Some languages write an empty map as a list.
-        own = column.quoted + ("" if column.type == "jsonb" else "::jsonb")
-        text = f"case jsonb_typeof({own}) when 'object' then {own} else '{{}}' end || {text}"
-    draft.set("headers", sql(text), "consumers may need these")
+        has_lists = any(isinstance(one, Parsed) and one.value == [] for one in draft.sample.contents(column))
+        if not others and column.type in JSONS and not has_lists:
+            draft.set("headers", column.name)
+            return
+        own = _as_json(column, "jsonb")
+        parts.insert(0, f"case jsonb_typeof({own}) when 'object' then {own} else '{{}}' end")
+    if parts:
+        draft.set("headers", sql(" || ".join(parts)), "consumers may need these")
 
 
 def _json_object(columns: Sequence[Column]) -> str:
@@ -143,12 +139,12 @@ def _order(draft: Draft) -> None:
     """Draft the order from the index that workers seem to use, or else from the times and the id."""
     keys, columns = draft.keys, draft.definition.columns
     time = keys.get("run_at") or (
-        keys.get("created_at") if len(_id_columns(draft)) > 1 or _has_random_id(draft) else None
+        keys.get("created_at") if len(draft.id_columns) > 1 or _has_random_id(draft) else None
     )
     named = [name_of(one) for one in code_tokens(time["sql"])] if isinstance(time, dict) else [time]
     times = [name for name in named if name in columns]
     order = times if len(times) == 1 else list(filter(None, [time]))
-    order += [name for name in _id_columns(draft) if name not in order]
+    order += [name for name in draft.id_columns if name not in order]
     if priority := keys.get("priority"):
         falling = [
             one.descending[one.columns.index(priority)] for one in draft.definition.indexes if priority in one.columns
@@ -159,12 +155,12 @@ def _order(draft: Draft) -> None:
             draft.notes.append(
                 f'To keep priorities, begin order with "{priority}", or "-{priority}" if high ones run first.'
             )
-    if order != [*filter(None, [keys.get("run_at")]), *_id_columns(draft)]:
+    if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
         draft.set("order", order, "the order in which your workers take jobs")
 
 
 def _has_random_id(draft: Draft) -> bool:
-    column = draft.definition.columns.get(_id_columns(draft)[0])
+    column = draft.definition.columns.get(draft.id_columns[0])
     return column is not None and column.type not in NUMBERS
 
 
@@ -177,6 +173,10 @@ def _notify(draft: Draft) -> None:
         draft.notes.append(
             f"Sessions listen on {', '.join(draft.sample.channels[:5])}. If those are your workers, set notify, "
             "or they will not hear of jobs that a rollback returns."
+        )
+    elif not triggers and "run_at" not in draft.keys:  # Workers must poll a table with due times.
+        draft.notes.append(
+            "If your workers wait for a NOTIFY, set notify, or they will not hear of jobs that a rollback returns."
         )
 
 

@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from re import Pattern
 from typing import Any, Final
 
@@ -58,7 +58,7 @@ class Draft:
     def take_all(self, test: Callable[[Column], object]) -> list[Column]:
         return list(self.taken([one for one in self.free.values() if test(one)]))
 
-    def taken(self, columns: Sequence[Column]) -> Iterator[Column]:
+    def taken(self, columns: Iterable[Column]) -> Iterator[Column]:
         return (self.free.pop(one.name, one) for one in columns)
 
     def set_column(self, key: str, names: Sequence[str], types: Collection[str] = ()) -> Column | None:
@@ -66,6 +66,11 @@ class Draft:
         if column := self.take(names, types):
             self.set(key, column.name)
         return column
+
+    @property
+    def id_columns(self) -> list[str]:
+        given = self.keys["id"]
+        return [given] if isinstance(given, str) else list(given)
 
     def set_time(self, key: str, column: Column) -> None:
         """Set a key to a column with a time, converted if that is a number."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import psycopg
@@ -36,11 +37,15 @@ class Sample:
         """Return the most frequent values of a column, as text."""
         return self._read("frequent", column)
 
+    def among(self, column: Column, words: Sequence[str]) -> list[str]:
+        """Return the values of a column that are one of these words in lower case, however rare they are."""
+        return self._read("among", column, words=list(words))
+
     def largest(self, column: Column) -> float:
         """Return the largest of some values of a column with numbers; 0 if it has none."""
         return max(filter(None, self._read("largest", column)), default=0.0)
 
-    def _read(self, name: str, column: Column) -> list[Any]:
+    def _read(self, name: str, column: Column, **values: Any) -> list[Any]:
         own = raw(column.name)
         query = SQL(statement(f"adopt/own_table/sample/{name}")).format(
             jobs=identifier(*self._table), column=own, value=own if column.type == "bytea" else part("text", own)
@@ -49,6 +54,6 @@ class Sample:
         cursor.adapters.register_loader("text", LenientText)
         try:
             with self._conn.transaction():
-                return [value for (value,) in cursor.execute(query, {})]
+                return [value for (value,) in cursor.execute(query, values)]
         except psycopg.errors.InsufficientPrivilege:
             return []

@@ -16,7 +16,8 @@ def _words(text: str) -> tuple[str, ...]:
 
 KIND: Final = _words(
     "kind jobkind jobtype eventtype taskname tasktype jobname jobclass messagetype eventname type classname class "
-    "handler task job actor actorname function command action operation event name topic routingkey worker"
+    "handler task jobtask job actor actorname function entrypoint methodname command action operation event name "
+    "method topic routingkey worker"
 )
 KIND_IN_BODY: Final = _words(
     "function actorname jobclass taskname task displayname class eventtype jobtype kind type job handler event name"
@@ -24,27 +25,33 @@ KIND_IN_BODY: Final = _words(
 BODY: Final = _words(
     "payload args arguments eventdata taskdata jobdata eventpayload data params parameters kwargs input job event"
 )
+LIKE_BODY: Final = re.compile(r"(payload|params|args|arguments|json|invocation)$|^serialized")
 BODY_OR_TEXT: Final = _words("body message content value")
 """Names of a payload that an email's own text may have too."""
+ADDRESSEE: Final = re.compile(r"^(recipients?|to)(email|address|phone)?$|^(email|phone)(address|number)?$|url$")
+"""Matches a column without which a consumer could not deliver the payload."""
 HEADERS: Final = _words("headers metadata meta attributes properties")
 HEADER: Final = re.compile(r"tenant|aggregate|trace|correlation|causation|organi[sz]ation|source|contenttype|.id$")
 MESSAGE_ID: Final = _words("messageid eventid uuid guid idempotencykey")
-QUEUE: Final = _words("queue queuename topic destination")
+QUEUE: Final = _words("queue queuename qname topic destination channelname")
 KEY: Final = _words("partitionkey orderingkey messagekey aggregateid groupkey messagegroupid streamid key")
 PRIORITY: Final = _words("priority prio")
 RUN_AT: Final = _words(
     "runat availableat scheduledat scheduledfor scheduled executeat executiontime runafter notbefore dueat due "
     "visibleat processat processafter executeafter startafter performat deliverat sendat sendafter nextrunat "
-    "nextattemptat nextretryat nexttryat retryat retryafter delayeduntil eta vt"
+    "nextattemptat nextretryat nexttryat retryat retryafter delayeduntil delayed attemptat eta vt"
 )
 LIKE_RUN_AT: Final = re.compile(r"^(run|avail|sched|due|next|retry|visible|exec|notbefore)(?!.*(ed(at|on)|count)$)")
-CREATED_AT: Final = _words("createdat insertedat enqueuedat queuedat created createdon occurredat occurredon timestamp")
+CREATED_AT: Final = _words(
+    "createdat insertedat enqueuedat queuedat pushedat created createdon createdonutc createddate datecreated "
+    "createtime creationtime added occurredat occurredon occurredonutc publicationdate timestamp"
+)
 ATTEMPTS: Final = _words(
     "attempts attempt attemptcount numattempts attemptsmade tries trycount retries retrycount numretries failures "
     "failurecount failcount consecutivefailures errorcount"
 )
 MAX_ATTEMPTS: Final = _words("maxattempts maxtries attemptlimit maxfailures maxretries retrylimit maxretrycount")
-STATE: Final = re.compile(r"(status|state)$")
+STATE: Final = re.compile(r"^(?!.*(response|http)).*(status|state)(name)?$")
 LOCKED_UNTIL: Final = re.compile(
     r"^(lock|lease|reserv|claim|invisible|visibility)\w*(until|expir\w*|timeout\w*|deadline)"
 )
@@ -56,18 +63,32 @@ STATES: Final = {
     "later": _words("scheduled delayed retry retrying retryable"),
     "running": _words(
         "running active processing inprogress started locked leased claimed reserved picked working executing "
-        "consumed sending publishing inflight busy"
+        "consumed fetched dequeued sending publishing inflight busy"
     ),
     "failed": _words(
-        "failed dead error errored discarded rejected deadletter deadlettered abandoned exhausted poisoned aborted"
+        "failed dead error errored discarded rejected deadletter deadlettered abandoned exhausted poisoned aborted "
+        "killed dlq"
     ),
     "done": _words(
         "done completed complete succeeded success successful finished processed sent published delivered dispatched "
-        "relayed handled"
+        "relayed handled acked acknowledged completion"
     ),
-    "cancelled": _words("cancelled canceled deleted"),
+    "withheld": _words("cancelled canceled deleted paused blocked suspended disabled held onhold draft"),
 }
 """The states by their meaning. A column such as `published`, `is_sent` or `locked_at` says the same as its state."""
+PERMITS: Final = _words("enabled isenabled active isactive visible isvisible ready isready approved isapproved")
+"""Names of a flag without which a job does not run."""
+SCHEDULE: Final = re.compile(r"^(is)?(cron|repeat|recurr|periodic|interval|frequency|rrule)(?!.*(id|until|count)$)")
+"""Matches a column that makes its row a schedule, which runs again and again."""
+NO_JOBS: Final = (*STATES["failed"], "recurring", "periodic", "cron")
+"""Names of a queue, and parts of a key, that set rows apart from the waiting jobs."""
+CONDITION: Final = re.compile(
+    r"stat(us|e)(name|id|code)?$|delay|expir|lock(ed)?(by|id|token)?$|lease|owner|worker|depend|parent|^after|"
+    r"attempts|tries|retry$"
+)
+"""Matches columns that may say whether a job runs, although they are no time, flag or enum."""
+LAST_CHANGE: Final = re.compile(r"^(last|updat|modif|mtime$)|heartbeat")
+"""Matches times that only record what has happened."""
 BOOKKEEPING: Final = re.compile(
     r"error|exception|backtrace|stacktrace|result|heartbeat|worker|lock|lease|owner|^version$|^last|^updated|^modified|"
     r"(ed)(by|at|on)$|^mtime$|^expire|^ttl$|timeout|progress|duration"
@@ -95,14 +116,16 @@ def meaning_of_mark(column: str) -> str | None:
     meaning = meaning_of_state(
         re.sub(r"^(is|has|date)(?=.{4})|(?<=.{4})(at|on|by|time|date|timestamp)(utc)?$", "", plain(column))
     )
-    return None if meaning in ("waiting", "later") else meaning
+    return None if meaning in ("waiting", "later") or plain(column) in PERMITS else meaning
 
 
 def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     """Return whether a table is probably a queue or an outbox, judging by its name and the types of its columns."""
     names, name = {plain(column) for column in types}, plain(table)
-    has_body = not names.isdisjoint((*BODY, *BODY_OR_TEXT)) or any(one in ("json", "jsonb") for one in types.values())
-    has_attempts = not names.isdisjoint(ATTEMPTS)
+    has_body = any(one in (*BODY, *BODY_OR_TEXT) or LIKE_BODY.search(one) for one in names) or any(
+        one in ("json", "jsonb") for one in types.values()
+    )
+    has_attempts, has_queue, has_run_at = (not names.isdisjoint(one) for one in (ATTEMPTS, QUEUE, RUN_AT))
     has_lease = any(LOCKED_UNTIL.search(one) or meaning_of_mark(one) == "running" for one in names)
     has_state = any(STATE.search(one) or meaning_of_mark(one) == "done" for one in names)
     if _OTHER_NAME.search(name):
@@ -110,5 +133,8 @@ def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     if _QUEUE_NAME.search(name):
         return has_body or has_attempts or has_lease or (has_state and "outbox" in name) or "queue" in name
     if re.search("event|message|notification|webhook|mail", name):
-        return has_state and (has_attempts or has_lease or (has_body and not names.isdisjoint(KIND)))
-    return has_attempts and (has_state or has_lease) and (has_body or not names.isdisjoint(RUN_AT))
+        is_addressed = has_queue or not names.isdisjoint(KIND)
+        return has_state and (has_attempts or has_lease or (has_body and is_addressed))
+    if has_body and has_queue:
+        return has_attempts or has_lease or has_run_at
+    return has_attempts and (has_state or has_lease) and (has_body or has_run_at)

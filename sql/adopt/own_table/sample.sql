@@ -9,6 +9,10 @@ select s.value from (select {value} as value from {jobs} t where {column} is not
 select s.value from (select concat({column}) as value from {jobs} t where {column} is not null limit 100000) s
  group by s.value order by count(*) desc, s.value limit 30
 
+-- name: among
+-- Those of some words that a column has in its first rows, in any case.
+select distinct s.value from (select concat({column}) as value from {jobs} t limit 100000) s where lower(s.value) = any (%(words)s) order by 1
+
 -- name: largest
 select max(s.value)::float8 from (select {column} as value from {jobs} t limit 1000) s
 

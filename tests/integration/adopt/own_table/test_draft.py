@@ -69,15 +69,15 @@ def test_it_finds_only_what_looks_like_a_queue_and_takes_the_name_of_any_other(s
 
 
 def test_each_guess_is_marked_and_what_stays_behind_is_listed(shop):
-    shop.create(f"{TEXTBOOK}; alter table jobs add is_paused boolean, add tenant_id int")
+    shop.create(f"{TEXTBOOK}; alter table jobs add is_urgent boolean, add tenant_id int")
     plan, keys = shop.plan()
     assert keys.keys() - plan["guesses"].keys() == {"library", "table", "sink", "id"}
     lines = plan["configuration"].splitlines()
     assert [line.split()[0] for line in lines if "# guess" in line] == list(plan["guesses"])
-    assert plan["left_behind"] == ["last_error", "is_paused"]
-    assert plan["questions"] == [Facts("is_paused ... where")]
+    assert plan["left_behind"] == ["last_error", "is_urgent"]
+    assert plan["questions"] == [Facts("is_urgent ... where")]
     printed = shop.owner("adopt", "plan")
-    assert [line for line in [*lines, "last_error, is_paused", "relay adopt plan --sql"] if line not in printed] == []
+    assert [line for line in [*lines, "last_error, is_urgent", "relay adopt plan --sql"] if line not in printed] == []
 
 
 def test_it_leaves_open_which_rows_wait_if_nothing_tells(shop):
