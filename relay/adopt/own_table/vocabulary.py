@@ -15,9 +15,9 @@ def _words(text: str) -> tuple[str, ...]:
 
 
 KIND: Final = _words(
-    "kind jobkind jobtype eventtype taskname tasktype jobname jobclass messagetype eventname type classname class "
-    "handler task jobtask job actor actorname function entrypoint methodname command action operation event name "
-    "method topic routingkey worker"
+    "kind jobkind jobtype eventtype eventtypename recordtype taskname tasktype jobname jobclass messagetype eventname "
+    "type classname class handler task jobtask job actor actorname function entrypoint methodname command action "
+    "operation event name method topic routingkey worker"
 )
 KIND_IN_BODY: Final = _words(
     "function actorname jobclass taskname task displayname class eventtype jobtype kind type job handler event name"
@@ -25,7 +25,7 @@ KIND_IN_BODY: Final = _words(
 BODY: Final = _words(
     "payload args arguments eventdata taskdata jobdata eventpayload data params parameters kwargs input job event"
 )
-LIKE_BODY: Final = re.compile(r"(payload|params|args|arguments|json|invocation)$|^serialized")
+LIKE_BODY: Final = re.compile(r"(payload|params|args|arguments|(?<!meta)data|json|invocation)$|^serialized")
 BODY_OR_TEXT: Final = _words("body message content value")
 """Names of a payload that an email's own text may have too."""
 ADDRESSEE: Final = re.compile(r"^(recipients?|to)(email|address|phone)?$|^(email|phone)(address|number)?$|url$")
@@ -34,7 +34,9 @@ HEADERS: Final = _words("headers metadata meta attributes properties")
 HEADER: Final = re.compile(r"tenant|aggregate|trace|correlation|causation|organi[sz]ation|source|contenttype|.id$")
 MESSAGE_ID: Final = _words("messageid eventid uuid guid idempotencykey")
 QUEUE: Final = _words("queue queuename qname topic destination channelname")
-KEY: Final = _words("partitionkey orderingkey messagekey aggregateid groupkey messagegroupid streamid key")
+KEY: Final = _words(
+    "partitionkey orderingkey messagekey eventkey recordkey aggregateid groupkey messagegroupid streamid key"
+)
 PRIORITY: Final = _words("priority prio")
 RUN_AT: Final = _words(
     "runat availableat scheduledat scheduledfor scheduled executeat executiontime runafter notbefore dueat due "
@@ -51,7 +53,7 @@ ATTEMPTS: Final = _words(
     "failurecount failcount consecutivefailures errorcount"
 )
 MAX_ATTEMPTS: Final = _words("maxattempts maxtries attemptlimit maxfailures maxretries retrylimit maxretrycount")
-STATE: Final = re.compile(r"^(?!.*(response|http)).*(status|state)(name)?$")
+STATE: Final = re.compile(r"^(?!.*(response|http)).*(status|state|phase|stage)(name)?$")
 LOCKED_UNTIL: Final = re.compile(
     r"^(lock|lease|reserv|claim|invisible|visibility)\w*(until|expir\w*|timeout\w*|deadline)"
 )
@@ -114,7 +116,7 @@ def meaning_of_state(state: str) -> str | None:
 def meaning_of_mark(column: str) -> str | None:
     """Return the key of `STATES` for a column that marks a state by being set, such as `published_at`, or None."""
     meaning = meaning_of_state(
-        re.sub(r"^(is|has|date)(?=.{4})|(?<=.{4})(at|on|by|time|date|timestamp)(utc)?$", "", plain(column))
+        re.sub(r"^(is|has|date|time)(?=.{4})|(?<=.{4})(at|on|by|time|date|timestamp)(utc)?$", "", plain(column))
     )
     return None if meaning in ("waiting", "later") or plain(column) in PERMITS else meaning
 
@@ -131,7 +133,8 @@ def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     if _OTHER_NAME.search(name):
         return False
     if _QUEUE_NAME.search(name):
-        return has_body or has_attempts or has_lease or (has_state and "outbox" in name) or "queue" in name
+        is_outbox = name.endswith("outbox") or (has_state and "outbox" in name)
+        return has_body or has_attempts or has_lease or is_outbox or "queue" in name
     if re.search("event|message|notification|webhook|mail", name):
         is_addressed = has_queue or not names.isdisjoint(KIND)
         return has_state and (has_attempts or has_lease or (has_body and is_addressed))

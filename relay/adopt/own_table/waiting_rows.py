@@ -51,8 +51,9 @@ def _doubts(draft: Draft, *, has_end: bool) -> None:
 
 def _may_select(draft: Draft, column: Column) -> bool:
     name = words.plain(column.name)
-    is_implied = "state" in draft.keys and words.meaning_of_mark(name)
-    if is_implied or words.LAST_CHANGE.search(name) or name in words.KIND:
+    if words.meaning_of_mark(name):
+        return "state" not in draft.keys
+    if words.LAST_CHANGE.search(name) or name in words.KIND:
         return False
     is_time = column.type in (*TIMES, "date") or (column.type in MOMENTS and name.endswith(("at", "time", "until")))
     return bool(is_time or column.type == "boolean" or column.labels or words.CONDITION.search(name))
@@ -152,7 +153,7 @@ def _meaning(draft: Draft, column: Column) -> str | None:
     # A queue delivers a job to a worker, and again if that worker does not delete it in time.
     if name.startswith("delivered") and draft.matching(("queue", "queuename")):
         return "running"
-    can_be_unset = not column.not_null or column.type == "boolean" or column.default == "0"
+    can_be_unset = not column.not_null or _blank(column) is not None
     return words.meaning_of_mark(name) if can_be_unset else None
 
 
@@ -200,9 +201,9 @@ def _blank(column: Column) -> str | None:
     """Return the SQL of the value that a mark has until it is set; None if that is null."""
     if column.type == "boolean":
         return "false"
-    if column.not_null or column.default:
-        return "0" if column.type in NUMBERS else "''" if column.type in TEXTS and not column.labels else None
-    return None
+    if column.type in NUMBERS:
+        return "0" if column.default == "0" or words.SCHEDULE.search(words.plain(column.name)) else None
+    return next(map(quoted, strings_in(column.default or "")), None) if column.type in TEXTS else None
 
 
 def _is_set(column: Column) -> str:

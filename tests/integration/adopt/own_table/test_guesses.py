@@ -9,6 +9,7 @@ JOB = "id serial primary key, kind text not null default 'a', payload jsonb not 
 STAYING = {
     "a number as a flag": ("published smallint default 0", "published = 1"),
     "a number that is never null": ("processed int not null default 0", "processed = 1"),
+    "a letter as a flag": ("processed char(1) not null default 'N'", "processed = 'Y'"),
     "the noun of a state": ("completion_date timestamptz", "completion_date = now()"),
     "a fetched job": ("fetchedat timestamptz", "fetchedat = now()"),
     "a blocked job": ("blocked boolean", "blocked = true"),
