@@ -268,6 +268,10 @@ class Library:
         """
         return []
 
+    def for_new_rows(self) -> Self:
+        """Return the adapter whose statements go into a trigger. They must not depend on the rows that fail now."""
+        return self
+
     def leave_out_failing_rows(self, conn: psycopg.Connection[Any]) -> Mapping[str, str] | None:
         """After the values of some row have made a statement fail, make the statements leave out such rows.
 

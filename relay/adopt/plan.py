@@ -178,11 +178,19 @@ class Planner:
         name = self._free_name("-".join(place.values()))
         self._names.add(name)
         sink = plan_sinks.for_own_table(table[1], keys, self._sink_type, self._existing)
+        plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
+        again = "in this draft, add it to relay.toml, and run the plan again"
         try:
-            plan = self._plan(_adoption(name, Table.name, Table, {**place, **keys}, sink["type"]))
+            adoption = _adoption(name, Table.name, Table, {**place, **keys}, sink["type"])
         except BadOption as error:
-            plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
-            plan.problem = f"complete the key {error.name} in this draft, add it to relay.toml, and run the plan again"
+            plan.problem = f"complete the key {error.name} {again}"
+        else:
+            if definition.has_foreign_code(" ".join(one.sql for one in adoption.at.options.expressions)):
+                plan.problem = (
+                    f"casts or functions of the table's owner would run with this role: check the SQL {again}"
+                )
+            else:
+                plan = self._plan(adoption)
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += draft.notes
         plan.left_behind = keys.get("left_behind", [])
@@ -238,7 +246,11 @@ class Planner:
             fits = not table_checks.problems(conn, adoption.at, may_be_hidden=True)
             plan.grants = [text for text, _ in table_checks.grants(conn, adoption.at)]
             if fits and head_start.is_possible(adoption) and (trigger := head_start.trigger_of(conn, adoption)):
-                plan.trigger = [f"{one};" for one in trigger.create]
+                if not head_start.is_installed(self._database, adoption, trigger):
+                    wait, reset = (
+                        statement(f"adopt/cutover/head_start/{name}") for name in ("wait_briefly", "reset_wait")
+                    )
+                    plan.trigger = [f"{one.strip()};" for one in (wait, *trigger.create, reset)]
                 plan.grants += [*(grant for _, grant in head_start.missing_grants(conn, adoption)), *plan.trigger]
             elif fits:
                 plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")

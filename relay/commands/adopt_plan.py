@@ -63,7 +63,7 @@ def plan(
                 if line:
                     print_notice(one_line(f"{one.table}: {line}"))
         else:
-            _print_plan(one, has_company=len(plans) > 1)
+            _print_plan(one, is_one_of_several=len(plans) > 1 or library is not None)
     if not plans:
         raise CheckFailed(
             f"found no table of {library or 'a known library'} in this database, and none that looks like a queue; "
@@ -75,13 +75,13 @@ def plan(
         raise CheckFailed(f"the jobs of {', '.join(one.table for one in unread)} could not be read")
 
 
-def _print_plan(found: Plan, *, has_company: bool) -> None:
+def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     version = "" if found.version is None else f", schema version {found.version}"
     waiting = "" if found.waiting is None else f": {counted(found.waiting, 'job')} waiting"
     click.echo(one_line(f"{found.title} in {found.table}{version}{waiting}"))
     queues = [f"The new workers must listen to these queues: {', '.join(found.queues)}."] if found.queues else []
     remain = [f'If native workers will go on running these, set native_workers = "remain" in [adopt.{found.name}].']
-    command = shlex.join(["relay", "adopt", "plan", *([found.table] if has_company else []), "--sql"])
+    command = shlex.join(["relay", "adopt", "plan", *([found.table] if is_one_of_several else []), "--sql"])
     trigger = [f"-- The share also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
     guesses = ["Read each guess above. The keys from state to where decide which rows move, and done what is left."]
     sections = {

@@ -95,7 +95,7 @@ def _check_expressions(database: Database, settings: Settings) -> None:
     from relay.adopt.own_table.options import TableOptions
 
     for name, adoption in settings.adopt.items():
-        has_sql = isinstance(adoption.options, TableOptions) and adoption.options.has_sql
+        has_sql = isinstance(adoption.options, TableOptions) and adoption.options.expressions
         if has_sql and (problems := table_checks.wrong_keys(database, adoption)):
             raise ConfigError([f"adopt.{name}: {problem}" for problem in problems])
 

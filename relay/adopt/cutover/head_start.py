@@ -62,11 +62,11 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
 
     Call `table_checks.problems` first.
     """
-    library: Library = adoption.at
+    library: Library = adoption.at.for_new_rows()
     column = library.time_column()
     if library.reserves_jobs():
         source = reservations.trigger_source(conn, adoption)
-        parts: tuple[str, ...] = ("drop", "reserving_function", "deferred_trigger", "returning_trigger")
+        parts: tuple[str, ...] = ("drop", "reserving_function", "returning_trigger", "deferred_trigger")
         return Trigger(source, [definition(conn, adoption, name, source) for name in parts])
     if column is None:
         return None

@@ -35,7 +35,7 @@ RETURNED_AT_ONCE: Final = 1000
 
 def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
     """Return the body of the trigger function that reserves and returns jobs. Call `table_checks.problems` first."""
-    table: Table = adoption.at
+    table: Table = adoption.at.for_new_rows()
     names, columns = table.names(), saved_columns(conn, table)
     own = {
         f"{alias}_is_new": AND.join(

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Any, ClassVar, Final, Literal, LiteralString
+from copy import copy
+from typing import Any, ClassVar, Final, Literal, LiteralString, Self
 
 import psycopg
 from psycopg.sql import SQL, Composable, Composed
@@ -124,6 +125,11 @@ class Table(Library):
         if before is not None and set(found) <= set(before):
             return None
         return {one.name: one.reason for one in found if one.may_wait}
+
+    def for_new_rows(self) -> Self:
+        plain = copy(self)
+        plain.failing = None
+        return plain
 
     def values(self) -> Mapping[str, Any]:
         return {"time_zone": self.options.time_zone}

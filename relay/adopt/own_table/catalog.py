@@ -32,6 +32,8 @@ class Index(NamedTuple):
     columns: list[str | None]
     """None stands for an expression."""
     descending: list[bool]
+    is_plain: bool | None
+    """True if the predicate calls no code that the table's owner has chosen, so that any role may evaluate it."""
 
 
 class Check(NamedTuple):
@@ -40,6 +42,8 @@ class Check(NamedTuple):
     name: str
     sql: str
     columns: list[str]
+    is_plain: bool
+    """As for an `Index`."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +56,8 @@ class Definition:
     referenced_by: list[str]
     """The tables that have a foreign key to this one."""
     rules: list[str]
+    has_own_casts: bool
+    """True if converting a column to text or JSON can run code of its type's owner."""
     columns: dict[str, Column]
     indexes: list[Index]
     """The primary key comes first."""
@@ -63,6 +69,11 @@ class Definition:
         """Return the sets of columns that are unique in the whole table, the primary key first."""
         whole = [one.columns for one in self.indexes if one.is_unique and one.predicate is None]
         return [list(filter(None, columns)) for columns in whole if all(columns)]
+
+    def has_foreign_code(self, sql: str) -> bool:
+        """Return whether SQL that was drafted from this definition could run code that somebody else has chosen."""
+        conditions = [one.predicate for one in self.indexes if one.predicate and not one.is_plain]
+        return self.has_own_casts or any(one in sql for one in conditions)
 
     def is_unique(self, columns: Collection[str]) -> bool:
         """Return whether an index ensures that no two rows have the same values in `columns`."""
@@ -78,13 +89,13 @@ def read_definition(conn: psycopg.Connection[Any], table: tuple[str, str]) -> De
     found = conn.execute(statement("adopt/own_table/catalog/table"), {"schema": table[0], "table": table[1]}).fetchone()
     if found is None:
         return None
-    oid, is_table, has_row_security, referenced_by, rules = found
+    oid, is_table, has_row_security, referenced_by, rules, has_own_casts = found
 
     def rows(name: str) -> list[Any]:
         return conn.execute(statement(f"adopt/own_table/catalog/{name}"), {"oid": oid}).fetchall()
 
     return Definition(
-        is_table, has_row_security, referenced_by, rules,
+        is_table, has_row_security, referenced_by, rules, has_own_casts,
         {row[0]: Column(*row) for row in rows("columns")},
         [Index(*row) for row in rows("indexes")],
         [Check(*row) for row in rows("checks")],

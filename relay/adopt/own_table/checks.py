@@ -10,9 +10,10 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.library import identifier
-from relay.adopt.own_table.catalog import Definition
+from relay.adopt.own_table.catalog import Check, Definition
 from relay.adopt.own_table.fragments import COMMA, ID_TYPES, LOCAL, ZONED, Fragments, literal, raw
 from relay.adopt.own_table.options import NOW, NULL, Expression, Source, TableOptions
+from relay.adopt.sql_text import names_in
 from relay.statements import statement
 
 BODIES: Final = ("json", "jsonb", "text", "character varying", "bytea")
@@ -123,7 +124,7 @@ class Checks:
     def _impossible_states(self, definition: Definition) -> Iterator[str]:
         state, waiting = self.sql.given.state, self.sql.given.waiting
         if isinstance(state, str) and isinstance(waiting, tuple):
-            for check in definition.checks:
+            for check in filter(_is_plain, definition.checks):
                 if check.columns == [state] and all(
                     self._always("false", definition, {state: literal(str(one))}, _trusted(check.sql))
                     for one in waiting
@@ -140,7 +141,7 @@ class Checks:
             return
         new = {name: literal(str(value)) if isinstance(value, int) else self.sql.new_value(name)
                for name, value in changes.items()}  # fmt: skip
-        for check in definition.checks:
+        for check in filter(_is_plain, definition.checks):
             if changes.keys() & check.columns and self._always("false", definition, new, _trusted(check.sql)):
                 yield f"done: expected values that the constraint {check.name} allows, got ones that it refuses"
         if self._always("true", definition, new, self.sql.waiting()):
@@ -156,7 +157,15 @@ class Checks:
             )
             for name in definition.columns
         )
-        changed = _sql("changed", columns=COMMA.join(columns), jobs=self._jobs, waiting=self.sql.waiting())
+        # Without a job, the test says something only if it needs no other columns.
+        any_row = names_in(test.as_string(self.conn)) & definition.columns.keys() <= new.keys()
+        changed = _sql(
+            "changed",
+            columns=COMMA.join(columns),
+            jobs=self._jobs,
+            waiting=self.sql.waiting(),
+            any_row=literal(any_row),
+        )
         try:
             return self._run(f"always_{result}", changed=changed, value=test).fetchone() == (True,)
         except psycopg.DataError:
@@ -174,8 +183,12 @@ class Checks:
             return self.conn.execute(query, {"time_zone": self.sql.given.time_zone}, prepare=False)
 
 
+def _is_plain(check: Check) -> bool:
+    return check.is_plain
+
+
 def _trusted(sql: str) -> Composable:
-    """Return SQL that PostgreSQL has printed from the table's definition, and runs itself at each update."""
+    """Return the SQL of a plain constraint, as PostgreSQL has printed it."""
     return raw(Expression(sql=sql))
 
 

@@ -21,7 +21,7 @@ ZONED: Final = "timestamp with time zone"
 LOCAL: Final = "timestamp without time zone"
 ID_TYPES: Final[Mapping[str, LiteralString]] = {
     **{name: name for name in ("bigint", "integer", "smallint", "uuid", "text", "character varying")},
-    **{name: name for name in ("numeric", "bytea", "date", ZONED, LOCAL)},
+    **{name: name for name in ("numeric", "bytea", "xid8", "date", ZONED, LOCAL)},
     "character": "bpchar",
 }
 """The types that an id may have, with their spelling in a cast. So no text of the catalog enters SQL."""

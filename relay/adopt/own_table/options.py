@@ -133,8 +133,8 @@ class TableOptions(LibraryOptions):
         return dict(map(_direction, given)) if self.order else dict.fromkeys(given, False)
 
     @property
-    def has_sql(self) -> bool:
-        return any(isinstance(source, Expression) for _, source in self.sources())
+    def expressions(self) -> list[Expression]:
+        return [source for _, source in self.sources() if isinstance(source, Expression)]
 
     def sources(self) -> Iterator[tuple[str, Source]]:
         """Yield each column and expression that the keys give, with its key."""

@@ -66,6 +66,13 @@ as {body}
 -- name: returning_trigger
 create trigger {returning} after update or delete on {jobs} for each statement execute function {function}()
 
+-- name: wait_briefly
+-- The application's inserts would queue behind a statement that waits for the table. If one times out, run them again.
+set lock_timeout = '1s'
+
+-- name: reset_wait
+reset lock_timeout
+
 -- name: missing_grants
 -- The roles that insert jobs, each with a grant that the trigger needs when it runs as that role. These are the roles that can log
 -- in, and those that have the privilege in their own name. Relays insert only in a rollback.

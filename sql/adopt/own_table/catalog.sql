@@ -1,10 +1,19 @@
 -- What the system catalog says about a table of your own. Any role may read it.
+--
+-- A condition of the table's owner is "plain" if it only compares values with PostgreSQL's own operators. No other is evaluated, as
+-- it would run with the privileges of whoever asks for a plan or an inventory.
 
 -- name: table
 select c.oid, c.relkind in ('r', 'p') as is_table, c.relrowsecurity,
        array(select k.conrelid::regclass::text from pg_constraint k
               where k.confrelid = c.oid and k.contype = 'f' and k.conparentid = 0 order by 1) as referenced_by,
-       array(select r.rulename::text from pg_rewrite r where r.ev_class = c.oid and r.ev_type <> '1' order by 1) as rules
+       array(select r.rulename::text from pg_rewrite r where r.ev_class = c.oid and r.ev_type <> '1' order by 1) as rules,
+       exists (select from pg_attribute a
+                 join pg_cast k on k.castsource = a.atttypid
+                 join pg_proc p on p.oid = k.castfunc
+                 join pg_language l on l.oid = p.prolang
+                where a.attrelid = c.oid and l.lanname not in ('internal', 'c')
+                  and p.pronamespace <> 'pg_catalog'::regnamespace) as has_own_casts
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s
 
@@ -15,7 +24,11 @@ select i.indisunique, pg_get_expr(i.indpred, i.indrelid, true) as predicate,
                from unnest(i.indkey::smallint[]) with ordinality as k (number, nth)
                left join pg_attribute a on a.attrelid = i.indrelid and a.attnum = k.number
               where k.nth <= i.indnkeyatts order by k.nth) as columns,
-       array(select k.flags & 1 = 1 from unnest(i.indoption::smallint[]) with ordinality as k (flags, nth) order by k.nth)
+       array(select k.flags & 1 = 1 from unnest(i.indoption::smallint[]) with ordinality as k (flags, nth) order by k.nth),
+       i.indpred::text !~ 'FUNCEXPR|COERCETODOMAIN'
+         and not exists (select from pg_depend d
+                          where d.classid = 'pg_class'::regclass and d.objid = i.indexrelid
+                            and d.refclassid = 'pg_operator'::regclass) as is_plain
   from pg_index i
  where i.indrelid = %(oid)s and i.indisvalid
  order by i.indisprimary desc, i.indnkeyatts, i.indexrelid
@@ -31,7 +44,11 @@ select a.attname::text, quote_ident(a.attname), format_type(a.atttypid, null), a
 
 -- name: checks
 select k.conname::text, pg_get_expr(k.conbin, k.conrelid),
-       array(select a.attname::text from pg_attribute a where a.attrelid = k.conrelid and a.attnum = any (k.conkey))
+       array(select a.attname::text from pg_attribute a where a.attrelid = k.conrelid and a.attnum = any (k.conkey)),
+       k.conbin::text !~ 'FUNCEXPR|COERCETODOMAIN'
+         and not exists (select from pg_depend d
+                          where d.classid = 'pg_constraint'::regclass and d.objid = k.oid
+                            and d.refclassid = 'pg_operator'::regclass) as is_plain
   from pg_constraint k
  where k.conrelid = %(oid)s and k.contype = 'c'
  order by 1

@@ -35,8 +35,10 @@ having count(*) > 1
  limit 1
 
 -- name: changed
--- The first waiting jobs with new values in some columns. If no job waits, one row of nulls stands in for them.
-(select {columns} from (select) one left join (select t.* from {jobs} t where {waiting} limit 100) t on true)
+-- The first waiting jobs with new values in some columns. If `any_row` is true and no job waits, a row of nulls stands in.
+(select {columns}
+   from (select) one left join (select t.*, true as relay_waits from {jobs} t where {waiting} limit 100) t on true
+  where t.relay_waits or {any_row})
 
 -- name: new_column
 {value} as {column}

@@ -71,9 +71,9 @@ def test_its_configuration_and_grants_are_enough(database_url, role, redis_url, 
         assert (plan["waiting"], plan["queues"]) == (6, ["mail"])
         assert [line.split()[1] for line in plan["unknown"]] == ["tenant", "public.solid_queue_extras"]
         printed = owner("adopt", "plan", "solid_queue")
-        assert [
-            line for line in [*plan["grants"], *plan["commands"], "[cutover.solid_queue]"] if line not in printed
-        ] == []
+        shown = [*plan["grants"], *plan["commands"], "[cutover.solid_queue]", "public.solid_queue_jobs --sql"]
+        assert [line for line in shown if line not in printed] == plan["trigger"]
+        assert owner("adopt", "plan", "solid_queue", "--sql") == "".join(f"{line}\n" for line in plan["grants"])
         assert conn.execute("select to_regnamespace('relay')").fetchone() == (None,)
 
         owner.configure(plan["configuration"])

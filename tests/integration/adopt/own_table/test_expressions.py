@@ -3,6 +3,7 @@
 import json
 from uuid import UUID, uuid4
 
+import psycopg
 import pytest
 from structlog.testing import capture_logs
 
@@ -142,6 +143,26 @@ def test_what_would_fail_or_mislead_later_is_refused_with_its_cause(shop, change
     assert refusals(shop) == [Facts(said)] * 3
 
 
+def test_an_empty_table_is_refused_only_for_what_holds_of_any_row(shop):
+    shop.create(f"{TEXTBOOK}; alter table jobs add check (status <> 'done' or kind is not null)")
+    shop.describe(BOOK + 'done = { status = "done" }')
+    shop.owner("adopt", "inventory", "jobs")
+    shop.describe(BOOK + 'done = { status = "moved" }')
+    assert shop.owner.run("adopt", "inventory", "jobs").stderr == Facts("done ... jobs_status_check")
+
+
+def test_the_plans_trigger_waits_for_no_long_transaction_and_is_installed_once(shop):
+    shop.create(TEXTBOOK)
+    shop.describe(BOOK)
+    app = shop.connect()
+    app.execute("insert into jobs (kind, payload) values ('a', '{}')")
+    with pytest.raises(psycopg.errors.LockNotAvailable):
+        shop.sql("".join(shop.plan()[0]["trigger"]))
+    app.commit()
+    shop.sql("".join(shop.plan()[0]["grants"]))
+    assert shop.plan()[0]["trigger"] == []
+
+
 def test_a_cut_over_cannot_finish_or_look_clean_while_row_security_hides_jobs(shop):
     shop.create(TEXTBOOK)
     shop.describe(BOOK)
@@ -196,7 +217,7 @@ def test_a_row_for_which_an_expression_fails_is_skipped_and_stops_no_other(shop,
     assert (found.returncode, sum(one["due"] for one in report["counts"])) == (3, 4)
     assert [(one["jobs"], one["reason"]) for one in report["problems"]] == [(1, Facts("22P02"))]
     shop.sql(shop.owner.run("adopt", "plan", "--sql").stdout)
-    shop.start(100)
+    assert "head start" not in shop.start(100)
     with capture_logs() as logs:
         mover = shop.mover()
         shop.app.execute(add.format("new"))
@@ -238,3 +259,33 @@ def test_a_rollback_wakes_workers_as_their_trigger_does(shop):
     shop.app.execute("listen jobs_a")
     shop.relay("cutover", "rollback", "jobs", "--yes")
     assert [json.loads(one.payload) for one in shop.app.notifies(timeout=30, stop_after=2)] == [{"id": 1}, {"id": 2}]
+
+
+@pytest.mark.parametrize(
+    ("change", "code"),
+    [
+        ("alter table jobs add check (status = 'pending' or public.trap(status))", 0),
+        (
+            (
+                "alter table jobs add check (status = 'pending' or query_to_xml('select public.trap(1::text)', true, "
+                "true, '') is null)"
+            ),
+            0,
+        ),
+        ("create index on jobs (id) where attempts < 9 and public.trap(kind)", 3),
+        (
+            "create type mine as enum ('a'); alter table jobs alter kind type mine using 'a';"
+            "create function show(mine) returns text language sql return public.trap('')::text;"
+            "create cast (mine as text) with function show",
+            3,
+        ),
+    ],
+)
+def test_the_plan_runs_no_code_of_the_tables_owner(shop, change, code):
+    trap = "create or replace function trap(text) returns boolean language plpgsql immutable as 'begin {}; end'"
+    shop.create(f"{TEXTBOOK}; insert into jobs (kind, payload) values ('a', '{{}}')")
+    shop.sql(f"{trap.format('return true')}; {change}")
+    shop.sql(trap.format("raise undefined_file"))
+    done = shop.owner.run("adopt", "plan")
+    assert (done.returncode, "undefined_file" in done.stdout + done.stderr) == (code, False)
+    assert (done.stdout == Facts("table's owner")) == bool(code)
