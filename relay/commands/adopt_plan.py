@@ -12,6 +12,7 @@ import click
 from relay.commands import Globals
 from relay.commands.adoptions import skipped_line
 from relay.commands.connection import open_database
+from relay.commands.options import Word
 from relay.commands.output import print_json, print_notice
 from relay.errors import CheckFailed, UsageError
 from relay.terminal import counted, one_line, shown
@@ -31,7 +32,7 @@ SINK_TYPES = ("sidekiq", "kafka", "celery", "bullmq", "redis-stream", "sqs")
 
 @click.command()
 @click.argument("library", required=False, metavar="[LIBRARY|TABLE]")
-@click.option("--to", "sink_type", type=click.Choice(SINK_TYPES), help="The type of sink for a table of your own.")
+@click.option("--sink-type", type=Word(SINK_TYPES), help="The type of sink for a table of your own.")
 @click.option("--sql", "as_sql", is_flag=True, help="Print only the grants and the trigger, for psql.")
 @click.option("--toml", "as_toml", is_flag=True, help="Print only what to add to relay.toml.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")

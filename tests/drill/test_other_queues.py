@@ -117,7 +117,7 @@ def test_half_of_the_jobs_move_and_a_rollback_returns_them(queue, relay_database
         far_off = app.add(10, delay_s=3600)
 
         shop.owner.configure("")
-        plan, _ = shop.plan("--to", "redis-stream")
+        plan, _ = shop.plan("--sink-type", "redis-stream")
         print(plan["configuration"], *plan["questions"], *plan["changes"], sep="\n")
         shop.name = plan["name"]
         assert [key for key in ADDED_KEYS[queue] if key not in " ".join(plan["questions"])] == []

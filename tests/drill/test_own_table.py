@@ -45,7 +45,7 @@ class Shop:
 
     def configure(self, sink_type, *added):
         """Write the plan's draft, with some lines added to its sink."""
-        draft = self("adopt", "plan", "--toml", "--to", sink_type)
+        draft = self("adopt", "plan", "--toml", "--sink-type", sink_type)
         self.command.configure(draft.replace("[sinks.jobs]\n", "\n".join(["[sinks.jobs]", *added, ""])))
         self.conn.execute(self("adopt", "plan", "--sql").encode())
         self("apply")

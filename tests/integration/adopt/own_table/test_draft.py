@@ -95,11 +95,11 @@ def test_it_leaves_open_which_rows_wait_if_nothing_tells(shop):
     ("table", "arguments", "wanted"),
     [
         ("textbook", [], {"type": "sidekiq", "naming": "PascalCase"}),
-        ("textbook", ["--to", "kafka"], {"type": "kafka"}),
-        ("textbook", ["--to", "sqs"], {"type": "sqs"}),
-        ("textbook", ["--to", "celery"], {"type": "celery"}),
-        ("textbook", ["--to", "bullmq"], {"type": "bullmq"}),
-        ("outbox", ["--to", "redis-stream"], {"type": "redis-stream", "order": "key"}),
+        ("textbook", ["--sink-type", "kafka"], {"type": "kafka"}),
+        ("textbook", ["--sink-type", "sqs"], {"type": "sqs"}),
+        ("textbook", ["--sink-type", "celery"], {"type": "celery"}),
+        ("textbook", ["--sink-type", "bullmq"], {"type": "bullmq"}),
+        ("outbox", ["--sink-type", "redis-stream"], {"type": "redis-stream", "order": "key"}),
         ("outbox", [], {"type": "kafka", "order": "key"}),
     ],
 )

@@ -31,9 +31,8 @@ def begin(shop, keys="", table=TABLE, **others):
 
 def die(shop, mover):
     mover.database.close()
-    wait_until(lambda: not shop.value("select count(*) from pg_locks where locktype = 'advisory' and objid = 2"
-                                      (" and database = (select oid from pg_database where datname = "
-                                      "current_database())")))  # fmt: skip
+    locks = "select count(*) from pg_locks l join pg_database d on d.oid = l.database and datname = current_database()"
+    wait_until(lambda: not shop.value(f"{locks} where locktype = 'advisory' and objid = 2"))
 
 
 @both_ways
