@@ -1,13 +1,14 @@
-"""Reads the state of consumer groups with admin requests: their members, their commits and their type."""
+"""Reads the state of consumer groups: their members, their commits and their type."""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, suppress
 from typing import Any, Final, NamedTuple
 
-from confluent_kafka import ConsumerGroupState, ConsumerGroupTopicPartitions, KafkaException, TopicPartition
+from confluent_kafka import Consumer, ConsumerGroupState, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from sinks.base import SinkUnavailable
@@ -15,6 +16,8 @@ from sinks.base import SinkUnavailable
 Partition = tuple[str, int]
 """A topic, and the id of one of its partitions."""
 
+GROUPS_AT_ONCE: Final = 8
+"""The most groups whose commits are read at the same time. Each needs connections of its own."""
 TYPE_TIMEOUT_S: Final = 3.0
 """The seconds in which brokers must list their groups. The request also waits for a broker that is down."""
 
@@ -37,10 +40,15 @@ class Group(NamedTuple):
 
 
 class GroupReader:
-    """Admin requests of `timeout` seconds each. The methods raise `KafkaException` and `SinkUnavailable`."""
+    """Requests of `timeout` seconds each. The methods raise `KafkaException` and `SinkUnavailable`.
 
-    def __init__(self, admin: AdminClient, timeout: float) -> None:
-        self._admin, self._timeout = admin, timeout
+    `consumer` opens a consumer with a group's id, which does not join that group.
+    """
+
+    def __init__(
+        self, admin: AdminClient, consumer: Callable[[str], AbstractContextManager[Consumer]], timeout: float
+    ) -> None:
+        self._admin, self._consumer, self._timeout = admin, consumer, timeout
 
     def names(self) -> list[str]:
         """Return the names of all consumer groups that the user may describe. Share groups are not among them."""
@@ -49,16 +57,11 @@ class GroupReader:
             raise SinkUnavailable(f"consumer groups cannot be listed: {listed.errors[0]}", unknown=False)
         return sorted(group.group_id for group in listed.valid)
 
-    def groups(self, named: Sequence[str]) -> dict[str, Group]:
-        """Return the `named` groups, or else all of them."""
+    def groups(self, named: Sequence[str], partitions: Collection[Partition]) -> dict[str, Group]:
+        """Return the `named` groups, or else all of them, with their commits in these partitions."""
         names, found = list(dict.fromkeys(named)) or self.names(), {}
-        asked = {
-            name: self._admin.list_consumer_group_offsets(
-                [ConsumerGroupTopicPartitions(name)], request_timeout=self._timeout
-            )[name]
-            for name in names
-        }
-        commits = {name: _commits(answer.result().topic_partitions or ()) for name, answer in asked.items()}
+        with ThreadPoolExecutor(GROUPS_AT_ONCE) as pool:
+            commits = dict(zip(names, pool.map(lambda name: self._commits(name, partitions), names), strict=True))
         # After the commits, so that a member which is still there has been there for them.
         described = self._admin.describe_consumer_groups(names, request_timeout=self._timeout) if names else {}
         for name, answer in described.items():
@@ -68,11 +71,25 @@ class GroupReader:
             found[name] = Group(commits[name], sorted(member.member_id for member in members), assigned)
         return found
 
-    def partitions(self, is_wanted: Callable[[str], object]) -> list[Partition]:
-        """Return the partitions of the wanted topics that have a leader."""
+    def _commits(self, name: str, partitions: Collection[Partition]) -> dict[Partition, Commit]:
+        if not partitions:
+            return {}
+        # The admin client's request for a group's offsets crashes the process if the coordinator has just moved.
+        with self._consumer(name) as consumer:
+            found = consumer.committed([TopicPartition(*where) for where in partitions], self._timeout)
+        if error := next((one.error for one in found if one.error is not None), None):
+            raise KafkaException(error)
+        return {
+            (one.topic, one.partition): Commit(one.offset, one.leader_epoch is not None)
+            for one in found
+            if one.offset >= 0
+        }
+
+    def partitions(self, is_wanted: Callable[[str], object]) -> dict[Partition, bool]:
+        """Return the partitions of the wanted topics, each with True if it has a leader."""
         topics = self._admin.list_topics(timeout=self._timeout).topics
         wanted = {name: topic.partitions for name, topic in topics.items() if is_wanted(name)}
-        return [(name, number) for name, found in wanted.items() for number in found if found[number].leader >= 0]
+        return {(name, number): found[number].leader >= 0 for name, found in wanted.items() for number in found}
 
     def ranges(self, partitions: Sequence[Partition]) -> dict[Partition, tuple[int, int]]:
         """Return each partition's first offset, and its end offset."""
@@ -106,13 +123,3 @@ class GroupReader:
                     "consumer_groups. With no other group, use a rate and no window, and ramp --without consumers",
                     unknown=False,
                 )
-
-
-def _commits(partitions: Sequence[Any]) -> dict[Partition, Commit]:
-    if error := next((one.error for one in partitions if one.error is not None), None):
-        raise KafkaException(error)
-    return {
-        (one.topic, one.partition): Commit(one.offset, one.leader_epoch is not None)
-        for one in partitions
-        if one.offset >= 0
-    }

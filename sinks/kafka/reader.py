@@ -9,6 +9,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from functools import partial
 from typing import Any, Final
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
@@ -124,7 +125,7 @@ class TopicReader:
         """Return a reader of the groups' state, with connections of its own."""
         admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
         admin.poll(0)
-        return GroupReader(admin, self._timeout)
+        return GroupReader(admin, partial(self._consumer, "read_uncommitted"), self._timeout)
 
     def _groups(self) -> list[str]:
         with as_outage():

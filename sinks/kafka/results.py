@@ -93,12 +93,13 @@ class KafkaTracker(Tracker):
         )
         with as_outage():
             reader = self._reader()
-            groups = reader.groups(self._named)
+            has_leader = reader.partitions(pattern.fullmatch)
+            groups = reader.groups(self._named, has_leader)
             for name in self._named:
                 if not (groups[name].commits or groups[name].members):
                     reader.refuse_share_group(name)
             # After the groups: no commit is then beyond the end, and no member has started later than at that end.
-            return _Snapshot(groups, reader.ranges(reader.partitions(pattern.fullmatch)))
+            return _Snapshot(groups, reader.ranges([where for where in has_leader if has_leader[where]]))
 
     def _commit(self, group: Group, where: Partition) -> Commit | None:
         """Return the group's commit, unless it is outside the partition's range: a consumer would not start there."""

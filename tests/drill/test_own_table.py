@@ -112,6 +112,7 @@ def to_kafka(shop, request):
     topic = kafka.new_topic(partitions=3)
     shop.env["KAFKA_BROKERS"] = kafka.bootstrap
     shop.configure("kafka", f'topic = "{topic}"', f'consumer_groups = ["{topic}"]')
+    kafka.wait_for_coordinator(topic, topic)
     # As the manual advises for a new group whose consumers may restart.
     with closing(Consumer({**kafka.client, "group.id": topic})) as first:
         first.commit(offsets=[TopicPartition(topic, partition, 0) for partition in range(3)], asynchronous=False)

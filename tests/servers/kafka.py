@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -168,6 +168,17 @@ class KafkaCluster:
         with self._consumer("read_uncommitted") as consumer:
             _ends(consumer, [name])  # The metadata names a leader before that broker serves the partition.
         return name
+
+    def wait_for_coordinator(self, group: str, topic: str) -> None:
+        """Wait until a group's coordinator answers. That of a new broker needs a moment to load."""
+
+        def answers() -> bool:
+            with suppress(KafkaException):
+                return consumer.committed([TopicPartition(topic, 0)], 30)[0].error is None
+            return False
+
+        with closing(Consumer({**self.client, "group.id": group, **QUIET})) as consumer:
+            wait_until(answers, timeout=120, what="the group's coordinator")
 
     def delete_topic(self, name: str) -> None:
         admin = self.admin()

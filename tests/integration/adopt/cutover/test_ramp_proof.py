@@ -65,9 +65,7 @@ class Topic:
     def __init__(self, kafka, partitions=1):
         self.kafka, self.name, self.group = kafka, kafka.new_topic(partitions=partitions), new_name()
         self.admin = kafka.admin()
-        # A new broker's coordinators need a moment to load.
-        asked = [ConsumerGroupTopicPartitions(self.group)]
-        wait_until(lambda: not self.admin.list_consumer_group_offsets(asked)[self.group].exception(60), timeout=60)
+        kafka.wait_for_coordinator(self.group, self.name)
         wait_until(lambda: not self.admin.list_consumer_groups().result(60).errors, timeout=60)
         self.unnamed = {"type": "kafka", "url": None, "client": kafka.client, "topic": self.name + "{header.no:}"}
         self.sink = {**self.unnamed, "topic": self.name, "consumer_groups": [self.group]}
