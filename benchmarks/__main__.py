@@ -11,6 +11,7 @@ NAMES = (
     "insert",
     "application",
     "releases",
+    "calls",
     "uneven",
     "delay",
     "horizon",

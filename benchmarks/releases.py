@@ -73,7 +73,7 @@ def main():
                 "messages a second",
                 backlog,
                 sink,
-                at_least=0.95 if sink in WHOLE_BATCHES else None,
+                at_least=0.95,
             )
     report.finish()
 

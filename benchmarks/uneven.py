@@ -50,7 +50,7 @@ def main():
             ("SQS", {"type": "sqs", "queue": "jobs", "client": sqs.client}, (0.02, 1.0)),
         ]:
             with deployed(postgres, {"main": sink}) as url:
-                measure(name, url, PUBLISH, *times, at_most=250)
+                measure(name, url, PUBLISH, *times, at_most=50)
         node, modules = conda_program("node", "nodejs", NODE), npm_package("graphile-worker", "0.18.0")
         for name, argv, write in [
             ("Procrastinate", [sys.executable, HANDLERS / "uneven_jobs.py"], DEFER),
