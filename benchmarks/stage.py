@@ -17,10 +17,10 @@ from relay.claims.queue import Queue, SharedState
 from relay.config.load import load
 from relay.config.settings import Settings
 from relay.database.connection import Database
-from relay.process.leases import Leases
+from relay.delivery.leases import Leases
 from relay.process.service import tune_garbage_collector
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, Worker, new_queue
+from relay.process.worker import Engine, Worker, new_engine, new_queue
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.servers.postgres import migrate, new_cluster, new_database
 
@@ -79,7 +79,7 @@ class Stage:
         settings = self.settings.sinks[sink].model_copy(update={"workers": workers})
         shared, leases, metrics = SharedState(settings), Leases(), Metrics()
         engines = [
-            Engine(
+            new_engine(
                 new_queue(Database(self.url), settings, "benchmark", shared), settings.sink_class(settings.config),
                 leases=leases, shutdown=self._stopping, metrics=metrics,
             )

@@ -7,6 +7,7 @@ overruns its own limit does: a deadlock, an endless loop, or a library that igno
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
@@ -24,10 +25,12 @@ class MonitoredThread(threading.Thread):
         self._slack = slack
         self.back_by = time.monotonic()
         """The `time.monotonic()` by which the thread has announced its next progress."""
+        self.work_done_by: Callable[[], float] = lambda: math.inf
+        """Returns the same for the work that it has started elsewhere."""
 
     def is_stuck(self, after: float) -> bool:
         """Return whether the thread has overrun its announced time by more than `after` seconds."""
-        return self.is_alive() and time.monotonic() > self.back_by + self._slack + after
+        return self.is_alive() and time.monotonic() > min(self.back_by, self.work_done_by()) + self._slack + after
 
 
 def expect_progress_within(within: float) -> None:
@@ -37,6 +40,15 @@ def expect_progress_within(within: float) -> None:
     thread = threading.current_thread()
     if isinstance(thread, MonitoredThread):
         thread.back_by = time.monotonic() + within
+
+
+def expect_work_done_by(deadline: Callable[[], float]) -> None:
+    """Name a function that returns, in any thread, the `time.monotonic()` by which the work that the calling thread has
+    started elsewhere will end. If that ends much later, `/livez` reports the calling thread as stuck.
+    """
+    thread = threading.current_thread()
+    if isinstance(thread, MonitoredThread):
+        thread.work_done_by = deadline
 
 
 def stuck_threads(after: float) -> list[str]:

@@ -1,41 +1,128 @@
-"""The optional parts of the contract for sinks whose messages end one by one."""
+"""The optional parts of the contract for sinks whose messages end one by one. `sinks.scheduling` calls them."""
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextvars import Context
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from sinks.base import Message
+from sinks.base import Cancellation, Defer, Message, Outcome, SinkUnavailable
+from sinks.receipts import Receipts
 
 
 class Capacity(NamedTuple):
-    """The calls that one instance of a sink takes at the same time."""
+    """The calls that one instance of a sink takes at the same time. Each running call has one *slot*."""
 
     calls: int
     """The most calls for all destinations together."""
     calls_each: int
     """The most calls for one destination."""
     messages: int = 1
-    """The most messages in a call. They have the same destination."""
+    """The most messages in a call."""
+    call_bytes: int = sys.maxsize
+    """The most bytes of data in a call with several messages."""
     reserved: int = 0
     """The number of `calls` that only a destination without a running call may use."""
+    has_rivals: bool = False
+    """True if the sink has further destinations, which this one must not keep waiting."""
+    is_apart: bool = False
+    """True if the destination's calls do not count towards `calls`."""
     keeps_order: bool = False
-    """True if the destination needs its messages in order although the sink is unordered, so that none is set aside."""
+    """True if the destination needs its lanes in order although the sink is unordered. A call then takes several
+    messages of a lane, a failure does not stop the lane, and no message is set aside.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class Doubt:
+    """A failure whose cause one response does not show. The judge turns it into an outcome."""
+
+    reason: str
+    after: float = 0.0
+    """The least delay before the next try, in seconds."""
+    outage: Defer | None = None
+    """The outcome if the destination is at fault; None if this failure never stops a destination."""
+    may_count: bool = False
+    """True if it uses up an attempt once the message is known to be at fault."""
+
+
+@dataclass(frozen=True, slots=True)
+class Failed(Defer):
+    """The outcome of each message of a call that ended in an exception: `SinkUnavailable`, or else a bug."""
+
+    error: BaseException | None = None
+
+
+def failed(error: BaseException) -> Failed:
+    """Return the outcome for an exception. Only `SinkUnavailable` is quoted: other texts may contain a payload."""
+    reason = error.reason if isinstance(error, SinkUnavailable) else f"{type(error).__name__} in the sink"
+    return Failed(reason, None, error)
+
+
+Result = Outcome | Doubt
+
+
+@dataclass(slots=True, eq=False)
+class Origin:
+    """What the messages that were fetched together have in common."""
+
+    claimed_us: int
+    """The time of the fetch, in microseconds since 1970."""
+    receipts: Receipts | None
+    cancellation: Cancellation
+    context: Context
+    """The context that has their trace span."""
+    start_by: float
+    """The `time.monotonic()` after which none of them may start."""
+    unstarted: int = field(default=0, init=False)
+
+
+@dataclass(slots=True, eq=False)
+class Call:
+    """One request to a destination, or one run of a function."""
+
+    messages: Sequence[Message]
+    destination: str | None
+    origin: Origin
+    on_end: Callable[[Call, Sequence[Result]], None]
+
+    def end(self, results: Sequence[Result]) -> None:
+        """Report one result for each message, from any thread. That thread may then start the next calls. Only the
+        first report counts.
+        """
+        self.on_end(self, results)
+
+    def fail(self, error: BaseException) -> None:
+        """End the call with an exception."""
+        self.end([failed(error)] * len(self.messages))
 
 
 class Concurrent(ABC):
-    """A sink without a fence whose `send` may run in several threads at once, and during `open` and `close`.
+    """A sink without a fence that makes single calls. The scheduler decides which call starts when."""
 
-    The relay then sends small batches side by side, so that a slow one delays no other. It keeps the order of each key.
-    A probe is still one batch, and may have more messages than `Capacity.messages`.
-    """
+    @property
+    def takes_calls(self) -> bool:
+        """False if the relay has to send whole batches all the same, because of the sink's options."""
+        return True
 
     @abstractmethod
-    def capacity(self, destination: str | None = None) -> Capacity | None:
-        """Return the current limits, for one destination or in general. With None in general, the relay sends whole
-        batches.
+    def capacity(self, destination: str | None = None) -> Capacity:
+        """Return the current limits, for one destination or in general."""
+
+    @abstractmethod
+    def start(self, call: Call) -> None:
+        """Start a call without blocking, and see to it that the call ends in time. Any thread may do this, also during
+        `open` and `close`. An exception ends the call, as `Call.fail` does.
         """
+
+    def lane(self, message: Message, destination: str | None) -> str | None:
+        """In an unordered sink, return the name of the messages that a destination with `keeps_order` needs in order
+        with this one.
+        """
+        return None
 
 
 class Uploading(ABC):

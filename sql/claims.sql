@@ -17,6 +17,15 @@ select *
                           %(skip_shards)s::smallint[], %(shards)s::smallint[], %(max_ids)s::bigint[],
                           %(max_id_by_key)s::jsonb)
 
+-- name: claim_rows_regrouped
+-- The same two, if the settled messages are parts of claims. See settle_delivered_regrouped in settle.sql.
+{settle/regrouping}
+{claims/claim_rows} where (table regrouped)
+
+-- name: claim_shards_regrouped
+{settle/regrouping}
+{claims/claim_shards} where (table regrouped)
+
 -- name: open_xids
 -- The transactions that have an open claim, those that are running, and the first id that this snapshot does not know.
 select pg_postmaster_start_time()::text,
@@ -91,6 +100,28 @@ with renewed as (
 select c.token, exists (select from renewed r where r.token = c.token)
   from relay.claims c
  where c.token = any(%(tokens)s)
+
+-- name: narrow_to_keys
+-- Let other workers take the shards of these claims, except for the keys that are in them. The mark is part of the worker's name,
+-- so that relays of earlier releases only display it. They go on leaving these shards alone.
+update relay.claims c
+   set worker = c.worker || ' (keys only)'
+ where c.ctid = any(array(select ctid from relay.claims where token = any(%(tokens)s) for update skip locked))
+returning c.token
+
+-- name: narrowed_claims
+-- The messages in the claims that other workers have narrowed to their keys. A claim never gains a message, so this stays safe to skip.
+-- The id is null if the message was deleted by other means, so that its key is unknown.
+select c.token, o.id, o.key
+  from relay.open_claims(%(server)s::timestamptz, %(since)s, %(older_xids)s::bigint[]) listed
+ cross join lateral (select * from relay.claims c where c.token = listed.token and c.worker ~ ' [(]keys only[)]$' offset 0) c
+ cross join lateral unnest(c.ids, array(select s.shard from unnest(c.shards, c.counts) as s (shard, messages)
+                                         cross join generate_series(1, s.messages))) as claimed (id, shard)
+  left join lateral (
+       select o.id, o.key from relay.outbox o
+        where o.sink = %(sink)s and o.shard = claimed.shard and o.run_at is null and o.id = claimed.id
+        limit 1) o on true
+ where listed.sink = %(sink)s collate "C" and listed.token <> all(%(own)s::uuid[])
 
 -- name: shares
 -- The priority and the group of those of these claimed messages that have either.

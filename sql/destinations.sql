@@ -165,6 +165,46 @@ select sink, destination, 'not known: it is tried', now()
                     where k.sink = parked.sink and k.destination = parked.destination and k.retry_at is not null)
     on conflict (sink, destination) do update set retry_at = coalesce(d.retry_at, excluded.retry_at)
 
+-- name: working
+-- The destinations that work, and have parked messages only because they cannot take them all at once. These messages count as due.
+-- A name in parentheses is a pool, whose messages may never be accepted.
+select d.sink, d.destination from relay.destinations d where d.failures = 0 and not starts_with(d.destination, '(')
+
+-- name: surplus
+-- The messages of those destinations that are parked singly.
+select d.sink
+  from ({destinations/working}) d
+ cross join lateral (select from relay.outbox o
+                      where o.sink = d.sink and o.destination = d.destination and o.run_at = 'infinity' offset 0) parked
+
+-- name: keyed_surplus
+-- The same for those that are parked with their keys.
+select d.sink
+  from ({destinations/working}) d
+ cross join lateral (select k.key_hash, k.key from relay.stuck_keys k where k.sink = d.sink and k.destination = d.destination offset 0) k
+ cross join lateral (select from relay.outbox o
+                      where o.sink = d.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'
+                        and o.hold is null and o.destination is null
+                     offset 0) parked
+
+-- name: oldest_surplus
+-- Since when the first parked message of each of those destinations is due. It is null if there is none.
+select d.sink,
+       least((select greatest(o.due_at, o.created_at, 'epoch')
+                from relay.outbox o
+               where o.sink = d.sink and o.destination = d.destination and o.run_at = 'infinity'
+               order by o.id
+               limit 1),
+             (select greatest(o.due_at, o.created_at, 'epoch')
+                from (select k.key_hash, k.key from relay.stuck_keys k
+                       where k.sink = d.sink and k.destination = d.destination order by k.upto limit 1) k
+               cross join lateral (
+                     select o.due_at, o.created_at from relay.outbox o
+                      where o.sink = d.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'
+                      order by o.id
+                      limit 1) o)) as due_at
+  from ({destinations/working}) d
+
 -- name: counts
 -- The number of messages that wait for each unavailable destination, up to a limit. For a sink's only destination these are its
 -- ready messages. Of too many destinations, each sink's oldest are listed, so that no sink hides another. A null limit is none.

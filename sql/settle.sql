@@ -7,10 +7,10 @@
 select relay.settle_delivered(%(ended)s::uuid, %(ctids)s, %(lowest)s::bigint, %(bits)s, %(ids)s, %(history_bytes)s::bigint,
                               %(destinations)s, %(positions)s)
 
--- name: regroup
--- Move messages out of one worker's claims into a new one, and renew the leases of what remains. Each of `sources` has a token,
--- what is taken from that claim, and what remains of it. If one lacks what is to be taken, nothing changes: it was reaped, or an
--- earlier try has committed.
+-- name: regrouping
+-- Move messages out of one worker's claims into a new one with the token `ended`, and renew the leases of what remains. Each of
+-- `sources` has a token, what is taken from that claim, and what remains of it. If one lacks what is to be taken, nothing changes:
+-- it was reaped, or an earlier try has committed. This is the start of a statement, which must read `regrouped`.
 with locked as materialized (
   select s.*, c.claimed_at
     from jsonb_to_recordset(%(sources)s)
@@ -21,18 +21,33 @@ with locked as materialized (
 ), sources as materialized (
   select * from locked where (select count(*) from locked) = jsonb_array_length(%(sources)s)
 ), emptied as (
-  delete from relay.claims where token = any(array(select s.token from sources s where s.ids = '{}'))
+  delete from relay.claims where token = any(array(select s.token from sources s where s.ids = '{}')) returning 1
 ), shrunk as (
   update relay.claims c
      set (ids, shards, counts) = (select s.ids, s.shards, s.counts from sources s where s.token = c.token),
          locked_until = clock_timestamp() + make_interval(secs => %(lease)s)
    where c.token = any(array(select s.token from sources s where s.ids <> '{}'))
+  returning 1
+), moved as (
+  insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids, shards, counts)
+  select %(ended)s::uuid, %(sink)s, %(worker)s, min(claimed_at), clock_timestamp() + make_interval(secs => %(lease)s),
+         %(moved_ids)s::bigint[], %(moved_shards)s::smallint[], %(moved_counts)s::integer[]
+    from sources
+  having count(*) > 0
+  returning 1
+), regrouped as materialized (
+  select count(*) >= 0 as is_done from (table emptied union all table shrunk union all table moved) changed
 )
-insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids, shards, counts)
-select %(token)s, %(sink)s, %(worker)s, min(claimed_at), clock_timestamp() + make_interval(secs => %(lease)s),
-       %(ids)s::bigint[], %(shards)s::smallint[], %(counts)s::integer[]
-  from sources
-having count(*) > 0
+
+-- name: regroup
+{settle/regrouping}
+table regrouped
+
+-- name: settle_delivered_regrouped
+-- Both in one call. The condition has no column of the query, so it is checked first, and that runs the regrouping. A volatile
+-- function sees what its statement has changed so far.
+{settle/regrouping}
+{settle/settle_delivered} where (table regrouped)
 
 -- name: end_claim
 -- End a claim of which nothing was sent, or whose messages the caller has dealt with.

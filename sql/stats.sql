@@ -44,6 +44,7 @@ select s.name,
 -- range and a limit of its own. Writers may name any number of other sinks: those are counted as the ranges between the known
 -- names, with a null sink. The expressions are those of the indexes outbox_by_state and stuck_keys_by_state.
 -- A `keyed` message is parked for its key. Those of keys on hold are `keyed_held`, the others `keys`.
+-- `surplus` is the part of `held` that only waits for a slow destination, and `keyed_surplus` that of `keys`.
 with claimed as materialized (
   select array(select unnest(c.ids) from relay.claims c where c.sink >= '') as ids
 ), keys as not materialized (
@@ -57,6 +58,10 @@ with claimed as materialized (
   select o.sink, {messages/waiting_state}
     from relay.outbox o
    where (o.run_at is not null) is true
+  union all
+  select s.sink, 'surplus' from ({destinations/surplus}) s
+  union all
+  select s.sink, 'keyed_surplus' from ({destinations/keyed_surplus}) s
   union all
   select d.sink, 'dead' from relay.dead d where not d.expired
   union all
@@ -103,7 +108,7 @@ select r.sink, wanted.state,
 -- name: oldest
 -- The age of each sink's oldest due message among the first 1000 by id, split over the shards that have messages. It ignores a run_at
 -- that was already past at the insert. A scheduled message whose time has come counts too. If relays fail to make such messages ready,
--- nothing else shows it.
+-- nothing else shows it. So does the first message that is parked for a slow destination.
 -- The last column is true if no unread message can be more than a second older. A message with a higher id was inserted later, so it
 -- is not due before `unread_from`. That proves nothing if those that were read became due long after their insert, as by a requeue.
 with recursive claimed as materialized (
@@ -141,6 +146,8 @@ with recursive claimed as materialized (
             and {messages/waiting_state} = wanted.state
           order by o.run_at
           limit 100) overdue
+  union all
+  select s.sink, s.due_at, null from ({destinations/oldest_surplus}) s where s.due_at is not null
 )
 select sink, extract(epoch from now() - least(min(due_at), now()))::float8,
        coalesce(min(due_at) - interval '1 second' <= min(unread_from), true)
@@ -166,6 +173,10 @@ with shares as (
 ), sample (sink, state, weight, due_at) as (
   select o.sink,
          case when o.run_at is null then 'due'
+              when (o.sink, coalesce(o.destination,
+                                     (select k.destination from relay.stuck_keys k
+                                       where o.run_at = 'infinity' and k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null)
+                                         and k.key = o.key))) in ({destinations/working}) and o.run_at = 'infinity' then 'due'
               when {messages/waiting_state} <> 'keyed' then {messages/waiting_state}
               when (select k.hold is not null from relay.stuck_keys k
                      where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key) then 'held'

@@ -4,10 +4,15 @@
 -- The message counts of each sink, including sinks that only messages name. Claimed messages are subtracted from the ready ones.
 -- The oldest due message is searched among the first 1000 by id, split over the shards that have messages. All are read only if
 -- an unread one may be older; see `oldest` in stats.sql. Its age counts from the insert or, with track_commit_timestamp, the commit.
+-- Messages that are parked for a slow destination count as due.
 with slices as (
   select sink, shard, count(*) as messages from relay.outbox where run_at is null group by sink, shard
 ), ready as (
   select sink, sum(messages) as messages, array_agg(shard) as shards from slices group by sink
+), surplus as (
+  select sink, count(*) as messages, sum(is_keyed) as keyed
+    from (select sink, 0 as is_keyed from ({destinations/surplus}) s union all select sink, 1 from ({destinations/keyed_surplus}) s) parked
+   group by sink
 ), scheduled as (
   select sink, count(*) as messages, sum(later) as later, sum(retrying) as retrying, sum(held) as held, sum(keys) as keys
     from (select sink, (last_error is null)::int as later, (last_error is not null)::int as retrying, 0 as held, 0 as keys
@@ -44,14 +49,15 @@ with slices as (
  (select sink, null, false from unknown order by sink limit 100)
 )
 select names.name,
-       greatest(coalesce(ready.messages, 0) - coalesce(claimed.messages, 0), 0)::bigint,
-       coalesce(scheduled.messages, 0),
+       greatest(coalesce(ready.messages, 0) - coalesce(claimed.messages, 0), 0)::bigint + coalesce(surplus.messages, 0),
+       coalesce(scheduled.messages, 0) - coalesce(surplus.messages, 0),
        coalesce(claimed.messages, 0)::bigint,
        coalesce(dead.messages - dead.expired, 0),
        (select extract(epoch from clock_timestamp()
-                 - case when min(first.due_at) - interval '1 second' > min(first.unread_from)
-                        then (select min(d.due_at) from due d where d.sink = names.name)
-                        else min(first.due_at) end)::float8
+                 - least(case when min(first.due_at) - interval '1 second' > min(first.unread_from)
+                              then (select min(d.due_at) from due d where d.sink = names.name)
+                              else min(first.due_at) end,
+                         (select min(s.due_at) from ({destinations/oldest_surplus}) s where s.sink = names.name)))::float8
           from unnest(ready.shards) as slice (shard)
          cross join lateral (
                select min(d.due_at) as due_at,
@@ -66,8 +72,9 @@ select names.name,
        names.known,
        exists (select from relay.live_relays r
                 where r.sinks is null or r.sinks -> names.name -> 'waits' = 'null'),
-       coalesce(scheduled.later, 0)::bigint, coalesce(scheduled.retrying, 0)::bigint, coalesce(scheduled.held, 0)::bigint,
-       coalesce(scheduled.keys, 0)::bigint,
+       coalesce(scheduled.later, 0)::bigint, coalesce(scheduled.retrying, 0)::bigint,
+       (coalesce(scheduled.held, 0) - coalesce(surplus.messages - surplus.keyed, 0))::bigint,
+       (coalesce(scheduled.keys, 0) - coalesce(surplus.keyed, 0))::bigint,
        (select extract(epoch from clock_timestamp() - s.paused_at)::float8 from relay.sinks s where s.name = names.name),
        coalesce(dead.expired, 0),
        (select count(*) from relay.destinations d where d.sink = names.name and d.failures > 0 and names.known),
@@ -75,6 +82,7 @@ select names.name,
   from names
   left join ready on ready.sink = names.name
   left join scheduled on scheduled.sink = names.name
+  left join surplus on surplus.sink = names.name
   left join claimed on claimed.sink = names.name
   left join dead on dead.sink = names.name
  order by names.name

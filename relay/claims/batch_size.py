@@ -142,6 +142,10 @@ class SendTimer:
         """Double `limit`, up to the full size."""
         self.limit = min(self._messages, 2 * self.limit)
 
+    def timed_out(self, messages: int) -> None:
+        """Lower `limit` after a send of so many messages has timed out. It grows again with quick sends."""
+        self.limit, self._message_s = max(1, messages // 4), None
+
     def start_over(self) -> None:
         """Lower `limit` to 1, from where it doubles again, because one message may have failed a whole batch."""
         self.limit, self._message_s = 1, None

@@ -10,7 +10,6 @@ from operator import attrgetter
 from typing import Any, NamedTuple, NotRequired, TypedDict
 from uuid import UUID
 
-from relay.claims.surplus import MARK
 from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import EPOCH_2000_US
@@ -19,6 +18,9 @@ from sinks.base import Message
 from sinks.receipts import Receipts
 
 NO_HEADERS: Mapping[str, Any] = {}
+
+SURPLUS_MARK = " (surplus: "
+"""Follows a slow destination's name where its messages are parked by priority and group."""
 
 EXHAUSTED = "its last attempt was not finished: the relay that held it was gone for longer than the lease"
 
@@ -81,7 +83,7 @@ class Row(NamedTuple):
     @property
     def may_pass(self) -> bool:
         """True if the message is sent even to an unavailable destination: it is a probe, or a stuck key's retry."""
-        return self.send_limit is not None if self.destination is None else MARK not in self.destination
+        return self.send_limit is not None if self.destination is None else SURPLUS_MARK not in self.destination
 
     @property
     def must_wait(self) -> bool:
@@ -223,6 +225,8 @@ class Claim:
     """The reason, by id, for each message that waits in a sink switch for earlier ones in the old sink."""
     stuck: bool = False
     """True if one of its keys is in `relay.stuck_keys`."""
+    is_narrowed: bool = False
+    """True once other workers may take the other keys of its shards."""
     snapshot: Snapshot | None = None
     """The watermarks from which its shards were read. None if other keys were skipped: then they must not advance."""
 
@@ -237,7 +241,7 @@ class Claim:
 
     @property
     def is_suspect(self) -> bool:
-        """True if relays have died twice with its only message. The worker must then have no other."""
+        """True if relays have died twice with its only message. It must then run beside no other such message."""
         return self.unread_bytes is not None and (self.rows[0].deaths or 0) >= 2
 
     def complete(self, **columns: Any) -> None:

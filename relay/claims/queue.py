@@ -10,7 +10,7 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Any, LiteralString, NamedTuple
 from uuid import UUID, uuid4
 
 import psycopg
@@ -18,7 +18,7 @@ from psycopg.types.json import Jsonb
 
 from relay.claims.batch_size import BatchSizer
 from relay.claims.claim import Claim, ClaimResult, LostClaim, Row, Settled, claim_of, result_of
-from relay.claims.ctid import Ctids, lock_rows
+from relay.claims.ctid import Ctids, Ids, lock_rows
 from relay.claims.delivered import NO_SETTLE, settle_params
 from relay.claims.large_messages import read
 from relay.claims.open_claims import OpenClaims
@@ -28,11 +28,11 @@ from relay.claims.outages.parking import unpark_surplus, write_destinations
 from relay.claims.outages.searches import Found
 from relay.claims.outcomes import sanitize
 from relay.claims.priority.scheduler import PriorityScheduler
+from relay.claims.priority.shares import PRIORITIES, Share
 from relay.claims.regrouping import columns_of
 from relay.claims.settlement import Settlement, decide
 from relay.claims.start_hint import StartHint
 from relay.claims.stuck_keys import park_on_hold, unpark_keys, write_stuck_keys
-from relay.claims.surplus import Share
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -40,6 +40,7 @@ from relay.errors import SchemaMismatch
 from relay.statements import statement
 from sinks.base import Outcome
 from sinks.receipts import Receipt, Receipts, digest
+from sinks.scheduling.judge import Judge
 
 UPKEEP_MESSAGES = 1024
 """The number of messages after which a worker advances the bounds behind which its claims skip dead rows."""
@@ -62,6 +63,7 @@ class SharedState:
         self.settings = settings
         self.circuit = Circuit()
         self.destinations = Destinations()
+        self.judge = Judge()
         self.start_hint = StartHint()
         """The start of the next scan in an unordered sink."""
         self.watermarks = Watermarks(settings.name, settings.shards or 1)
@@ -203,7 +205,7 @@ class Queue(ABC):
             | params
         )
         if conn is None:
-            return result_of(self._database.query(statement(name), params))
+            return result_of(self._database.query(_with_regroup(name, params), params))
         return result_of(conn.execute(statement(name), params, binary=True).fetchall())
 
     def _claim_of(self, answer: ClaimResult, token: UUID) -> Claim:
@@ -258,7 +260,7 @@ class Queue(ABC):
     def is_one_call(self, claim: Claim, settlement: Settlement) -> bool:
         """Return whether `settle` needs one call: all is delivered, no cut-over runs, and it is the first try."""
         has_ledger = claim.receipts is not None and claim.receipts.ledger is not None
-        return settlement.is_plain and not (has_ledger or claim.sources) and self._unconfirmed_token != claim.token
+        return settlement.is_plain and not has_ledger and self._unconfirmed_token != claim.token
 
     def settle(self, claim: Claim, settlement: Settlement) -> None:
         """End the claim and write its outcomes, in one transaction.
@@ -269,7 +271,7 @@ class Queue(ABC):
         params = self._begin_settle(claim, settlement)
         if self.is_one_call(claim, settlement):
             self._unconfirmed_token = claim.token
-            ((settled,),) = self._database.query(statement("settle/settle_delivered"), params)
+            ((settled,),) = self._database.query(_with_regroup("settle/settle_delivered", params), params)
             self._require_end(claim, json.loads(settled))
         else:
             self._settle_in_steps(claim, settlement, params)
@@ -286,7 +288,7 @@ class Queue(ABC):
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
         self._count_for_upkeep(len(claim.rows))  # Here it sees at least this claim.
-        return settle_params(claim, settlement.delivered, has_history=self._has_history)
+        return settle_params(claim, settlement.delivered, has_history=self._has_history) | self._regroup_params(claim)
 
     def _require_end(self, claim: Claim, settled: Settled | None) -> None:
         if settled is None or not self._note_end(claim.token, settled):
@@ -340,20 +342,33 @@ class Queue(ABC):
 
     def _regroup(self, conn: psycopg.Connection[Any], claim: Claim) -> None:
         if claim.sources:
-            row = {"token": claim.token, "sink": claim.sink, "worker": self._worker, "lease": self._settings.lease}
-            columns = columns_of(claim.rows, claim.waiting, ordered=claim.ordered)
-            conn.execute(statement("settle/regroup"), row | columns | {"sources": Jsonb(claim.sources)})
+            conn.execute(statement("settle/regroup"), self._regroup_params(claim))
+
+    def _regroup_params(self, claim: Claim) -> dict[str, Any]:
+        if not claim.sources:
+            return {}
+        row = {"ended": claim.token, "sink": claim.sink, "worker": self._worker, "lease": self._settings.lease}
+        columns = columns_of(claim.rows, claim.waiting, ordered=claim.ordered)
+        moved = {"moved_ids": Ids(columns["ids"]), "moved_shards": columns["shards"], "moved_counts": columns["counts"]}
+        return row | moved | {"sources": Jsonb(claim.sources)}
 
     def shares_of(self, claim: Claim) -> dict[int, Share]:
-        """Return the priority and the group, by id, of the claim's messages that have either."""
+        """Return the level and the group, by id, of the claim's messages that have either."""
         rows = self._database.query(statement("claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])})
-        return {number: (priority, group) for number, priority, group in rows}
+        return {number: (PRIORITIES.index(priority), group) for number, priority, group in rows}
 
-    def unpark(self, name: str, messages: int) -> int:
-        """Unpark up to so many messages of a slow destination's surplus. Return their number."""
+    def unpark(self, name: str, messages: int) -> list[int]:
+        """Unpark up to so many messages of a slow destination's surplus. Return their ids."""
         if ids := unpark_surplus(self._database, self._settings.name, name, messages):
             self.shared.start_hint.go_back(min(ids))
-        return len(ids)
+        return ids
+
+    def narrow(self, claims: Sequence[Claim]) -> None:
+        """Let other workers take the other keys of these claims' shards. The claims must have no `waiting` rows."""
+
+    def look_for_narrowed(self) -> bool:
+        """Learn of the claims that other workers have narrowed. Return True if a claim may now find more."""
+        return False
 
     def close(self) -> None:
         self._database.close()
@@ -387,6 +402,11 @@ class Queue(ABC):
         self._last_settle_try, self._has_history = (token, settled["transaction"]), bool(settled["has_history"])
         self._settle_time_by_server = {settled["server"]: settled["at"]}
         return True
+
+
+def _with_regroup(name: str, params: dict[str, Any]) -> LiteralString:
+    """Return a statement that settles a claim, in the form that first regroups its messages if `params` say so."""
+    return statement(f"{name}_regrouped" if "sources" in params else name)
 
 
 def _write_undelivered(

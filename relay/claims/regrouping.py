@@ -25,7 +25,7 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         taken = [row for row in claim.rows if row.id in ids]
         source = {
             "token": str(claim.token),
-            "taken_ids": list(ids),
+            "taken_ids": [row.id for row in taken[:1]],  # They all leave at once, so one stands for the others.
             "taken_shards": list({row.shard for row in (*taken, *claim.waiting)}),
             **columns_of([row for row in claim.rows if row.id not in ids], ordered=claim.ordered),
         }
@@ -36,6 +36,10 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         new.switching = {**new.switching, **claim.switching}
         if claim.receipts is not None and not (new.receipts and new.receipts.ledger):
             new.receipts = Receipts(claim.receipts.ledger)
+    for claim, ids in parts:
+        if new.receipts is not None and (found := claim.receipts) is not None:
+            new.receipts.by_id.update({number: found.by_id[number] for number in ids if number in found.by_id})
+            new.receipts.in_doubt.update(number for number in ids if number in found.in_doubt)
     return new
 
 

@@ -37,7 +37,9 @@ class RowQueue(Queue):
                 break
             answer = self._claim_rows(limit, token, chosen=Ctids([one.ctid for one in chosen]))
             if ids := {row.id for row in answer.rows}:
-                return answer._replace(shares=self._scheduler.claimed(choice, [one for one in chosen if one.id in ids]))
+                return answer._replace(
+                    shares=self._scheduler.charge_shares(choice, [one for one in chosen if one.id in ids])
+                )
             skip += [one.id for one in chosen]
         return None
 

@@ -4,6 +4,9 @@ The rule: the owner of a shard reads each key in id order, and sends nothing of 
 message. The messages behind that one leave the ready index (`run_at = infinity`), and the key's row in
 `relay.stuck_keys` has the id up to which it may be sent. Unparking messages in id order, and raising that id with them,
 is always safe: newer messages that are still ready lie above it.
+
+A worker whose messages end one by one takes its own shards again, and skips the keys that it is sending. Other such
+workers do the same with a claim that its owner has *narrowed* to its keys, because it runs for long.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 from uuid import UUID
 
@@ -29,6 +32,13 @@ from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.statements import statement
+from relay.timers import Interval
+
+NARROWED_INTERVAL_S = 0.5
+"""The least seconds between two searches for narrowed claims."""
+
+_Held = tuple[int, str | None]
+"""The id and the key of a claimed message."""
 
 
 class ShardQueue(Queue):
@@ -46,6 +56,9 @@ class ShardQueue(Queue):
         self._busy_shards: set[int] = set()
         """Shards that other workers had claimed during the last choice. Once free, they are kept for the next."""
         self._asked_at = 0.0
+        self._narrowed: dict[UUID, list[_Held]] = {}
+        """The messages of other workers' narrowed claims, by token."""
+        self._narrowed_timer = Interval(NARROWED_INTERVAL_S)
 
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
         shards: dict[int, int] = {}
@@ -60,6 +73,24 @@ class ShardQueue(Queue):
 
     def until_recheck(self, since: float) -> float | None:
         return None if self._asked_at > since else 0.0
+
+    def narrow(self, claims: Sequence[Claim]) -> None:
+        found = self._database.query(statement("claims/narrow_to_keys"), {"tokens": [claim.token for claim in claims]})
+        for claim in claims:
+            claim.is_narrowed = (claim.token,) in found
+
+    def look_for_narrowed(self) -> bool:
+        if not self._narrowed_timer.fire():
+            return False
+        wanted = {"sink": self._settings.name, "own": list(self.in_flight)} | self._open_claims.params()
+        found: dict[UUID, list[_Held]] = {}
+        rows = self._database.query(statement("claims/narrowed_claims"), wanted)
+        unknown = {token for token, number, _ in rows if number is None}
+        for token, number, key in rows:
+            if token not in unknown:
+                found.setdefault(token, []).append((number, key))
+        is_news, self._narrowed = found != self._narrowed, found
+        return is_news
 
     def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
         def claim_ids(wanted: Sequence[Candidate]) -> ClaimResult:
@@ -91,7 +122,9 @@ class ShardQueue(Queue):
             "stop_if_prioritized": self._scheduler.stop_if_prioritized,
         }
         self._busy_shards = set()
-        own = [claim for claim in self.in_flight.values() if claim.token != settle["ended"]]
+        if self._narrowed:
+            self.look_for_narrowed()  # Their keys must not be skipped for longer than they run.
+        own = self._running(delivered) | self._narrowed
         # A choice by priority needs free shards, so then our own must come to an end.
         skipped = _describe(own) if own and not self._scheduler.is_choosing else None
         answer = self._claim_shards(limit, token, snapshot, settle | which | {"max_id_by_key": skipped})
@@ -106,6 +139,16 @@ class ShardQueue(Queue):
             )
         self._scheduler.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
         return answer._replace(snapshot=None if skipped else snapshot)
+
+    def _running(self, delivered: Claim | None) -> dict[UUID, list[_Held]]:
+        """Return the messages of this worker's claims, by token, as they are once `delivered` is settled."""
+        ended = set(delivered.ids) if delivered is not None and delivered.sources else set()
+        others = [claim for claim in self.in_flight.values() if claim is not delivered]
+        rows = {
+            claim.token: [(row.id, row.key) for row in (*claim.rows, *claim.waiting) if row.id not in ended]
+            for claim in others
+        }
+        return {token: left for token, left in rows.items() if left}
 
     def _claim_shards(
         self,
@@ -156,12 +199,12 @@ def share(shards: int, workers: int) -> int:
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
 
 
-def _describe(claims: Sequence[Claim]) -> str:
+def _describe(claims: Mapping[UUID, Sequence[_Held]]) -> str:
     """Return the JSON with which `relay.claim_shards` takes the shards of these claims again, without their keys."""
-    rows = [row for claim in claims for row in (*claim.rows, *claim.waiting)]
-    keys = {row.key: None for row in rows if row.key is not None}
-    ids = [row.id for row in rows if row.key is None]
-    tokens = [str(claim.token) for claim in claims]
+    rows = [row for of_claim in claims.values() for row in of_claim]
+    keys = {key: None for _, key in rows if key is not None}
+    ids = [number for number, key in rows if key is None]
+    tokens = [str(token) for token in claims]
     return json.dumps({"tokens": tokens, "keys": keys, "ids": ids}, ensure_ascii=False)
 
 

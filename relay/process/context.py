@@ -11,8 +11,8 @@ from relay.claims.queue import SharedState
 from relay.config.settings import Settings
 from relay.database.backends import Backends
 from relay.database.connection import Database
-from relay.process.leases import Leases
-from relay.process.shutdown import Shutdown
+from relay.delivery.leases import Leases
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from relay.telemetry.traces import traces_from
 

@@ -17,8 +17,8 @@ from relay.database.notifications import keeps_backend
 from relay.errors import ActionRequired, RelayError
 from relay.outage_retries import Backoff
 from relay.process.context import Context
-from relay.process.shutdown import Shutdown
 from relay.process.watches import Watches
+from relay.shutdown import Shutdown
 from relay.statements import statement
 from relay.timers import Interval, period_s
 

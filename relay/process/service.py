@@ -26,12 +26,12 @@ from relay.adopt.adoptions import Adoptions
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
 from relay.database.schema import check_version
+from relay.delivery.leases import Heartbeat
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
 from relay.outage_retries import Stopped, retrying
 from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.health import Health
-from relay.process.leases import Heartbeat
 from relay.process.listener import Listener
 from relay.process.processes import ABORT_SIGNAL, EXIT_TIMEOUT_S, STOP_SIGNALS, Parent, ParentLink, Report
 from relay.process.registration import Registrar

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
+from itertools import count
 from typing import Any, NamedTuple
 
 import structlog
@@ -122,6 +123,9 @@ class Supervisor:
         self._only = only
         self._settings = settings
         self._sinks: dict[str, SinkState] = {}
+        self._finishing: list[WorkerGroup] = []
+        """Workers that were replaced, and only wait for their running calls."""
+        self._overlaps = count(1)
         self._known_shards: dict[str, int] | None = None
         self._retry_timer = Interval(RETRY_INTERVAL_S)
         self._retry_timer.restart()
@@ -206,6 +210,7 @@ class Supervisor:
             self._reload_requested = False
             self._reload()
         self._known_shards = shards
+        self._finishing = [group for group in self._finishing if not group.ended()]
         self._context.metrics.may_reap(known)
         if self._retry_timer.fire():
             self._retry_broken()
@@ -240,7 +245,7 @@ class Supervisor:
         return other_relays(self._database, self._context.relay_name)
 
     def _groups(self) -> list[WorkerGroup]:
-        return [sink.group for sink in self.sinks if sink.group is not None]
+        return [*(sink.group for sink in self.sinks if sink.group is not None), *self._finishing]
 
     def _reload(self) -> None:
         try:
@@ -291,7 +296,7 @@ class Supervisor:
 
     def _stop(self, sink: SinkState) -> bool:
         """Stop the sink's workers if it may not be served or its settings have changed. Return True if this call saw
-        them end.
+        them end, or stop claiming: a long job must not keep new ones from starting.
 
         New ones start only in the next pass, after their destination is registered.
         """
@@ -300,7 +305,9 @@ class Supervisor:
             return False
         group.stop()
         if not group.ended(within=STOP_WAIT_S):
-            return False
+            if sink.waits or not all(worker.engine.is_finishing for worker in group.workers):
+                return False
+            self._finishing = [*self._finishing, group]
         sink.group, sink.outdated, sink.waits = None, False, sink.waits or STARTING
         return True
 
@@ -318,7 +325,8 @@ class Supervisor:
                 )
             settings = sink.settings.model_copy(update={"shards": known.shards})
             try:
-                sink.group = new_worker_group(self._context, self._settings, settings, sink.destination or "")
+                mark = f"+{next(self._overlaps)}" if self._finishing else ""
+                sink.group = new_worker_group(self._context, self._settings, settings, sink.destination or "", mark)
             except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
                 sink.fail(error)
             else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from typing import Any
 
 import structlog
 
@@ -11,9 +12,14 @@ from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.process.engine import Engine
-from relay.process.shutdown import Shutdown
+from relay.delivery.batch_engine import BatchEngine
+from relay.delivery.call_engine import CallEngine
+from relay.delivery.engine import Engine
+from relay.delivery.upload_engine import UploadEngine
 from relay.process.sleep import LONGEST_S, Sleep
+from relay.shutdown import Shutdown
+from sinks.base import Sink
+from sinks.concurrency import Concurrent, Uploading
 
 log = structlog.get_logger("relay")
 
@@ -22,6 +28,13 @@ def new_queue(database: Database, sink: SinkSettings, worker: str, shared: Share
     """Return a `ShardQueue` for an ordered sink, and a `RowQueue` otherwise. The arguments are those of `Queue`."""
     kind = ShardQueue if sink.ordered else RowQueue
     return kind(database, sink, worker, shared)
+
+
+def new_engine(queue: Queue, sink: Sink, **arguments: Any) -> Engine:
+    """Return the engine that fits a sink. The arguments are those of `Engine`."""
+    if isinstance(sink, Concurrent) and sink.takes_calls:
+        return CallEngine(queue, sink, **arguments)
+    return (UploadEngine if isinstance(sink, Uploading) else BatchEngine)(queue, sink, **arguments)
 
 
 class Worker:
@@ -54,7 +67,7 @@ class Worker:
     def round(self) -> None:
         """Run the engine once. If it claimed nothing, sleep until the next try is due or `wake` is called."""
         started = time.monotonic()
-        wait = self.engine.run_once(claims_ahead=True)
+        wait = self.engine.run_once()
         self.idle = wait != 0.0
         if not self.idle:
             self.worked_s += time.monotonic() - started
@@ -65,7 +78,8 @@ class Worker:
         if self._shutdown.is_set():
             self.sleep.wait(due_s or 0.0)
         elif wait is None:
-            limits = (self.engine.until_recheck(woken_at), due_s)
+            queue = self.engine.queue
+            limits = (queue.until_recheck(woken_at), due_s, None if queue.shared.circuit.reason is None else LONGEST_S)
             self.sleep.until_work(min((one for one in limits if one is not None), default=None), self.engine.ping)
         elif woken_at < started:
             self.sleep.wait(wait if due_s is None else min(wait, due_s))

@@ -11,10 +11,9 @@ from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.context import Context
-from relay.process.engine import Engine
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Worker, new_queue
+from relay.process.worker import Worker, new_engine, new_queue
 from relay.rate_limits.window import WindowPoller
+from relay.shutdown import Shutdown
 from sinks.base import Sink
 
 
@@ -96,18 +95,21 @@ class SecretRenewal:
         return renewed
 
 
-def new_worker_group(context: Context, settings: Settings, sink: SinkSettings, destination: str) -> WorkerGroup:
+def new_worker_group(
+    context: Context, settings: Settings, sink: SinkSettings, destination: str, mark: str = ""
+) -> WorkerGroup:
     """Build the threads of one sink, without starting them, and put a new `SharedState` into `context.sinks`.
 
     Args:
         settings: the configuration that `sink` is part of.
         destination: the sink's `fingerprint`.
+        mark: ends the workers' names, which must differ from those of workers that are still finishing.
     """
     shared = context.sinks[sink.name] = SharedState(sink)
     shutdown = context.shutdown.child()
 
     def new_worker(name: str) -> Worker:
-        engine = Engine(
+        engine = new_engine(
             new_queue(context.database(name), sink, f"{context.relay_name}:{name}", shared),
             sink.new_sink(),
             leases=context.leases,
@@ -117,7 +119,7 @@ def new_worker_group(context: Context, settings: Settings, sink: SinkSettings, d
         )
         return Worker(engine, shutdown)
 
-    workers = [new_worker(f"{sink.name}/{number}") for number in range(sink.workers)]
+    workers = [new_worker(f"{sink.name}/{number}{mark}") for number in range(sink.workers)]
     group = WorkerGroup(destination, workers, shutdown, sink.lease)
     if sink.awaits_consumers:
         name = f"consumers {sink.name}"

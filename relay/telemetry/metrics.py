@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextvars import Context
 from functools import partial
 from importlib.metadata import version
 from itertools import accumulate
@@ -133,6 +134,15 @@ class Metrics:
         seconds = time.monotonic() - began
         self._steps[step].labels(sink).observe(seconds)
         self.traces.step(step, seconds)
+
+    def took_calls(self, sink: str, calls: Iterable[tuple[Context, float, float]]) -> None:
+        """Record a `send` step for each call, given its claim's context and the `time.monotonic()` of its start and
+        end."""
+        observe, is_traced = self._steps["send"].labels(sink).observe, type(self.traces) is not Traces
+        for context, started, ended in calls:
+            observe(ended - started)
+            if is_traced:
+                context.copy().run(self.traces.step, "send", ended - started, time.monotonic() - ended)
 
     def window(self, sink: str, values: Mapping[str, float | None]) -> None:
         """Set a sink's window gauges (`depth`, `age`, `memory`, `blind`). A missing or None value removes the

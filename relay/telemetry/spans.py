@@ -53,8 +53,8 @@ class Spans(Traces):
             set_status_on_exception=False,
         )
 
-    def step(self, name: str, seconds: float) -> None:
-        self._tracer.start_span(name, start_time=_ago(seconds)).end()
+    def step(self, name: str, seconds: float, ago_s: float = 0.0) -> None:
+        self._tracer.start_span(name, start_time=_ago(seconds + ago_s)).end(_ago(ago_s))
 
     def settled(self, outcomes: Mapping[str, int]) -> None:
         get_current_span().set_attributes({f"relay.messages.{name}": n for name, n in outcomes.items() if n})

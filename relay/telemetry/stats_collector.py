@@ -69,6 +69,8 @@ _FIELD_OF: Final = {
     "keyed_held": "held",
     "held_keys": "stuck_keys",
     "keyed": "keys",
+    "surplus": "due",
+    "keyed_surplus": "due",
 }
 """The field of `SinkStats` that each state of `stats/counts` adds to."""
 _NOT_OFFERED: Final = ("55000", "0A000", "42501")
@@ -310,6 +312,8 @@ class SnapshotBuilder:
             self._numbers[name]["keys"] = max(rest, numbers["keys"]) if "keyed" in stopped[name] else rest
             if "keys" not in stopped[name] and numbers["keys"] >= rest:
                 stopped[name].discard("keyed")
+            for field, state in (("held", "surplus"), ("keys", "keyed_surplus")):
+                self._numbers[name][field] = max(self._numbers[name][field] - numbers[state], 0)
             self._inexact[name] = {_FIELD_OF.get(state, state) for state in stopped[name]}
         return True
 

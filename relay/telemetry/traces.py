@@ -22,9 +22,9 @@ class Traces:
         """Return a context that spans the work on a claim. `began` is `time.monotonic()` before the claim's query."""
         return _NOTHING
 
-    def step(self, name: str, seconds: float) -> None:
-        """Record that the step `name` (`claim`, `send` or `settle`) of this thread's batch just ended after
-        `seconds`."""
+    def step(self, name: str, seconds: float, ago_s: float = 0.0) -> None:
+        """Record that the step `name` (`claim`, `send` or `settle`) of this thread's batch took `seconds`, and ended
+        `ago_s` seconds ago."""
 
     def settled(self, outcomes: Mapping[str, int]) -> None:
         """Record the number of messages with each outcome in this thread's batch."""

@@ -11,7 +11,7 @@ import structlog
 from relay.config.settings import BaseSettings
 from relay.config.watchdog import WatchdogSettings, load_watchdog
 from relay.database.connection import Database
-from relay.process.shutdown import Shutdown
+from relay.shutdown import Shutdown
 from relay.watchdog.termination import COMMAND
 from relay.watchdog.watchdog import Watchdog
 

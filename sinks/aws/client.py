@@ -1,4 +1,4 @@
-"""The boto3 clients of a sink, and the threads that call them.
+"""The boto3 clients of a sink.
 
 Credentials, regions, endpoints, signatures and connections are boto3's. Its retries are off: only the relay retries.
 
@@ -10,26 +10,24 @@ from __future__ import annotations
 
 import copy
 import logging
+import sys
 import threading
 import time
 from abc import ABC, abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import copy_context
-from functools import cache, partial
-from typing import Any, ClassVar, Final, NamedTuple, TypeVar
+from contextvars import ContextVar
+from functools import cache
+from typing import Any, ClassVar, Final, NamedTuple
 
 import boto3
 import botocore.session
 from botocore import exceptions as boto
 
 from sinks.aws.errors import FOREIGN_RESPONSE, Cause, NotSent, Refused, Unanswered, aws_errors, describe
-from sinks.aws.failures import ConcurrencyLimit
 from sinks.aws.options import LARGEST, AwsOptions, boto_config, client_options, sending_config
+from sinks.aws.throttling import ConcurrencyLimit
 from sinks.base import SinkConfig, SinkUnavailable
-
-T = TypeVar("T")
 
 LOOKUP_TTL_S: Final = 300.0
 """Seconds for which a destination's address and size limit are cached."""
@@ -38,6 +36,8 @@ IDLE_S: Final = 10.0
 """Seconds without a send after which the next one uses new connections: idle ones may be dead."""
 
 _KEYS = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+
+_abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
 
 if logging.getLogger("botocore").level == logging.NOTSET:
     # At DEBUG it would write whole requests: payloads never go into logs.
@@ -61,7 +61,7 @@ class Destination(NamedTuple):
 
 
 class AwsClient(ABC):
-    """One sink's boto3 clients, with a thread pool for destination look-ups and sends, and a cache of destinations.
+    """One sink's boto3 clients, and a cache of destinations. Any thread may use them.
 
     Raises `SinkUnavailable` if botocore cannot create the clients, as without a region or with an unknown profile.
     """
@@ -83,42 +83,41 @@ class AwsClient(ABC):
             self._sender = self.session.client(self.service, config=sending_config(config, given), **client)
         except (boto.BotoCoreError, ValueError) as error:
             raise SinkUnavailable(describe(str(error)), unknown=False) from error
-        self._closed = threading.Event()
-        self._sender.meta.events.register_last("before-send", partial(_refuse_if, self._closed))
+        self._sender.meta.events.register_last("before-send", _refuse_if_abandoned)
         self._last_call = time.monotonic()
-        self.accepted_at = 0.0
-        """The `time.monotonic()` at the start of the latest batch of which AWS accepted a message."""
         self._size_limit = options.size_limit
         self._destinations: dict[str, Destination] = {}
         self.call_limits: dict[str, int] = {}
         """The most bytes of a call with several messages, for each destination whose own limit is in doubt."""
         self.concurrency: defaultdict[str, ConcurrencyLimit] = defaultdict(lambda: ConcurrencyLimit(options.in_flight))
-        self._executor = ThreadPoolExecutor(options.in_flight, f"{self.service}-{config.name}")
+        self._looking_up: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
-    def destination(self, name: str) -> Future[Destination]:
-        """Return a future of the address and size limit of the destination with this name, ARN or URL, from the cache
-        if possible. The future may raise `AwsError`.
+    def destination(self, name: str) -> Destination:
+        """Return the address and size limit of the destination with this name, ARN or URL, from the cache if possible.
+        Raises `AwsError`.
         """
+        with self._looking_up[name]:  # Calls that begin together share one look-up.
+            known = self._destinations.get(name)
+            return self._look_up(name) if known is None or known.until < time.monotonic() else known
+
+    def call_limit(self, name: str) -> int:
+        """Return the most bytes of a request with several messages, as far as that is known."""
         known = self._destinations.get(name)
-        if known is None or known.until < time.monotonic():
-            return self._submit(self._look_up, name)
-        future: Future[Destination] = Future()
-        future.set_result(known)
-        return future
+        return min(sys.maxsize if known is None else known.limit, self.call_limits.get(name, sys.maxsize))
 
-    def credentials(self) -> Future[None]:
-        """Load the AWS credentials in a pool thread, and renew them if they are about to expire, which can take long.
-        The future ends when that is done, and may raise `AwsError`.
-        """
-        return self._submit(self._renew)
+    def renew_credentials(self) -> None:
+        """Load the AWS credentials, and renew them if they expire soon. That can take long. Raises `AwsError`."""
+        with aws_errors():
+            if found := self.session.get_credentials():
+                found.get_frozen_credentials()
 
     def forget(self, name: str) -> None:
         """Drop a destination's cached address and size limit."""
         self._destinations.pop(name, None)
 
-    def start(self, address: str, entries: Sequence[Mapping[str, Any]]) -> Future[Mapping[str, Any]]:
-        """Start a send to the destination at `address` in a pool thread. Return a future of the response,
-        which has `Successful` and `Failed`. The future may raise `AwsError`.
+    def send(self, address: str, entries: Sequence[Mapping[str, Any]], abandoned: threading.Event) -> Mapping[str, Any]:
+        """Send to the destination at `address`, unless `abandoned` is set before the request leaves. Return the
+        response, which has `Successful` and `Failed`. Raises `AwsError`.
         """
         now = time.monotonic()
         if now - self._last_call > IDLE_S:
@@ -126,32 +125,14 @@ class AwsClient(ABC):
             # The client stays usable: it connects again.
             self._sender.close()
         self._last_call = now
-        return self._submit(self._send, address, entries)
+        _abandoned.set(abandoned)
+        with aws_errors():
+            return self._call(address, entries)
 
     def close(self) -> None:
-        """Close the client for good, without waiting. A call that has not reached the HTTP client yet is not sent; one
-        that has goes on in its thread until its response or time-out.
-        """
-        self._closed.set()
-        self._executor.shutdown(wait=False)
+        """Close the idle connections. A request that has left goes on until its response or time-out."""
         self._sender.close()
         self.boto.close()
-
-    def _submit(self, work: Callable[..., T], *arguments: Any) -> Future[T]:
-        # With the caller's context, a tracer that instruments botocore finds the span of the batch.
-        try:
-            return self._executor.submit(copy_context().run, work, *arguments)
-        except RuntimeError:
-            if not self._closed.is_set():
-                raise
-        refused: Future[T] = Future()
-        refused.set_exception(NotSent("the client was closed meanwhile"))
-        return refused
-
-    def _renew(self) -> None:
-        with aws_errors():
-            if found := self.session.get_credentials():
-                found.get_frozen_credentials()
 
     @abstractmethod
     def _address_of(self, name: str) -> str:
@@ -164,10 +145,6 @@ class AwsClient(ABC):
     @abstractmethod
     def _call(self, address: str, entries: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
         """Send the entries in one call, and return the response. Raises botocore's errors."""
-
-    def _send(self, address: str, entries: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
-        with aws_errors():
-            return self._call(address, entries)
 
     def _look_up(self, name: str) -> Destination:
         try:
@@ -216,14 +193,14 @@ def _new_session(profile: str | None, keys: Mapping[str, str | None]) -> Any:
     return session
 
 
-def _refuse_if(closed: threading.Event, **_: Any) -> None:
-    """Raise `NotSent` if `closed` is set. This is botocore's last hook before a send request leaves.
+def _refuse_if_abandoned(**_: Any) -> None:
+    """Raise `NotSent` if the calling thread's send was abandoned. This is botocore's last hook before a request leaves.
 
-    Renewing credentials or another hook may have outlasted the batch. The request would then be a second copy, behind
+    Renewing credentials or another hook may have outlasted the call. The request would then be a second copy, behind
     later messages of its key.
     """
-    if closed.is_set():
-        raise NotSent("the batch has ended")
+    if _abandoned.get().is_set():
+        raise NotSent("the call has ended")
 
 
 @cache

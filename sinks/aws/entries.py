@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from sinks.aws.attributes import ENCODING, ILLEGAL, PACKED, STORED_SIZE, add_headers, data_type
 from sinks.aws.options import AwsOptions
-from sinks.base import Batch, Message, Outcome, Reject, Retry, SinkConfig, Unsendable
+from sinks.base import Message, Retry, SinkConfig, Unsendable
 from sinks.deprecation import moved
 from sinks.envelopes.cloudevents import CONTENT_TYPE, structured
 from sinks.references import REFERENCE, reference_of
@@ -49,13 +49,9 @@ class Entry(NamedTuple):
     """A message encoded for a call."""
 
     position: int
-    """The message's position in the batch."""
+    """The message's position in its call."""
     destination: str
     """The name, URL or ARN of the queue or topic, from the sink's template."""
-    lane: str | int
-    """Identifies the entries that must be sent in order: by key on an ordered sink, else by FIFO destination and
-    message group. An entry that needs no order has its own `position` here.
-    """
     size: int
     """Bytes, as SQS counts them: body, and names, types and values of the attributes."""
     fields: dict[str, Any]
@@ -86,7 +82,7 @@ class EntryMaker(ABC):
         """Return a message's queue or topic. Raises `Unsendable` if the template gives no valid one."""
 
     def make(self, message: Message, position: int, claimed_us: int) -> Entry:
-        """Return the entry of the message at index `position` of its batch. `claimed_us` is the time of the claim in
+        """Return the entry of the message at index `position` of its call. `claimed_us` is the time of the claim in
         microseconds since 1970, from which a delay is counted.
 
         Raises `Unsendable` if the message can never be sent, and `NotYet` if it is too early to send it.
@@ -108,13 +104,7 @@ class EntryMaker(ABC):
         group = self._group_of(message, fifo)
         if group is not None:
             fields["MessageGroupId"] = group
-        lane = self._lane(message, position, destination, group)
-        return Entry(position, destination, lane, _length(body) + size, fields)
-
-    def _lane(self, message: Message, position: int, destination: str, group: str | None) -> str | int:
-        if self._config.ordered:
-            return position if message.key is None else message.key
-        return f"{destination} {group}" if destination.endswith(".fifo") else position
+        return Entry(position, destination, _length(body) + size, fields)
 
     def body_of(self, message: Message) -> bytes:
         """Return the body of a message's entry. It is always UTF-8, as the extended clients need it."""
@@ -130,19 +120,9 @@ class EntryMaker(ABC):
         originals = {name: message.headers[name] for name in names if name in message.headers and name != CONTENT_TYPE}
         return event._replace(headers={**event.headers, **originals})
 
-    def make_all(self, batch: Batch) -> list[Entry | Outcome]:
-        """Return one item for each message, in order: its entry, or `Reject` if it can never be sent, or `Retry` if it
-        is scheduled later than SQS can delay it.
-        """
-        made: list[Entry | Outcome] = []
-        for position, message in enumerate(batch.messages):
-            try:
-                made.append(self.make(message, position, batch.claimed_us))
-            except Unsendable as error:
-                made.append(Reject(str(error)))
-            except NotYet as error:
-                made.append(error.outcome)
-        return made
+    def fifo_group(self, message: Message) -> str | None:
+        """Return the `MessageGroupId` of a message for a FIFO destination; None if it will not be sent."""
+        return self._group_of(message, True)
 
     def _group_of(self, message: Message, fifo: bool) -> str | None:
         template = self._config.options.group or (OWN_GROUP if fifo else None)

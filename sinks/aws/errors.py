@@ -18,7 +18,7 @@ from typing import Any, Final
 from botocore import exceptions as boto
 from botocore.parsers import ResponseParserError
 
-from sinks.base import Defer, Delivered, Outcome, Reject, Retry
+from sinks.base import Defer, Outcome, Reject, Retry
 
 _OUR_CALLS = frozenset({"GetQueueUrl", "GetQueueAttributes", "SendMessageBatch", "GetTopicAttributes", "PublishBatch"})
 _NO_CREDENTIALS = (
@@ -255,10 +255,3 @@ def outcome_of_entry(error: Refused, destination: str, size: int, limit: int) ->
     if not error.sender_fault:
         return Defer(describe(Cause.UNAVAILABLE.value, str(error)), destination)
     return refused_alone(error, size, limit)
-
-
-def is_conclusive(outcome: Outcome) -> bool:
-    """Return True for a delivery, a rejection, or a retry that counts as an attempt. A batch with such an outcome must
-    not raise `SinkUnavailable`, which would discard it.
-    """
-    return isinstance(outcome, (Delivered, Reject)) or (isinstance(outcome, Retry) and outcome.counted)

@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
-import sys
 import threading
-from collections.abc import Callable, Sequence
-from typing import Generic, TypeVar
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Generic, TypeVar
 
 from sinks.aws.attributes import MOST_NAMED
-from sinks.aws.batch_sender import BatchSender
-from sinks.aws.call_planner import MAX_ENTRIES
+from sinks.aws.call_sender import CallSender
 from sinks.aws.client import AwsClient
 from sinks.aws.entries import EntryMaker
 from sinks.aws.options import LARGEST, AwsOptions, check_options
-from sinks.base import BadOption, Batch, Message, Outcome, Sink, SinkConfig
-from sinks.concurrency import Capacity, Concurrent
+from sinks.base import BadOption, Message, SinkConfig
+from sinks.concurrency import Call, Capacity
+from sinks.executors import ThreadPool, Watchdog
 from sinks.references import REFERENCE, Reference, Referring
+from sinks.scheduling.batches import ScheduledSink
+
+MAX_ENTRIES: Final = 10
+"""The most entries in one request, from botocore's service model."""
 
 AwsOptionsT = TypeVar("AwsOptionsT", bound=AwsOptions)
 ClientT = TypeVar("ClientT", bound=AwsClient)
 
 
-class AwsSink(Sink[AwsOptionsT], Concurrent, Referring, Generic[AwsOptionsT, ClientT]):
+class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
     """A sink that sends up to ten messages in each call, with several calls in flight. boto3's own retries are off:
     only the relay retries.
     """
@@ -43,17 +47,32 @@ class AwsSink(Sink[AwsOptionsT], Concurrent, Referring, Generic[AwsOptionsT, Cli
         self._connect = connect
         self._client: ClientT | None = None
         self._lock = threading.Lock()
+        self._threads = ThreadPool(f"aws {config.name}")
+        self._watchdog = Watchdog(f"aws {config.name} timeouts", lambda: self.config.send_timeout, self._abandon)
 
-    def capacity(self, destination: str | None = None) -> Capacity | None:
-        in_flight, sole = self.config.options.in_flight, self.sole_destination
-        reserved = 0 if sole else (in_flight + 2) // 4
-        name = destination or sole or ""
-        if name.endswith(".fifo") and not self.config.ordered:
-            # The relay knows no message groups, so only a whole batch keeps them in order.
-            return None if sole else Capacity(in_flight, 1, sys.maxsize, reserved, keeps_order=True)
-        limit = client.concurrency.get(name) if (client := self._client) else None
-        calls = limit.calls if limit and limit.is_throttled else in_flight
-        return Capacity(in_flight, min(calls, in_flight - reserved), MAX_ENTRIES, reserved)
+    @property
+    def takes_calls(self) -> bool:
+        return not self._keeps_order(self.sole_destination)  # Only one claim at a time keeps its groups in order.
+
+    def capacity(self, destination: str | None = None) -> Capacity:
+        in_flight, has_rivals = self.config.options.in_flight, self.sole_destination is None
+        reserved = (in_flight + 2) // 4 if has_rivals else 0
+        capacity = Capacity(
+            in_flight,
+            in_flight - reserved,
+            MAX_ENTRIES,
+            reserved=reserved,
+            has_rivals=has_rivals,
+            keeps_order=self._keeps_order(destination),
+        )
+        if destination is None or (client := self._client) is None:
+            return capacity
+        limit = client.concurrency.get(destination)
+        calls = min(capacity.calls_each, limit.calls if limit else in_flight)
+        return capacity._replace(calls_each=calls, call_bytes=client.call_limit(destination))
+
+    def lane(self, message: Message, destination: str | None) -> str | None:
+        return f"{destination} {self._maker.fifo_group(message)}" if self._keeps_order(destination) else None
 
     def destination(self, message: Message) -> str | None:
         return self._maker.destination_of(message)
@@ -72,20 +91,43 @@ class AwsSink(Sink[AwsOptionsT], Concurrent, Referring, Generic[AwsOptionsT, Cli
     def open(self) -> None:
         self._open()
 
-    def send(self, batch: Batch) -> Sequence[Outcome]:
-        if not batch.messages:
-            return []
-        sender = BatchSender(batch, self.config, self._maker, client := self._open())
-        try:
-            return sender.run()
-        finally:
-            if (sender.failures.bad_credentials or sender.abandoned) and client is self._client:
-                # A fresh session reads fresh credentials, and has no call in flight whose answer nobody waits for.
-                self.close()
+    def start(self, call: Call) -> None:
+        # With the claim's context, a tracer that instruments botocore finds the span of the batch.
+        self._threads.run(partial(call.origin.context.copy().run, self._send, call))
 
     def close(self) -> None:
+        self._threads.close()
+        self._discard(self._client)
+
+    def _send(self, call: Call) -> Callable[[], None]:
+        try:
+            sender = CallSender(call, self._maker, self._open(), self.config.send_timeout)
+            self._watchdog.watch(sender)
+            try:
+                results = sender.run()
+            finally:
+                is_in_time = self._watchdog.release(sender)
+        except BaseException as error:  # noqa: BLE001 - no message may stop the relay
+            return partial(call.fail, error)
+        if sender.has_bad_credentials:
+            self._discard(sender.client)  # A fresh session reads fresh credentials.
+        elif sender.client is not self._client:
+            sender.client.close()
+        return partial(call.end, results) if is_in_time else lambda: None
+
+    def _abandon(self, sender: CallSender) -> bool:
+        results = sender.abandon()
+        self._discard(sender.client)  # Its connections may hang, and so may the lock of its credentials.
+        sender.call.end(results)
+        return True
+
+    def _keeps_order(self, destination: str | None) -> bool:
+        return destination is not None and destination.endswith(".fifo") and not self.config.ordered
+
+    def _discard(self, client: AwsClient | None) -> None:
         with self._lock:
-            client, self._client = self._client, None
+            if client is self._client:
+                self._client = None
         if client is not None:
             client.close()
 

@@ -8,17 +8,19 @@ from __future__ import annotations
 import asyncio
 import os
 import ssl
-import threading
 import time
-from collections.abc import Coroutine
-from concurrent.futures import Future
+from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from io import BytesIO
 from typing import Any, Final
 
 import aiohttp
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
+from sinks.concurrency import Call, Result, failed
+from sinks.executors import EventLoop
 from sinks.http.connector import LARGEST_HEAD, Connector, MalformedResponse
 from sinks.http.errors import Failure, failure_of_error, failure_of_status, retry_after
 from sinks.http.options import HttpOptions
@@ -37,9 +39,9 @@ closing has an unknown outcome."""
 
 class HttpClient:
     """Sends requests without redirects, cookies, decompression or retries. Raises `SinkUnavailable` if the TLS files
-    cannot be loaded. `tls` is False if no URL needs them."""
+    cannot be loaded. `tls` is False if no URL needs them, and `hosts` is the most hosts that it may call."""
 
-    def __init__(self, config: SinkConfig[HttpOptions], *, tls: bool) -> None:
+    def __init__(self, config: SinkConfig[HttpOptions], *, tls: bool, hosts: int = 1) -> None:
         self._options = options = config.options
         self._timeout = config.send_timeout
         self._loaded = self._file_times()
@@ -47,23 +49,20 @@ class HttpClient:
             context = tls_context(options.ca_file, options.cert_file, options.key_file) if tls else True
         except BadOption as error:
             raise SinkUnavailable(str(error), unknown=False) from None
-        self._loop = asyncio.new_event_loop()
-        self._session = self._loop.run_until_complete(self._new_session(context))
-        self._running: set[Future[None]] = set()
-        self._thread = threading.Thread(target=self._serve, name=f"http {config.name}", daemon=True)
-        self._thread.start()
+        self._events = EventLoop(f"http {config.name}")
+        # A thread for each host, so that names that take long to fail delay no other. Threads start only when needed.
+        self._events.loop.set_default_executor(ThreadPoolExecutor(hosts + 1, f"dns {config.name}"))
+        self._running: dict[Call, asyncio.Task[None]] = {}
+        self._events.call(partial(self._open_session, context))
 
     @property
     def is_outdated(self) -> bool:
         """True if a TLS file has changed since it was loaded."""
         return self._file_times() != self._loaded
 
-    def start(self, work: Coroutine[Any, Any, None]) -> Future[None]:
-        """Run `work` on the loop. Any thread may call this, but not after `close`."""
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
-        self._running.add(future)
-        future.add_done_callback(self._running.discard)
-        return future
+    def start(self, call: Call, send: Callable[[Call, HttpClient], Coroutine[Any, Any, Result]]) -> None:
+        """Run `send` as a task, and end the call with its result. Any thread may do this, but not after `close`."""
+        self._events.call(partial(self._begin, call, send))
 
     async def post(self, request: Request, *, path_varies: bool) -> Failure | None:
         """Send a request within `send_timeout`. Return None if the response is 2xx."""
@@ -88,24 +87,31 @@ class HttpClient:
         return failure_of_status(status, after, dead, path_varies=path_varies, disables=disables)
 
     def close(self) -> None:
-        """Close the session as soon as the running work has ended, without waiting for that work."""
-        is_idle = all(future.done() for future in list(self._running))
-        self._loop.call_soon_threadsafe(self._loop.stop)
+        """Close the session as soon as the running requests have ended, without waiting for them."""
+        is_idle = not self._running
+        asyncio.run_coroutine_threadsafe(self._close(), self._events.loop)
         if is_idle:
-            self._thread.join(self._timeout)
+            self._events.join(BODY_WAIT_S)
 
-    def _serve(self) -> None:
+    def _begin(self, call: Call, send: Callable[[Call, HttpClient], Coroutine[Any, Any, Result]]) -> None:
+        self._running[call] = self._events.loop.create_task(self._run(call, send), context=call.origin.context.copy())
+
+    async def _run(self, call: Call, send: Callable[[Call, HttpClient], Coroutine[Any, Any, Result]]) -> None:
         try:
-            self._loop.run_forever()
-            if running := [asyncio.wrap_future(future, loop=self._loop) for future in list(self._running)]:
-                self._loop.run_until_complete(asyncio.gather(*running, return_exceptions=True))
-            self._loop.run_until_complete(self._session.close())
-        finally:
-            # Unlike `asyncio.run`, this does not wait for a DNS look-up that hangs.
-            self._loop.close()
+            result = await send(call, self)
+        except BaseException as error:  # noqa: BLE001 - no message may stop the relay
+            result = failed(error)
+        del self._running[call]
+        call.end([result])
 
-    async def _new_session(self, context: ssl.SSLContext | bool) -> aiohttp.ClientSession:
-        return aiohttp.ClientSession(
+    async def _close(self) -> None:
+        if self._running:
+            await asyncio.wait(self._running.values())
+        await self._session.close()
+        self._events.close()
+
+    def _open_session(self, context: ssl.SSLContext | bool) -> None:
+        self._session = aiohttp.ClientSession(
             connector=Connector(limit=0, ssl=context, keepalive_timeout=IDLE_S),
             headers={"User-Agent": "outbox-relay", "Accept-Encoding": "identity"},
             proxy=self._options.proxy and self._options.proxy.strip(),

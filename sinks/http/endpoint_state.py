@@ -6,18 +6,13 @@ import math
 import threading
 import time
 from functools import cache
-from typing import Final, Literal
+from typing import Final
 
 from sinks.http.errors import Cause, Failure
 
-MOST_FAILURES: Final = 10_000
-"""The number of failed messages that are remembered for each endpoint."""
 WARNING_INTERVAL_S: Final = 60.0
 DISABLED_S: Final = 3600.0
 """Seconds for which a disabled endpoint gets no request. The limit lets one that answered 410 by mistake come back."""
-
-History = Literal["first", "again", "singled out"]
-"""A failed message's past. "singled out": it has failed before, and the endpoint has accepted another one since."""
 
 
 class EndpointState:
@@ -25,12 +20,9 @@ class EndpointState:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._failed_at: dict[str, float] = {}
         self._pause = (-math.inf, "")
         self._disabled = (-math.inf, "")
         self._warned_at = -math.inf
-        self.accepted_at = -math.inf
-        """The start of the latest request that the endpoint accepted."""
 
     def pause(self, failure: Failure) -> None:
         """Allow no request until the failure's `Retry-After` is over."""
@@ -53,15 +45,6 @@ class EndpointState:
         if path == gone and time.monotonic() < until:
             return Failure(Cause.DEAD, "not sent: the endpoint is disabled, because it answered HTTP 410 Gone")
         return None
-
-    def failed(self, request_id: str) -> History:
-        """Remember that a request has failed now, and return its past."""
-        with self._lock:
-            before = self._failed_at.pop(request_id, None)
-            self._failed_at[request_id] = time.monotonic()
-            if len(self._failed_at) > MOST_FAILURES:
-                del self._failed_at[next(iter(self._failed_at))]
-        return "first" if before is None else "singled out" if self.accepted_at > before else "again"
 
     def may_warn(self) -> bool:
         """Return True at most once in `WARNING_INTERVAL_S`."""

@@ -1,30 +1,43 @@
 """The sink for HTTP endpoints and webhooks.
 
-Delivery is at least once: every copy has the same `Idempotency-Key`. `request.py` encodes messages, `delivery.py` sends
-those of one endpoint, and `errors.py` classifies the responses.
+Delivery is at least once: every copy has the same `Idempotency-Key`. `request.py` encodes messages, `client.py` sends
+them, and `errors.py` classifies the responses.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+import time
+from collections.abc import Iterator, Mapping
 from hashlib import sha256
-from typing import Any
+from typing import Any, NamedTuple
 
-from sinks.base import Batch, Defer, Message, Outcome, Reject, Sink, SinkConfig, Unsendable
-from sinks.concurrency import Capacity, Concurrent
+from sinks.base import DELIVERED, Batch, Defer, Message, Reject, SinkConfig, Unsendable
+from sinks.concurrency import Call, Capacity, Doubt, Result
 from sinks.doctor import Backlog, Examined, Finding
+from sinks.events import Events
 from sinks.http.client import BODY_WAIT_S, HttpClient
-from sinks.http.delivery import Delivery, Target
 from sinks.http.doctor import examine_endpoints
-from sinks.http.endpoint_state import state_of
+from sinks.http.endpoint_state import EndpointState, state_of
+from sinks.http.errors import Cause, Failure
 from sinks.http.options import ENDPOINT_NAME, ENDPOINT_NAMES, HttpOptions, endpoints_of
-from sinks.http.request import RequestMaker
-from sinks.key_order import BatchOutcomes
+from sinks.http.request import Request, RequestMaker
 from sinks.options import tls_context
+from sinks.receipts import Receipt, digest
+from sinks.scheduling.batches import ScheduledSink
+
+log = Events("sinks.http")
 
 
-class HttpSink(Sink[HttpOptions], Concurrent, Examined):
+class Target(NamedTuple):
+    """One endpoint of a sink."""
+
+    name: str
+    maker: RequestMaker
+    state: EndpointState
+
+
+class HttpSink(ScheduledSink[HttpOptions], Examined):
     """The sink of `type = "http"`. It sends one POST for each message, with several in flight."""
 
     Options = HttpOptions
@@ -50,7 +63,7 @@ class HttpSink(Sink[HttpOptions], Concurrent, Examined):
 
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight = self.config.options.in_flight
-        return Capacity(in_flight * len(self._targets), in_flight)
+        return Capacity(in_flight * len(self._targets), in_flight, has_rivals=len(self._targets) > 1)
 
     def fingerprint(self) -> str:
         # Without paths, which may be secrets.
@@ -74,30 +87,10 @@ class HttpSink(Sink[HttpOptions], Concurrent, Examined):
         with self._lock:
             self._open()
 
-    def send(self, batch: Batch) -> Sequence[Outcome]:
-        outcomes = BatchOutcomes(batch.messages, ordered=self.config.ordered)
-        deliveries: dict[str, Delivery] = {}
-        for position in outcomes.undecided():
-            message = batch.messages[position]
-            try:
-                name = self.destination(message)
-                if (target := self._targets.get(name)) is None:
-                    # The operator may be about to add it.
-                    outcomes[position] = Defer("no endpoint of this name is configured", name)
-                    continue
-                request = target.maker.make(message)
-            except Unsendable as error:
-                outcomes[position] = Reject(str(error))
-                continue
-            if name not in deliveries:
-                deliveries[name] = Delivery(target, self.config, batch, outcomes)
-            deliveries[name].add(position, request)
+    def start(self, call: Call) -> None:
         with self._lock:
             client = self._open()
-            running = [client.start(delivery.run(client)) for delivery in deliveries.values()]
-        for future in running:
-            future.result()
-        return outcomes.complete()
+            client.start(call, self._post)
 
     def longest_send(self, batch: Batch) -> float:
         return max(1, len(batch.messages)) * (self.config.send_timeout + BODY_WAIT_S)
@@ -116,5 +109,42 @@ class HttpSink(Sink[HttpOptions], Concurrent, Examined):
             self.close()
         if self._client is None:
             tls = any(target.maker.url.origin.scheme == "https" for target in self._targets.values())
-            self._client = HttpClient(self.config, tls=tls)
+            self._client = HttpClient(self.config, tls=tls, hosts=len(self._targets))
         return self._client
+
+    async def _post(self, call: Call, client: HttpClient) -> Result:
+        message, receipts = call.messages[0], call.origin.receipts
+        try:
+            name = call.destination or self.destination(message)
+            if (target := self._targets.get(name)) is None:
+                return Defer("no endpoint of this name is configured", name)  # The operator may be about to add it.
+            request = target.maker.make(message)
+        except Unsendable as error:
+            return Reject(str(error))
+        if paused := target.state.paused():
+            return Defer(paused, name)
+        target.maker.sign(request, time.time())
+        disabled = self.config.options.gone == "disable" and target.state.disabled(request.url.raw_path)
+        if failure := disabled or await client.post(request, path_varies=target.maker.url.varies):
+            if failure.in_doubt and receipts is not None:
+                receipts.in_doubt.add(message.id)
+            return self._result_of(failure, target, request)
+        if receipts is not None:
+            receipts.by_id[message.id] = Receipt(name, digest(message.data))
+        return DELIVERED
+
+    def _result_of(self, failure: Failure, target: Target, request: Request) -> Result:
+        name, _, state = target
+        if failure.cause is Cause.GONE:
+            state.disable(request.url.raw_path)
+        if failure.cause in (Cause.DEAD, Cause.GONE):
+            return Reject(failure.reason)
+        if failure.after and failure.cause in (Cause.ENDPOINT, Cause.SUSPECT):
+            state.pause(failure)
+        if failure.cause is Cause.ENDPOINT:
+            return Defer(state.paused() or failure.reason, name)
+        if state.may_warn():
+            text = "sink %s, endpoint %s: a request failed: %s"
+            log.warning(text, self.config.name, name, failure.reason, code="http_request_failed")
+        outage = Defer(failure.reason, name) if failure.cause is Cause.SUSPECT else None
+        return Doubt(failure.reason, failure.after, outage, may_count=failure.cause is Cause.REFUSED)

@@ -11,13 +11,15 @@ import gc
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Final, NamedTuple
-from uuid import UUID
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from uuid import UUID, uuid4
 
 from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, Reject, Retry, Sink, Unsendable
-from sinks.concurrency import Capacity, Concurrent, Uploading
+from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
 from sinks.doctor import Backlog, Examined, Finding
+from sinks.executors import ThreadPool
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.labels import label_of
 from sinks.large_payloads.options import LargePayloads
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
 COLLECT_AFTER_BYTES: Final = 32 * 2**20
 """The bytes of large payloads after which garbage is collected. Python's own trigger counts objects and not bytes, and
 a client's exception can keep a whole batch alive in a cycle."""
+UPLOADS: Final = Capacity(4, 4, has_rivals=True, is_apart=True)
+"""The large messages that a sink with single calls uploads and sends at once. Each is kept in memory meanwhile."""
 SLOWEST_UPLOAD: Final = 100_000
 """The bytes per second below which an upload counts as stuck."""
 
@@ -84,6 +88,7 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
         """The size in bytes above which a message is large. It falls when the broker refuses a smaller one."""
         self._unanswered: _Prepared | None = None
         self._uncollected_bytes = 0
+        self._threads = ThreadPool(f"uploads {sink.config.name}")
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
         # A fence answers a repeated token for the messages that it first saw, so those must stay the same.
@@ -103,8 +108,51 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
         pairs = zip(batch.messages, prepared.decided, strict=True)
         return [decided or self._second_chance(message, next(rest), above) for message, decided in pairs]
 
-    def capacity(self, destination: str | None = None) -> Capacity | None:
-        return self._sink.capacity(destination) if isinstance(self._sink, Concurrent) else None
+    @property
+    def takes_calls(self) -> bool:
+        return isinstance(self._sink, Concurrent) and self._sink.takes_calls
+
+    def capacity(self, destination: str | None = None) -> Capacity:
+        return UPLOADS if destination == self._url else cast(Concurrent, self._sink).capacity(destination)
+
+    def lane(self, message: Message, destination: str | None) -> str | None:
+        return cast(Concurrent, self._sink).lane(message, destination) if self.takes_calls else None
+
+    def start(self, call: Call) -> None:
+        if any(map(self.is_large, call.messages)):
+            self._threads.run(partial(call.origin.context.copy().run, self._prepare_call, call))
+        else:
+            self._prepare_call(call)()
+
+    def _prepare_call(self, call: Call) -> Callable[[], None]:
+        """Upload what is large. Return the function that passes the call on to the sink, or else ends it."""
+        origin, above = call.origin, self._above
+        try:
+            prepared = self._prepare(Batch(uuid4(), call.messages, origin.claimed_us))
+        except BaseException as error:  # noqa: BLE001 - no message may stop the relay
+            return partial(call.fail, error)
+
+        def end(_: Call, results: Sequence[Result]) -> None:
+            rest = iter(results)
+            found = [decided or next(rest) for decided in prepared.decided]
+            pairs = zip(call.messages, found, strict=True)
+            call.end(
+                [one if isinstance(one, Doubt) else self._second_chance(message, one, above) for message, one in pairs]
+            )
+
+        def pass_on() -> None:
+            inner = Call(
+                prepared.batch.messages, None if call.destination == self._url else call.destination, origin, end
+            )
+            try:
+                if inner.messages and not origin.cancellation.lost():
+                    cast(Concurrent, self._sink).start(inner)
+                else:
+                    inner.end([NOT_SENT] * len(inner.messages))
+            except BaseException as error:  # noqa: BLE001 - as above
+                call.fail(error)
+
+        return pass_on
 
     def is_large(self, message: Message) -> bool:
         return _is_above(message, self._above)
@@ -215,6 +263,7 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
         return self._sink.ask()
 
     def close(self) -> None:
+        self._threads.close()
         self._sink.close()
         self._storage.close()
 

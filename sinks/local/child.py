@@ -16,7 +16,7 @@ from typing import Any
 
 from sinks.local.handlers import NotImportable, call, load
 from sinks.local.process import dump_outcome
-from sinks.local.workers import run_to_completion
+from sinks.local.runs import run_to_completion
 
 
 def main(connection: Connection) -> None:

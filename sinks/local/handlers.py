@@ -60,7 +60,7 @@ class LocalOptions(base.SinkOptions):
     "process" suits CPU-bound handlers, and those that may crash.
     """
     concurrency: Annotated[int, Field(ge=1, le=1000)] = 1
-    """The most messages that one worker runs at the same time. It is also the default of `batch_messages`."""
+    """The most messages that one worker runs at the same time. `batch_messages` is by default 1,000 more."""
     timeout: Seconds = 600.0
     """The time limit of one job, up to 30 days. The handler is then interrupted, and the attempt counts as failed."""
     on_error: str | None = None
@@ -150,7 +150,22 @@ def call(handler: Handler, message: base.Message, wait: Wait, on_traceback: OnTr
     """Run a handler for a message, and return the outcome: `DELIVERED` if it returns, or the one that it asks for by
     raising `Retry`, `Reject` or `Defer`. Any other exception goes to `on_traceback` and the `on_error` hook, and gives
     a `Retry`. `wait` runs async functions."""
-    error = _raised_by(partial(handler.run, Message(message)), wait)
+    return outcome_of(_raised_by(partial(handler.run, Message(message)), wait), handler, message, wait, on_traceback)
+
+
+async def run_async(handler: Handler, message: base.Message) -> BaseException | None:
+    """Run an async handler, and return its exception or None."""
+    try:
+        await handler.run(Message(message))
+    except BaseException as error:  # noqa: BLE001 - some exceptions would end the event loop
+        return error
+    return None
+
+
+def outcome_of(
+    error: BaseException | None, handler: Handler, message: base.Message, wait: Wait, on_traceback: OnTraceback
+) -> base.Outcome:
+    """Return the outcome of a handler that has raised `error`, or None. See `call`."""
     if error is None:
         return base.DELIVERED
     if requested := _requested_outcome(error, message.kind):
@@ -166,7 +181,7 @@ def call(handler: Handler, message: base.Message, wait: Wait, on_traceback: OnTr
 def _raised_by(function: Callable[[], Any], wait: Wait) -> BaseException | None:
     try:
         result = function()
-        return wait(catch_async(result)) if isawaitable(result) else None
+        return wait(catch_async(result)) if result is not None and isawaitable(result) else None
     except BaseException as error:  # noqa: BLE001 - sys.exit() in a job must not end the relay
         return error
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from contextlib import suppress
 from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -67,8 +68,12 @@ class TaskMaker(EntryMaker):
         text = text_of(document, client)
         body = text if client and not client.base64 else b64encode(text)
         size = len(body) + _size_of(fields.get("MessageAttributes", {}))
-        lane = self._lane(message, position, destination, fields.get("MessageGroupId"))
-        return Entry(position, destination, lane, size, {self.body_field: body.decode(), **fields})
+        return Entry(position, destination, size, {self.body_field: body.decode(), **fields})
+
+    def fifo_group(self, message: Message) -> str | None:
+        with suppress(Unsendable, NotYet):  # The task may name its group.
+            return str(self.make(message, 0, message.created_us).fields["MessageGroupId"])
+        return None
 
     def _queues(self, message: Message, client: ClientHeader | None) -> tuple[str, str]:
         """Return a task's queue in SQS, and Celery's name for that queue. May raise `Unsendable`."""

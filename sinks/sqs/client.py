@@ -41,7 +41,7 @@ class SqsClient(AwsClient):
 
     def counts(self, name: str) -> QueueCounts:
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""
-        url = self.destination(name).result().address
+        url = self.destination(name).address
         found = self._query(self.boto.get_queue_attributes, QueueUrl=url, AttributeNames=_COUNTS)["Attributes"]
         # Some emulators have only the first.
         return QueueCounts(int(found[_COUNTS[0]]), *(int(found.get(name, 0)) for name in _COUNTS[1:]))

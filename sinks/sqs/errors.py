@@ -4,7 +4,7 @@ from sinks.deprecation import moved
 
 _MOVED = (
     "NO_TIME NOT_IN_RESPONSE NotSent Unanswered Refused Cause ACCOUNT_WIDE describe refused_by cause_of "
-    "deferral refused_alone too_large read_answer is_internal_failure outcome_of_entry is_conclusive "
+    "deferral refused_alone too_large read_answer is_internal_failure outcome_of_entry "
 )
 __getattr__ = moved(
     __name__,

@@ -114,7 +114,7 @@ class SqsTracker(Tracker):
     def _dead_letters(self, queue: str) -> tuple[int, int]:
         """Return the number of all messages in the queue's dead-letter queue, and of those in flight."""
         client = self._client()
-        url = client.destination(queue).result().address
+        url = client.destination(queue).address
         if not (arn := json.loads(client.attributes(url).get("RedrivePolicy") or "{}").get("deadLetterTargetArn")):
             return 0, 0
         # SQS demands that it is in the account of its queue, whose URL differs by the name only.

@@ -26,7 +26,7 @@ BREAKS = {
     ),
     "a renamed log code": (
         "test_names.py::test_nothing_is_gone[schema20-log_codes]",
-        ("relay/process/leases.py", '"heartbeat_failed"', '"renewal_failed"'),
+        ("relay/delivery/leases.py", '"heartbeat_failed"', '"renewal_failed"'),
     ),
     "a removed parameter": (
         "test_names.py::test_python_names_and_signatures_stay[schema20]",

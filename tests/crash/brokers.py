@@ -196,7 +196,7 @@ class SqsBroker(Broker):
 
 
 class WebhookBroker(Broker):
-    """An uneven receiver: one answer in a hundred is slow."""
+    """An uneven, flaky receiver: one answer in a hundred is slow, and two are failures."""
 
     exact = False
     send_s = 2
@@ -206,7 +206,12 @@ class WebhookBroker(Broker):
         self.ordered = name == "hooks-keys"
         self._receiver = receiver
         self._url = url
-        receiver.answer = lambda request: time.sleep(1.2 if random.random() < 0.01 else 0.01) or 204
+        receiver.answer = self._answer
+
+    @staticmethod
+    def _answer(_request: object) -> int:
+        time.sleep(1.8 if random.random() < 0.01 else 0.01)
+        return random.choice((500, 502)) if random.random() < 0.02 else 204
 
     def configuration(self) -> str:
         return section(self.name, type="http", url=self._url, order="key" if self.ordered else "none")

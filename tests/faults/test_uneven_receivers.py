@@ -4,12 +4,21 @@ import json
 import signal
 import threading
 import time
+from collections import Counter
+from contextlib import closing
 
 import pytest
 
+from relay.admin.status import read_status
+from relay.claims.priority.shares import PRIORITIES
+from relay.database.connection import Database
+from relay.telemetry.stats_collector import SnapshotBuilder
+from tests.crash.brokers import section
+from tests.facts import Facts
 from tests.harness.buckets import Bucket
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.proxy import FaultProxy
+from tests.servers.sqs_answers import Slow
 from tests.servers.webhooks import run_receiver
 
 pytestmark = pytest.mark.full
@@ -217,17 +226,184 @@ def test_hanging_storage_delays_only_large_messages_and_their_keys(outbox, moto,
     assert [one[b"payload"] == b"0" for one in entries if one[b"key"] == b"large 0"] == [not order, bool(order)]
 
 
-@pytest.mark.parametrize("sink", ["local"], indirect=True)
-def test_a_message_with_which_relays_have_died_runs_beside_no_other(outbox, sink, gate):
-    keys, got = sink
-    outbox.configure({"main": keys})
-    outbox.insert(payload='"slow"')
-    outbox.insert(payload='"suspect"', deaths=2)
-    write(outbox, 1)
+@ORDERS
+def test_hanging_storage_takes_no_slot_of_a_queue(outbox, moto, sqs_stub, order):
+    with FaultProxy(LOCALHOST, moto.port) as proxy:
+        queue = {"type": "sqs", "queue": "jobs", "client": sqs_stub.client, "in_flight": 1}
+        outbox.configure(
+            {"main": queue | order}, large_payloads=Bucket(moto).table(proxy.port, above="10kB"), **PATIENT
+        )
+        for number in range(12):
+            outbox.insert(payload=json.dumps("x" * 30_000), key=f"large {number}")
+        outbox.insert(payload="0", key="large 0")
+        write(outbox, 30)
+        proxy.stall()
+        with outbox.relay():
+            for _ in range(2):
+                wait_until(lambda: outbox.count() == 12 + bool(order))
+                write(outbox, 30)
+            proxy.resume()
+            outbox.wait_until_empty()
+    assert (len(sqs_stub.sent), sum("PayloadS3Pointer" in body for body in sqs_stub.bodies())) == (103, 12)
+
+
+@pytest.mark.parametrize("queue", ["jobs.fifo", "{header.to}.fifo"])
+def test_fifo_groups_keep_their_order_in_an_unordered_sink(outbox, sqs_stub, queue):
+    sqs_stub.on_send = lambda call: Slow(1.2 if len(sqs_stub.sends()) % 40 == 3 else 0.01)
+    outbox.configure({"main": {"type": "sqs", "queue": queue, "client": sqs_stub.client}}, **PATIENT)
+    write(outbox, 1200, key="(n % 7)::text")
     with outbox.relay():
-        wait_until(lambda: got and outbox.count(table="claims") == 2)
-        time.sleep(0.5)  # Long enough to start it.
-        assert got == ["slow"]
+        outbox.wait_until_empty(timeout=100)
+    assert sorted(map(int, sqs_stub.bodies()), key=lambda n: n % 7) == sorted(range(1, 1201), key=lambda n: n % 7)
+    assert sqs_stub.most_at_once > 1
+
+
+@ORDERS
+@pytest.mark.parametrize("sink", ["local"], indirect=True)
+def test_messages_with_which_relays_have_died_run_one_at_a_time_and_stop_no_others(outbox, sink, gate, order):
+    keys, got = sink
+    outbox.configure({"main": keys | order})
+    suspects = [outbox.insert(payload='"slow"', key=f"suspect {number}", deaths=2)[0] for number in range(3)]
+    write(outbox, 20)
+    with outbox.relay():
+        wait_until(lambda: outbox.count() == 3)
+        assert got.count("slow") == 1
+        # The others are in no claim, so a crash costs them nothing.
+        wait_until(lambda: outbox.sql("select ids from relay.claims") == [(suspects[:1],)])
+        assert outbox.count("attempts > 0") == 0
         gate.set()
         outbox.wait_until_empty()
-    assert got == ["slow", "suspect", 1]
+    assert (got.count("slow"), len(got)) == (3, 23)
+
+
+def test_a_series_of_such_messages_stops_no_others_either(outbox, receiver):
+    receiver.answer = lambda request: time.sleep(0.4 if request.body == b"{}" else 0) or 204
+    outbox.configure({"main": {"type": "http", "url": receiver.url}}, **PATIENT)
+    outbox.insert(100, payload="{}", deaths=2)
+    write(outbox, 20)
+    with outbox.relay():
+        wait_until(lambda: outbox.count("deaths is null") == 0)
+        assert outbox.count() > 50
+
+
+@ORDERS
+@pytest.mark.parametrize("sink", ["local"], indirect=True)
+def test_a_reload_does_not_wait_for_a_running_job(outbox, sink, gate, order):
+    keys, got = sink
+    outbox.configure({"main": keys | order})
+    file = outbox.folder / "relay.toml"
+    file.write_text(section("main", **keys | order))
+    del outbox.environment["RELAY_SINKS"]
+    outbox.insert(payload='"slow"', key="slow")
+    with outbox.relay() as relay:
+        wait_until(lambda: got)
+        file.write_text(section("main", **keys | order | {"concurrency": 3}))
+        relay.signal(signal.SIGHUP)
+        wait_until(lambda: len(relay.events("sink_served")) == 2)
+        outbox.insert(payload="0", key="slow")
+        write(outbox, 100)
+        wait_until(lambda: outbox.count() == 1 + bool(order))
+        assert relay.healthy()
+        relay.signal(signal.SIGTERM)
+        wait_until(lambda: relay.events("relay_draining"))
+        gate.set()
+        assert relay.exit_code() == 0
+    assert (got.count("slow"), outbox.count()) == (1, int(bool(order)))
+
+
+@pytest.mark.parametrize("state", ["full", "stopping"])
+@pytest.mark.parametrize("sink", ["local"], indirect=True)
+def test_a_relay_with_long_jobs_keeps_only_their_keys_from_another(outbox, sink, gate, state):
+    keys, got = sink
+    outbox.configure({"main": keys}, order="key", shards=1, history="1d")
+    for number in range(4):
+        outbox.insert(payload='"slow"', key=f"long {number}")
+    with outbox.relay("--grace", "1h") as first:
+        wait_until(lambda: len(got) == 4)
+        if state == "stopping":
+            first.signal(signal.SIGTERM)
+        outbox.insert(payload="0", key="long 0")
+        write(outbox, 200)
+        with outbox.relay():
+            wait_until(lambda: outbox.count() == 5)
+            assert 0 not in got
+            gate.set()
+            outbox.wait_until_empty()
+    assert (len(got), got[-1]) == (205, 0)
+    assert outbox.count("worker like '%%only%%'", table="history_batches") == 0
+
+
+@pytest.mark.parametrize("order", ["none", "key"])
+def test_the_backlog_of_a_slow_destination_counts_as_due_and_late(outbox, receiver, gate, order):
+    receiver.answer = lambda request: gate.wait() and 204
+    endpoints = {name: {"url": receiver.url} for name in ("slow", "idle")}
+    outbox.configure(
+        {"main": {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints}}, order=order, **PATIENT
+    )
+    write(outbox, 1000, to="slow")
+    outbox.sql("update relay.outbox set created_at = now() - interval '1 hour'")
+    with outbox.relay() as relay, closing(Database(outbox.url)) as database:
+        wait_until(lambda: outbox.count("run_at = 'infinity'") == 1000 - 16)
+        status, (stats, *_) = read_status(database), SnapshotBuilder(database, None).read().sinks
+        assert [(one.due, one.held, one.keys) for one in (status.sinks[0], stats)] == [(1000 - 16, 0, 0)] * 2
+        assert status.problems(max_age=20, max_dead=0) == [Facts('"main" ... due')]
+        wait_until(lambda: relay.metric("relay_backlog_oldest_due_seconds", sink="main") >= 3600)
+        gate.set()
+
+
+def test_large_messages_for_a_slow_endpoint_leave_room_for_the_others(outbox, receiver):
+    with run_receiver() as slow:
+        slow.answer = slow.hang
+        endpoints = {"slow": {"url": slow.url}, "fast": {"url": receiver.url}}
+        sink = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints}
+        outbox.configure({"main": sink}, batch_bytes="200kB", **PATIENT)
+        outbox.insert(100, payload=json.dumps("x" * 90_000), headers='{"to": "slow"}')
+        with outbox.relay() as relay:
+            for _ in range(3):
+                write(outbox, 200, to="fast")
+                wait_until(lambda: outbox.count() == 100)
+            assert len(slow.requests) <= 5, "two batches' worth of bytes"
+            relay.kill()
+
+
+SLOW_NAMES = """
+import socket, threading
+resolve = socket.getaddrinfo
+socket.getaddrinfo = lambda host, *rest, **named: (
+    threading.Event().wait() if str(host).endswith(".invalid") else resolve(host, *rest, **named)
+)
+def unused(message): ...
+"""
+
+
+def test_names_that_take_long_to_resolve_delay_no_other_endpoint(outbox, receiver):
+    (outbox.folder / "slow_names.py").write_text(SLOW_NAMES)
+    endpoints = {f"e{number}": {"url": f"http://e{number}.invalid"} for number in range(40)}
+    endpoints["good"] = {"url": f"http://localhost:{receiver.port}"}
+    hooks = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints}
+    # The local sink only makes the relay import that module.
+    outbox.configure({"main": hooks, "jobs": {"type": "local", "handlers": {"*": "slow_names:unused"}}}, **PATIENT)
+    outbox.insert(sink="jobs")
+    with outbox.relay() as relay:
+        outbox.wait_until_empty()
+        for number in range(40):
+            write(outbox, 1, to=f"e{number}")
+        wait_until(lambda: outbox.sql("select sum(cardinality(ids)) from relay.claims") == [(40,)])
+        write(outbox, 1, to="good")
+        wait_until(lambda: receiver.accepted)
+        relay.kill()
+
+
+def test_priorities_keep_their_shares_behind_a_slow_destination(outbox, receiver, gate):
+    receiver.answer = lambda request: gate.wait() and (time.sleep(0.05) or 204)
+    endpoints = {name: {"url": receiver.url} for name in ("slow", "idle")}
+    sink = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints, "in_flight": 2}
+    outbox.configure({"main": sink}, **PATIENT)
+    for priority in PRIORITIES:
+        outbox.insert(300, payload=json.dumps(priority), priority=priority, headers='{"to": "slow"}')
+    with outbox.relay():
+        wait_until(lambda: outbox.count("run_at = 'infinity'") == 1200 - 2)
+        gate.set()
+        wait_until(lambda: len(receiver.requests) >= 202, timeout=100)
+    turns = Counter(json.loads(request.body) for request in receiver.requests[2:202])
+    assert [turns[priority] for priority in PRIORITIES] == pytest.approx([140, 20, 20, 20], abs=6)

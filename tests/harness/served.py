@@ -18,10 +18,10 @@ from relay.claims.queue import Queue, SharedState
 from relay.config.load import load
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
+from relay.delivery.leases import Leases
 from relay.maintenance.claim_reaper import reap
-from relay.process.leases import Leases
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, new_queue
+from relay.process.worker import Engine, new_engine, new_queue
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.harness.maintenance import maintain
 from tests.servers.base import wait_until
@@ -60,7 +60,7 @@ class Served:
         self.database = Database(url)
 
     def _engine(self, sink: SinkSettings) -> Engine:
-        return Engine(
+        return new_engine(
             new_queue(Database(self.url), sink, "served", SharedState(sink)),
             sink.sink_class(sink.config),
             leases=Leases(),
@@ -96,7 +96,7 @@ class Served:
         maintain(self.database)
 
     def round(self) -> list[float | None]:
-        """Let each worker claim, send and settle once; what each says about its next round."""
+        """Let each worker run one round; what each says about its next round."""
         return [engine.run_once() for engine in self.engines]
 
     def send_and_lose_the_claim(self) -> None:
@@ -107,7 +107,7 @@ class Served:
             assert reap(self.database)
             raise LostClaim
 
-        with patch.object(Queue, "settle", too_late):
+        with patch.multiple(Queue, settle=too_late, settle_and_claim=too_late):
             wait_until(lambda: 0.0 in self.round(), what="a claim")
 
     def work(self, ids: Iterable[int], timeout: float = 30.0) -> None:

@@ -19,18 +19,19 @@ from relay.claims.outages import parking, searches
 from relay.claims.outages.parking import count_waiting, unpark_due_destinations
 from relay.claims.outcomes import ON_HOLD
 from relay.claims.priority import ordinary_rows
-from relay.claims.regrouping import regroup
+from relay.claims.queue import NextClaim
+from relay.claims.regrouping import regroup, remove
 from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
 from relay.claims.stuck_keys import unpark_due_keys
 from relay.config.load import load
 from relay.config.settings import Settings
 from relay.database.connection import Database
+from relay.delivery.leases import extend_claims
 from relay.maintenance.claim_reaper import reap
 from relay.maintenance.promoter import promote
 from relay.maintenance.rerouting import Rerouting
 from relay.process.drain import is_drained
-from relay.process.leases import extend_claims
 from relay.process.registration import Registration, SinkRegistration, other_relays, register
 from relay.process.supervisor import known_sinks
 from relay.statements import statement
@@ -102,6 +103,8 @@ update relay.outbox set expires_at = case when id % 1000 = 0 then now() else now
 
 HOT = {
     *("claim_rows", "lock_shards", "claim_shards", "watermarks", "poll", "regroup", "shares"),
+    *("claim_rows_regrouped", "claim_shards_regrouped", "settle_delivered_regrouped"),
+    *("narrow_to_keys", "narrowed_claims"),
     *("writers", "read_head", "read_size", "read_message", "extend_claims"),
     *("end_claim", "settle_delivered", "lock_rows", "retry", "release", "dead", "note_arrived"),
     *("stick_keys", "wait_messages", "lock_stuck_keys", "lock_due_keys", "lock_waiting", "unpark_waiting"),
@@ -207,7 +210,7 @@ def check_amounts(plans: list[Plan]) -> None:
 
 def page_budget(plan: Plan) -> float:
     """A function's call includes its planning, which reads the catalog again after each automatic ANALYZE."""
-    planning = 200 if plan.name in ("claim_rows", "claim_shards") else 0
+    planning = 200 if plan.name.startswith(("claim_rows", "claim_shards")) else 0
     return PAGES + PAGES_A_ROW * rows_of(plan) + dead_rows_of(plan) + planning
 
 
@@ -240,6 +243,7 @@ def walk(database: Database, settings: Settings) -> None:
             claim = taken(claims)
             claims.in_flight[claim.token] = claim
         claims.shares_of(claim)
+        settle_parts(claims, claim)
         both = regroup([(one, one.ids) for one in claims.in_flight.values()], uuid4())
         claims.release(both, unknown=False, reason=None)
         claims.in_flight.clear()
@@ -266,6 +270,22 @@ def walk(database: Database, settings: Settings) -> None:
     assert other_relays(database, "another")
     assert {sink.name for sink in read_status(database).sinks} >= {"rows", "keys"}
     database.run(statement("process/deregister"), {"worker": "a worker"})
+
+
+def settle_parts(claims: RowQueue | ShardQueue, claim: Claim) -> None:
+    """Parts of a running claim are delivered, and another worker finds the rest."""
+    claims.narrow([claim])
+    other = type(claims)(claims.database, claims.shared.settings, "another")
+    assert other.look_for_narrowed() == claim.ordered
+    for then in (None, NextClaim(BATCH, uuid4())):
+        part = regroup([(claim, claim.ids[:5])], uuid4())
+        settlement = claims.decide(part, [DELIVERED] * 5)
+        if then is None:
+            claims.settle(part, settlement)
+        else:
+            assert claims.settle_and_claim(part, settlement, then)
+            claims.abandon(then.token)
+        remove(claim, part.ids)
 
 
 def taken(claims: RowQueue | ShardQueue) -> Claim:

@@ -5,6 +5,7 @@ A payload is [number, key, what to do…]: such jobs fail as they say, until the
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import random
@@ -27,8 +28,8 @@ def local_processes(message: Message) -> None:
     _work(message, "local_processes")
 
 
-def local_skip(message: Message) -> None:
-    _work(message, "local_skip")
+async def local_skip(message: Message) -> None:
+    await asyncio.to_thread(_work, message, "local_skip")
 
 
 def local_block(message: Message) -> None:
@@ -70,7 +71,7 @@ def _work(message: Message, name: str) -> None:
                 raise Reject("as the message says")
             case _:
                 pass
-    time.sleep(uneven_s(1.5))
+    time.sleep(uneven_s(2.5))
     # One write at the end of the file: processes do not mix their lines.
     file = os.open(folder / f"{name}.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     os.write(file, json.dumps([number, key]).encode() + b"\n")

@@ -171,7 +171,7 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "a probe always takes the oldest messages": Plant(
         [
-            ("relay/process/recovery.py", "self._searches.take()", "None"),
+            ("relay/delivery/recovery.py", "self._searches.take()", "None"),
             ("relay/claims/outages/parking.py", "_Choice(1, 1, OTHERS_PROBED if", "_Choice(10) or (OTHERS_PROBED if"),
             ("relay/claims/outages/parking.py", "and result.probes > 1", "and False"),
         ],

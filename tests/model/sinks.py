@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import json
+import random
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -159,6 +160,8 @@ class HttpDestination(Destination):
         if (self._folder / "down").exists():
             return 503
         time.sleep(uneven_s(0.7))
+        if random.random() < 0.02 and not (self._folder / "healed").exists():
+            return 502
         return 401 if is_refused(self._folder, self.name, json.loads(request.body)[2:]) else 204
 
     def held(self) -> Iterator[Copy]:

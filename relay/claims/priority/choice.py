@@ -11,7 +11,7 @@ from itertools import islice
 
 from relay.claims.priority.groups import Groups, View
 from relay.claims.priority.ordinary_rows import OrdinaryRows
-from relay.claims.priority.shares import NO_GROUP, NORMAL, PRIORITIES, RING, Candidate, Lane, Shares
+from relay.claims.priority.shares import NO_GROUP, NORMAL, PRIORITIES, RING, Candidate, Share, Shares
 from relay.config.settings import SinkSettings
 
 MOST_TURNS = 100
@@ -44,11 +44,11 @@ class Choice:
         """For each level, the groups that have the next turns."""
         self._complete_levels: set[int] = set()
         """The levels whose `_rings` have all their groups."""
-        self._exhausted_lanes: set[Lane] = set()
-        """The lanes that have no further message for this choice."""
+        self._exhausted_shares: set[Share] = set()
+        """The shares that have no further message for this choice."""
         self._search(range(len(PRIORITIES)), limit // self.quantum + 1)
         self.is_contested = sum(map(len, self._rings.values())) > 1
-        """False if at most one lane has messages, so that the oldest are the right ones."""
+        """False if at most one share has messages, so that the oldest are the right ones."""
         self.levels = [level for level, ring in self._rings.items() if ring]
         self.messages = self._fill() if self.is_contested else []
         """If a claim cannot take all, it must take the first ones."""
@@ -82,7 +82,9 @@ class Choice:
         turns. Return the number of messages.
         """
         left = room
-        owed = {lane[1]: min(count, room) for lane, count in self.shares.owed.items() if lane[0] == level and count > 0}
+        owed = {
+            share[1]: min(count, room) for share, count in self.shares.owed.items() if share[0] == level and count > 0
+        }
         if owed and room:
             left -= self._take(level, owed, left, queue, is_turn=False)
         for read in range(MOST_READS):
@@ -98,20 +100,20 @@ class Choice:
         for group, quota in quotas.items():
             if not left:
                 break
-            lane, messages = (level, group), found[group][:left]
+            share, messages = (level, group), found[group][:left]
             queue += messages
             self.view.skip.update([one.id for one in messages])
             left -= len(messages)
-            self.shares.owed[lane] += (quota if is_turn else 0) - len(messages)
+            self.shares.owed[share] += (quota if is_turn else 0) - len(messages)
             if is_turn:
                 self.shares.served[level] = group
                 self._rings[level].remove(group)
                 self._rings[level] += [group] if level in self._complete_levels else []
             if len(messages) == len(found[group]) < quota:
-                self._exhausted_lanes.update([lane] if is_turn else [])
-                # A lane keeps the rest of its turn only if its messages are in a shard that another worker has.
+                self._exhausted_shares.update([share] if is_turn else [])
+                # A share keeps the rest of its turn only if its messages are in a shard that another worker has.
                 if not (self._is_ordered and firsts.get(group) and firsts[group] not in self.view.skip):
-                    del self.shares.owed[lane]
+                    del self.shares.owed[share]
         return room - left
 
     def _next(self, level: int, room: int, read: int) -> dict[int, int]:
@@ -120,7 +122,7 @@ class Choice:
         """
         turns = -(-room // self.quantum)
         count = min(turns << 2 * read, max(room, MOST_TURNS))
-        spent = {group for of_level, group in self._exhausted_lanes if of_level == level}
+        spent = {group for of_level, group in self._exhausted_shares if of_level == level}
         if level not in self._complete_levels and len(set(self._rings[level]) - spent) < turns:
             self._search([level], count + len(spent))
         groups = [group for group in self._rings[level] if group not in spent]

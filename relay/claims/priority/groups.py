@@ -1,6 +1,6 @@
 """Finds the groups and messages that are in the index `outbox_turns`: those with a priority or a group.
 
-Beside an old snapshot, the index keeps delivered messages. So a worker has a start hint for each lane that it has read.
+Beside an old snapshot, the index keeps delivered messages. So a worker has a start hint for each share it has read.
 Like a watermark, a hint stays at or below the commit horizon, and does not count for messages that came back.
 """
 

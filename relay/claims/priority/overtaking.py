@@ -1,6 +1,6 @@
 """Priority and fairness in an ordered sink, where a message may overtake only messages of other keys.
 
-A chosen message is a place in the claim for its key: the key's oldest message takes it, and the lane of the chosen one
+A chosen message is a place in the claim for its key: the key's oldest message takes it, and the share of the chosen one
 is charged. So the shares hold, however many earlier messages a key has. Room that a priority has left goes to its keys
 that are still behind.
 
@@ -83,7 +83,7 @@ class Overtaking:
             else row._replace(send_limit=upto)
             for row in answer.rows
         ]
-        return answer._replace(rows=rows, shares=self._scheduler.claimed(choice, wanted[: len(rows)]))
+        return answer._replace(rows=rows, shares=self._scheduler.charge_shares(choice, wanted[: len(rows)]))
 
     def _affordable(self, choice: Choice) -> Iterator[Candidate]:
         """Yield those of the chosen messages that leave shards for the other workers, and that `MOST_ROWS` allows."""

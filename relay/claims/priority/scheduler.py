@@ -27,8 +27,8 @@ FORGET_EVERY = 4096
 
 
 class PriorityScheduler:
-    """One worker's choice of messages. Call `choose` before each claim. After it, call `claimed` if it took chosen
-    messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
+    """One worker's choice of messages. Call `choose` before each claim. After it, call `charge_shares` if it took
+    chosen messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
     """
 
     def __init__(self, database: Database, settings: SinkSettings, open_claims: OpenClaims, marks: Watermarks) -> None:
@@ -88,8 +88,8 @@ class PriorityScheduler:
             self._open_turn = shares.turn
         return choice if choice.is_contested else None
 
-    def claimed(self, choice: Choice, sent: Sequence[Candidate]) -> NextShares | None:
-        """Charge the lanes of these messages. Return the result if the sink's limiter has to store it."""
+    def charge_shares(self, choice: Choice, sent: Sequence[Candidate]) -> NextShares | None:
+        """Count these messages against their priority and group. Return the result if a limiter has to store it."""
         self._open_turn = None
         after = choice.shares.turn if self.is_exact(choice) else None
         choice.shares.charge(choice.messages, sent, choice.levels[1:], choice.limit)

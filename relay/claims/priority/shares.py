@@ -22,8 +22,8 @@ MOST_OWED_GROUPS = 200
 MOST_OWED_MESSAGES = 10
 """The most messages that a group or a priority is owed, unless claims are larger."""
 
-Lane = tuple[int, int]
-"""A level and a group. The messages of a lane leave oldest first."""
+Share = tuple[int, int]
+"""A level and a group. The messages of a share leave oldest first."""
 
 
 class Candidate(NamedTuple):
@@ -38,6 +38,17 @@ class Candidate(NamedTuple):
     group: int
 
 
+def whose_turn(levels: Sequence[int], credit: Sequence[int]) -> int:
+    """Return the level of the next message: the first of these sorted levels, unless a lower one is owed a message."""
+    return next((level for level in levels[1:] if credit[level] + GUARANTEED_PERCENT >= 100), levels[0])
+
+
+def note_turn(level: int, levels: Sequence[int], credit: list[int]) -> None:
+    """Update `credit` after `level` has had a message, while these sorted levels were waiting."""
+    for lower in levels[1:]:
+        credit[lower] += GUARANTEED_PERCENT - 100 * (lower == level)
+
+
 @dataclass(slots=True)
 class Shares:
     """The state that one choice passes on to the next."""
@@ -48,8 +59,8 @@ class Shares:
     """What each level is owed, in hundredths of a message. Staggered, so that the lower ones do not come in a row."""
     served: list[int] = field(default_factory=lambda: [RING // 2] * len(PRIORITIES))
     """The group of each level that had the last turn."""
-    owed: Counter[Lane] = field(default_factory=Counter)
-    """The messages that lanes could not send in their turns. These go first within their level."""
+    owed: Counter[Share] = field(default_factory=Counter)
+    """The messages that shares could not send in their turns. These go first within their level."""
 
     @classmethod
     def loads(cls, text: str) -> Shares:
@@ -58,7 +69,9 @@ class Shares:
 
     def dumps(self) -> str:
         """Return the state as JSON. `take` in `sql/rate_limits.sql` compares its first element."""
-        return json.dumps([self.turn, self.credit, self.served, [(*lane, count) for lane, count in self.owed.items()]])
+        return json.dumps(
+            [self.turn, self.credit, self.served, [(*share, count) for share, count in self.owed.items()]]
+        )
 
     def guaranteed(self, level: int, limit: int) -> int:
         """Return the number of messages that a lower level gets of a claim of `limit`."""
@@ -70,13 +83,11 @@ class Shares:
         """
         waiting, credit = {level: iter(queues[level]) for level in sorted(queues)}, list(self.credit)
         while len(waiting) > 1:
-            top, *lower = waiting
-            level = next((level for level in lower if credit[level] + GUARANTEED_PERCENT >= 100), top)
+            level = whose_turn(levels := list(waiting), credit)
             if (message := next(waiting[level], None)) is None:
                 del waiting[level]
                 continue
-            for other in lower:
-                credit[other] += GUARANTEED_PERCENT - 100 * (other == level)
+            note_turn(level, levels, credit)
             yield message
         for rest in waiting.values():
             yield from rest
@@ -94,5 +105,5 @@ class Shares:
             self.credit[level] = min(max(credit, -100), 50 * most)
         left_out = Counter([one[-2:] for one in chosen]) - Counter([one[-2:] for one in sent])
         owed = islice((left_out + self.owed).items(), MOST_OWED_GROUPS)
-        self.owed = Counter({lane: min(count, most) for lane, count in owed})
+        self.owed = Counter({share: min(count, most) for share, count in owed})
         self.turn += 1

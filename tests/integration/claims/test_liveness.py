@@ -13,12 +13,12 @@ from relay.claims.batch_size import SEND_S
 from relay.claims.outages import circuit, destinations, parking, pools, refusals
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
+from relay.delivery.leases import Leases
 from relay.doctor.backlog import read_backlog
 from relay.maintenance.destinations import DestinationProbes
 from relay.maintenance.next_due import NextDue
-from relay.process.leases import Leases
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, new_queue
+from relay.process.worker import new_engine, new_queue
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions, SinkUnavailable
 from sinks.key_order import BatchOutcomes
@@ -100,7 +100,7 @@ class Relay:
         self.shared = SharedState(self.sink.settings)
         self.database = Database(url)
         queue = new_queue(Database(url), self.sink.settings, "worker", self.shared)
-        self.engine = Engine(queue, broker, leases=Leases(), shutdown=Shutdown(), metrics=Metrics())
+        self.engine = new_engine(queue, broker, leases=Leases(), shutdown=Shutdown(), metrics=Metrics())
         self.probes = DestinationProbes(self.database, lambda: {"main": self.shared.destinations})
         self.waited = self.skipped = 0.0
         self.began = time.monotonic()
@@ -118,7 +118,8 @@ class Relay:
         self.probes.run()
 
     def step(self):
-        if self.engine.run_once() != 0.0:
+        # The first result may be that of the last settle's claim. A worker that was told of a message asks again.
+        if self.engine.run_once() != 0.0 and self.engine.run_once() != 0.0:
             self.waited += STEP_S
             self.skip(STEP_S)
 

@@ -15,9 +15,9 @@ from psycopg.conninfo import make_conninfo
 from relay.cli import main
 from relay.config.load import load
 from relay.database.connection import Database
-from relay.process.leases import Leases
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, new_queue
+from relay.delivery.leases import Leases
+from relay.process.worker import Engine, new_engine, new_queue
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.harness.outbox import LONG_LEASE, Outbox
 
@@ -55,7 +55,7 @@ class Site:
     def engine(self, sink: str) -> closing[Engine]:
         settings = load(None, self.outbox.environment).sinks[sink]
         queue, sender = new_queue(Database(self.url), settings, "test"), settings.sink_class(settings.config)
-        return closing(Engine(queue, sender, leases=Leases(), shutdown=Shutdown(), metrics=Metrics()))
+        return closing(new_engine(queue, sender, leases=Leases(), shutdown=Shutdown(), metrics=Metrics()))
 
     def deliver(self, sink: str = "old") -> None:
         with self.engine(sink) as engine:

@@ -76,14 +76,18 @@ def test_an_outage_is_reported_by_every_probe(receiver, ordered):
         assert [result(send(sink, *messages)[0]) for _ in range(3)] == ["Defer"] * 3
 
 
-@pytest.mark.parametrize("status", [401, 429, 503])
-def test_a_refusal_stops_no_other_request_and_an_outage_costs_one_round(receiver, status):
-    receiver.answer = lambda request: status if request.body.startswith(b"[0,") else 204
+@pytest.mark.parametrize("status", [401, 429, 502, 503])
+def test_an_outage_costs_one_round(receiver, status):
+    receiver.answer = lambda request: status
     with opened(receiver.url, in_flight=2) as sink:
-        assert list(map(result, send(sink, *map(message, range(20))))) == ["Defer"] + ["Delivered"] * 19
-        receiver.answer = lambda request: status
         assert list(map(result, send(sink, *map(message, range(20))))) == ["Defer"] * 20
-    assert len(receiver.requests) == 22
+    assert len(receiver.requests) == 2
+
+
+def test_a_failure_that_may_be_the_message_s_stops_no_other_request(receiver):
+    receiver.answer = lambda request: 502 if request.body.startswith(b"[0,") else 204
+    with opened(receiver.url, in_flight=2) as sink:
+        assert list(map(result, send(sink, *map(message, range(20))))) == ["uncounted"] + ["Delivered"] * 19
 
 
 def test_a_key_stops_at_its_first_failure(receiver):

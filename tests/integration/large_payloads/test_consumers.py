@@ -64,7 +64,7 @@ def test_a_queue_s_lower_limit_is_learnt_and_the_object_is_the_whole_event(moto,
         again = Retry(ANY, counted=False)
         assert send(wrapped, [large, hopeless]) == [again, again]
         assert send(wrapped, [large, small, hopeless]) == [DELIVERED, DELIVERED, Reject(ANY)]
-    pointer, inline = moto.take(queue)
+    pointer, inline = sorted(moto.take(queue), key=lambda one: one["Body"])  # Their calls run side by side.
     name, place = json.loads(pointer["Body"])
     stored = moto.s3.get_object(Bucket=place["s3BucketName"], Key=place["s3Key"])["Body"].read()
     assert name == "software.amazon.payloadoffloading.PayloadS3Pointer"

@@ -26,11 +26,11 @@ from relay.process.context import Context
 from relay.process.drain import Drain, is_drained
 from relay.process.registration import Registrar, SinkRegistration, other_relays
 from relay.process.scheduler import Scheduler
-from relay.process.shutdown import Shutdown
 from relay.process.sleep import Watch
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
+from relay.shutdown import Shutdown
 
 MEMORY = {"type": "memory"}
 ROUTES = [{"kind": "*", "sink": "main"}]

@@ -13,7 +13,7 @@ import pytest
 
 from relay import liveness
 from relay.database.connection import Database
-from relay.process.shutdown import Shutdown
+from relay.shutdown import Shutdown
 from sinks.base import SinkConfig
 from sinks.local.handlers import LocalOptions
 from sinks.local.sink import LocalSink

@@ -10,8 +10,8 @@ import pytest
 
 from relay.claims.claim import Claim
 from relay.database.connection import Database
-from relay.process.leases import Heartbeat, Lease, Leases
-from relay.process.shutdown import Shutdown
+from relay.delivery.leases import Heartbeat, Lease, Leases
+from relay.shutdown import Shutdown
 from tests.harness.ordered import OrderedSink
 
 MakeSink = Callable[..., OrderedSink]

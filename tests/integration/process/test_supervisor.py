@@ -367,10 +367,10 @@ def test_loops_that_cannot_be_made_are_one_sink_s_trouble(
     one = relay(main=MEMORY, other=MEMORY)
     made = supervisor.new_worker_group
 
-    def loops(context: Context, settings: Settings, sink: Any, destination: str) -> Any:
+    def loops(context: Context, settings: Settings, sink: Any, *rest: str) -> Any:
         if sink.name == "main":
             raise OSError("no descriptor left")
-        return made(context, settings, sink, destination)
+        return made(context, settings, sink, *rest)
 
     monkeypatch.setattr(supervisor, "new_worker_group", loops)
     one.look()

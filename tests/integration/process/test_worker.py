@@ -6,23 +6,29 @@ in a round (`tests/faults`).
 
 from __future__ import annotations
 
+import math
+import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
 from structlog.testing import capture_logs
 
+from relay import liveness
 from relay.claims import large_messages
 from relay.claims.claim import Claim
 from relay.claims.delivered import settle_params
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
+from relay.delivery.leases import Leases
 from relay.errors import DatabaseUnavailable
-from relay.process.leases import Leases
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, new_queue
+from relay.liveness import MonitoredThread, expect_progress_within
+from relay.process.worker import new_engine, new_queue
+from relay.shutdown import Shutdown
 from relay.statements import statement
 from sinks.base import (
     DELIVERED,
@@ -37,6 +43,7 @@ from sinks.base import (
     SinkOptions,
     SinkUnavailable,
 )
+from sinks.concurrency import Capacity, Concurrent
 from tests.facts import Facts
 from tests.harness.functions import rewrite
 from tests.harness.served import Served
@@ -120,7 +127,7 @@ class Worker:
         self.claims = new_queue(Database(url), self.settings, "worker", SharedState(self.settings))
         self.circuit, self.leases, self.stopping = self.claims.shared.circuit, Leases(), Waiting()
         self.broker = broker
-        self.engine = Engine(
+        self.engine = new_engine(
             self.claims,
             broker,
             leases=self.leases,
@@ -367,7 +374,7 @@ def test_a_fence_forgets_what_was_settled_and_heard(worker: Make) -> None:
     tokens: list[UUID] = []
     for _ in range(4):
         one.insert()
-        assert one.engine.run_once() == 0.0
+        one.until_claimed()
         one.circuit.worked(1000)
         tokens.append(one.broker.batches[-1].token)
     assert len(set(tokens)) == 4
@@ -577,7 +584,7 @@ def test_clients_that_were_replaced_are_counted_once(worker: Make) -> None:
     for replaced, total in ((2, 2.0), (2, 2.0), (3, 3.0), (1, 4.0)):
         one.broker.replaced = replaced
         one.insert()
-        one.engine.run_once()
+        one.until_claimed()
         assert one.metric("relay_clients_replaced_total") == total
 
 
@@ -610,7 +617,7 @@ def test_a_claim_that_came_with_a_lost_response_is_given_back_at_once(worker: Ma
 
     one = worker(deliver, order=order, lease="1h")
     one.insert()
-    assert one.engine.run_once(claims_ahead=True) == 0.0
+    assert one.engine.run_once() == 0.0
     assert (one.state(), one.claimed()) == ([(0, 0, 0)], 0)
 
 
@@ -618,7 +625,7 @@ def test_after_a_slow_claim_the_settle_commits_before_the_next_claim(worker: Mak
     one = worker(lease="2s", send_timeout="1s", batch_messages=1)
     rewrite(one.here.url, "claim_rows", ("  return next v_last;", "  perform pg_sleep(0.25); return next v_last;"))
     one.insert(2)
-    assert one.engine.run_once(claims_ahead=True) == 0.0
+    assert one.engine.run_once() == 0.0
     assert (one.state(), one.claimed()) == ([(0, 0, 0)], 0)
 
 
@@ -636,6 +643,52 @@ def test_a_ping_leaves_a_read_only_server(worker: Make) -> None:
     conn = one.claims.database.connection()
     conn.execute("set default_transaction_read_only = on")
     assert (one.engine.ping(), conn.closed) == (False, True)
+
+
+class Calls(Broker, Concurrent):
+    """Starts calls and never ends them, or raises."""
+
+    error: Exception | None = None
+
+    def capacity(self, destination=None):
+        return Capacity(4, 4)
+
+    def start(self, call):
+        if self.error:
+            raise self.error
+        self.batches.append(call)
+
+
+def test_a_call_that_overruns_its_limit_counts_as_stuck_until_it_ends(relay_database_url, monkeypatch) -> None:
+    with closing(Worker(relay_database_url, Calls())) as one:
+        one.insert()
+        ended = threading.Event()
+        thread = MonitoredThread(
+            lambda: (one.engine.run_once(), expect_progress_within(math.inf), ended.wait()), "main"
+        )
+        thread.start()
+        wait_until(lambda: thread.back_by == math.inf)
+        monkeypatch.setattr(liveness, "time", Mock(monotonic=lambda: time.monotonic() + 1000))
+        assert thread.is_stuck(120)
+        one.broker.batches[0].end([DELIVERED])  # The worker may be waiting for the database meanwhile.
+        assert not thread.is_stuck(120)
+        ended.set()
+        thread.join()
+
+
+@ORDERS
+def test_a_call_that_raises_costs_only_its_own_message_an_attempt(relay_database_url, order) -> None:
+    with closing(Worker(relay_database_url, Calls(), order)) as one, capture_logs() as said:
+        one.broker.error = ValueError("a secret of the payload")
+        one.insert(2, key="'a'" if order == "key" else "null")
+        wait_until(lambda: one.engine.run_once() != 0.0 and not one.engine.has_claims)
+        assert one.sql("select attempts, last_error from relay.outbox order by id") == [
+            (1, "ValueError in the sink"),
+            (0, None) if order == "key" else (1, "ValueError in the sink"),
+        ]
+        assert one.circuit.reason is None
+    assert "sink_failed" in str(said)
+    assert "secret" not in str(said)
 
 
 def during_a_cutover(one: Worker) -> list[int]:

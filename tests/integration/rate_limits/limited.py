@@ -12,11 +12,11 @@ from relay.admin.status import read_status
 from relay.claims.queue import Queue
 from relay.config.load import load
 from relay.database.connection import Database
-from relay.process.leases import Leases
-from relay.process.shutdown import Shutdown
-from relay.process.worker import Engine, new_queue
+from relay.delivery.leases import Leases
+from relay.process.worker import Engine, new_engine, new_queue
 from relay.rate_limits.limiter import Limiter
 from relay.rate_limits.window import WindowPoller
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.harness.outbox import LONG_LEASE, Outbox
 
@@ -41,7 +41,7 @@ class Limited:
 
     def engine(self) -> Engine:
         sink = self.settings.sink_class(self.settings.config)
-        engine = Engine(self.queue(), sink, leases=Leases(), shutdown=Shutdown(), metrics=self.metrics)
+        engine = new_engine(self.queue(), sink, leases=Leases(), shutdown=Shutdown(), metrics=self.metrics)
         return self._stack.enter_context(closing(engine))
 
     def send(self) -> int:

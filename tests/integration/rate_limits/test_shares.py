@@ -6,8 +6,8 @@ from itertools import cycle
 
 import pytest
 
-from relay.process.shutdown import Shutdown
 from relay.process.worker import Worker
+from relay.shutdown import Shutdown
 from sinks import memory
 
 FAIR = {"fair_by": "{header.tenant}"}

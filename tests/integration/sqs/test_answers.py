@@ -8,12 +8,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import ANY, patch
 from uuid import uuid4
 
 import pytest
 
-from sinks.aws.failures import ConcurrencyLimit
+from sinks.aws.throttling import ConcurrencyLimit
 from sinks.base import DELIVERED, Batch, Defer, Reject, Retry, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
@@ -111,13 +111,15 @@ def test_queue_of_which_every_entry_fails_inside_the_service_is_held(sqs_stub: S
     assert len(outcomes) == sum(isinstance(outcome, Defer) for outcome in outcomes)
 
 
-def test_entry_that_the_service_failed_waits_longer_the_older_its_message_is(sqs_stub: SqsStub) -> None:
+def test_entry_that_the_service_failed_waits_longer_the_longer_it_has_failed(sqs_stub: SqsStub, monkeypatch) -> None:
     sqs_stub.on_send = lambda call: Failures({0: ("InternalError", False), 1: ("InternalError", False)})
     now_us = message(0).created_us
     messages = [message(number, created_us=now_us - age * 1_000_000) for number, age in enumerate((0, 100, 0))]
     with opened(sqs_stub.client) as sink:
-        outcomes = list(sink.send(Batch(uuid4(), messages, now_us)))
-    assert [outcome.after for outcome in outcomes if isinstance(outcome, Retry)] == [1.0, 10.0]
+        assert [outcome.after for outcome in sink.send(Batch(uuid4(), messages, now_us))[:2]] == [0.0, 0.0]
+        clock = time.monotonic
+        monkeypatch.setattr(time, "monotonic", lambda: clock() + 100)
+        assert [outcome.after >= 10 for outcome in sink.send(Batch(uuid4(), messages, now_us))[:2]] == [True, True]
 
 
 @pytest.mark.parametrize("code", ["RequestThrottled", "AccessDenied", "KmsThrottled", "ThrottlingException"])
@@ -128,9 +130,9 @@ def test_first_entry_that_is_refused_for_its_queue_stops_the_queue(sqs_stub: Sqs
         others = [message(1000 + number, headers={"queue": "others"}) for number in range(100)]
         outcomes = send(sink, [*(message(number) for number in range(500)), *others])
         calls = [call.queue for call in sqs_stub.sends()]
-        assert calls.count("orders") == 1
+        assert calls.count("orders") <= sink.capacity().calls_each, "one round of calls"
         assert calls.count("others") == 10
-        assert sum(isinstance(outcome, Defer) for outcome in outcomes) == 491
+        assert sum(isinstance(outcome, Defer) for outcome in outcomes) == 500 - 9 * calls.count("orders")
         sqs_stub.on_send = lambda call: Slow(0.05)
         send(sink, [message(number) for number in range(2000, 2100)])
         assert sqs_stub.most_at_once <= 8
@@ -227,11 +229,11 @@ def test_request_without_an_answer_is_unknown(sqs_stub: SqsStub, answer: Cut | R
 
 
 def test_cut_call_does_not_hide_what_others_delivered(sqs_stub: SqsStub) -> None:
-    sqs_stub.on_send = once(Cut())
+    sqs_stub.on_send = lambda call: Cut() if call.entries[0]["MessageBody"].startswith("[10,") else None
     with opened(sqs_stub.client, in_flight=1) as sink:
         outcomes = send(sink, [message(number) for number in range(30)])
-    assert outcomes[10:] == [DELIVERED] * 20
-    assert {type(outcome) for outcome in outcomes[:10]} == {Defer}
+    assert outcomes[:10] + outcomes[20:] == [DELIVERED] * 20
+    assert outcomes[10:20] == [Retry(ANY, counted=False)] * 10
 
 
 def test_late_answer_ends_in_time_and_is_unknown(sqs_stub: SqsStub) -> None:
@@ -267,11 +269,12 @@ def test_without_read_timeout_a_send_waits_longer_than_a_look_up(sqs_stub: SqsSt
 
 
 def test_slow_service_gets_as_much_as_fits_into_the_time(sqs_stub: SqsStub) -> None:
-    """By the sender's clock each call takes 8 s, and none starts in the second half of the time."""
+    """The messages do not fit together. Each request takes 8 s, and none starts in the second half of the time."""
     clock = SimpleNamespace(monotonic=lambda: 8.0 * len(sqs_stub.sends()))
-    with patch("sinks.aws.batch_sender.time", clock), opened(sqs_stub.client, in_flight=1, send_timeout=40.0) as sink:
-        outcomes = send(sink, [message(number) for number in range(200)])
-    assert len(sqs_stub.sent) == outcomes.count(DELIVERED) == 30
+    sqs_stub.limit = 2000
+    with patch("sinks.aws.call_sender.time", clock), opened(sqs_stub.client, in_flight=1, send_timeout=40.0) as sink:
+        outcomes = send(sink, [message(number, payload=b'"%b"' % (b"x" * 1200)) for number in range(10)])
+    assert len(sqs_stub.sent) == outcomes.count(DELIVERED) == 3
     assert set(outcomes[len(sqs_stub.sent) :]) == {Retry("not sent: no time was left", counted=False)}
 
 

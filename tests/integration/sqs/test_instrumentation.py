@@ -62,7 +62,7 @@ def test_built_in_handler_sees_each_send_once(sqs_stub, monkeypatch, event, defa
 def test_hook_of_the_default_session_changes_each_send_also_after_new_credentials(sqs_stub):
     default_hooks().register("before-sign.sqs", lambda request, **_: request.headers.add_header("X-Team", "shop"))
     sqs_stub.on_send = once(Fault("ExpiredToken", 403))
-    with opened(sqs_stub.client) as sink:
+    with opened(sqs_stub.client, in_flight=1) as sink:
         assert DELIVERED not in send(sink, MESSAGES)
         assert send(sink, MESSAGES) == [DELIVERED] * 25
     assert [call.headers.get("X-Team") for call in sqs_stub.sends()] == ["shop"] * 4

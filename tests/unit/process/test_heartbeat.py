@@ -17,9 +17,9 @@ from structlog.testing import capture_logs
 
 from relay.claims.claim import Claim
 from relay.database.connection import Database
+from relay.delivery.leases import Heartbeat, Lease, Leases
 from relay.errors import DatabaseUnavailable
-from relay.process.leases import Heartbeat, Lease, Leases
-from relay.process.shutdown import Shutdown
+from relay.shutdown import Shutdown
 
 
 class Clock(Shutdown):
@@ -78,7 +78,7 @@ def beats(database: Answers, clock: Clock, shortest: Callable[[], float] = lambd
         return query(sql, params)
 
     with (
-        patch("relay.process.leases.time", clock),
+        patch("relay.delivery.leases.time", clock),
         patch.object(database, "query", noted),
         leases.holding(claim(), 30.0, 0.0),
     ):

@@ -10,7 +10,7 @@ import time
 from uuid import uuid4
 
 from relay.claims.claim import Claim
-from relay.process.leases import Lease
+from relay.delivery.leases import Lease
 
 
 def lease(*, asked_ago: float) -> Lease:

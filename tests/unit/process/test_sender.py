@@ -17,10 +17,10 @@ from relay.claims.outages.circuit import PROBE_MESSAGES, Circuit
 from relay.claims.queue import SharedState
 from relay.config.load import load
 from relay.config.settings import SinkSettings
+from relay.delivery.leases import Lease
+from relay.delivery.sender import Sender
 from relay.errors import RelayError
-from relay.process.leases import Lease
-from relay.process.sender import Sender
-from relay.process.shutdown import Shutdown
+from relay.shutdown import Shutdown
 from sinks.base import DELIVERED, Batch, Outcome, Retry, Sink, SinkConfig, SinkOptions, SinkUnavailable
 
 

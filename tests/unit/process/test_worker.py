@@ -12,15 +12,16 @@ from unittest.mock import Mock
 
 import pytest
 
+from relay.delivery.batch_engine import BatchEngine
 from relay.errors import DatabaseUnavailable
 from relay.process import sleep
-from relay.process.shutdown import Shutdown
 from relay.process.sleep import BUSY_POLL_S, LONGEST_S, SHORTEST_S, STAND_BY_S, Watch
-from relay.process.worker import Engine, Worker
+from relay.process.worker import Worker
+from relay.shutdown import Shutdown
 from tests.servers.base import wait_until
 
 
-class Rounds(Engine):
+class Rounds(BatchEngine):
     """Says after each round what it is told; what is an exception is raised."""
 
     def __init__(self, *answers: float | Exception | None, stopping: Shutdown | None = None) -> None:
@@ -29,11 +30,11 @@ class Rounds(Engine):
         self.closed = False
         self.rounds = 0
         self.waited_s = 0.0
-        self.queue = Mock(in_flight={})
-        self.until_recheck = lambda since: None
+        self.queue = Mock(in_flight={}, until_recheck=lambda since: None)
+        self.queue.shared.circuit.reason = None
         self._stop = stopping
 
-    def run_once(self, *, claims_ahead: bool = False) -> float | None:
+    def run_once(self) -> float | None:
         self.rounds += 1
         answer = self.answers.pop(0)
         if not self.answers and self._stop:

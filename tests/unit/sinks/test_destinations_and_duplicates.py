@@ -1,6 +1,7 @@
 """What the sinks for HTTP, SNS, BullMQ, NATS and RabbitMQ tell an operator about dead and requeued messages."""
 
 import json
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
@@ -40,13 +41,15 @@ def test_an_error_names_the_invalid_destination(keys):
 
 
 def test_an_error_about_a_path_names_only_the_value_at_fault():
-    (outcome,) = make({"type": "http", "url": HOOK + "/{header.t:s3cret}/{key}"}).send(batch([message(1, key="a/..")]))
+    with closing(make({"type": "http", "url": HOOK + "/{header.t:s3cret}/{key}"})) as sink:
+        (outcome,) = sink.send(batch([message(1, key="a/..")]))
     assert outcome.reason.endswith(': "a/.."')
     assert "s3cret" not in outcome.reason
 
 
 def test_an_endpoint_gets_no_shadow_copy_unasked():
-    (outcome,) = make({"type": "http", "url": HOOK}).send(batch([message(1, headers={"relay.shadow": "apart"})]))
+    with closing(make({"type": "http", "url": HOOK})) as sink:
+        (outcome,) = sink.send(batch([message(1, headers={"relay.shadow": "apart"})]))
     assert isinstance(outcome, Reject)
     assert 'shadow = "marked"' in outcome.reason
 

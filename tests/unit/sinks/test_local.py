@@ -199,10 +199,10 @@ def configured(text: str, tmp_path: Path) -> Any:
     return load_settings(file, {}).sinks["jobs"]
 
 
-def test_a_claim_takes_what_can_run_at_once(tmp_path: Path) -> None:
+def test_a_worker_may_hold_what_runs_at_once_and_a_thousand_more(tmp_path: Path) -> None:
     handlers = 'handlers = { "*" = "a:b" }\n'
-    assert configured(handlers, tmp_path).batch_messages == 1
-    assert configured(handlers + "concurrency = 20", tmp_path).batch_messages == 20
+    assert configured(handlers, tmp_path).batch_messages == 1001
+    assert configured(handlers + "concurrency = 20", tmp_path).batch_messages == 1020
     assert configured(handlers + "concurrency = 20\nbatch_messages = 100", tmp_path).batch_messages == 100
 
 

@@ -243,15 +243,6 @@ def test_schedule_of_a_sink_that_does_not_ask_for_it_is_a_header() -> None:
     assert "relay.at" in fields["MessageAttributes"]
 
 
-def test_lanes() -> None:
-    assert entry(message(1, key="k"), "orders").lane == 0
-    assert entry(message(1, key="k"), "orders", ordered=True).lane == "k"
-    assert entry(message(1), "orders.fifo", ordered=True).lane == 0
-    same = [entry(message(n, key=f"k{n}"), "orders.fifo", "one-group").lane for n in range(2)]
-    assert same[0] == same[1]
-    assert entry(message(1, key="k"), "other.fifo", "one-group").lane != same[0]
-
-
 json_values = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text(),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),

@@ -6,7 +6,7 @@ import pytest
 
 from sinks.aws.errors import Cause, Refused, deferral, describe, outcome_of_entry, refused_alone
 from sinks.base import Defer, Outcome, Reject, Retry
-from sinks.sqs import client, failures
+from sinks.sqs import client
 
 ANY_STATUS = [400, 403, 404, 500, 503]
 
@@ -113,6 +113,5 @@ def test_reason_is_one_line_of_bounded_length() -> None:
 
 def test_attributes_keep_their_former_names():
     with pytest.deprecated_call():
-        queue, failed = client.Queue("https://sqs/1/a", 1024, 0.0), failures.Failures()
-    deferred = failed.refused(Refused("AccessDenied", "no"), "a")
-    assert (queue.url, failed.queues) == ("https://sqs/1/a", {"a": deferred})
+        queue = client.Queue("https://sqs/1/a", 1024, 0.0)
+    assert queue.url == "https://sqs/1/a"

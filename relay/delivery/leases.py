@@ -20,7 +20,7 @@ import structlog
 from relay.claims.claim import Claim
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.process.shutdown import Shutdown
+from relay.shutdown import Shutdown
 from relay.statements import statement
 
 log = structlog.get_logger("relay")

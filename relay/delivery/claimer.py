@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections import deque
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
@@ -15,12 +14,12 @@ from relay.claims.queue import NextClaim, Queue
 from relay.claims.regrouping import remove
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import LONGEST_PAUSE_S
+from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, Purpose
+from relay.delivery.database_calls import DatabaseCalls
+from relay.delivery.leases import Leases
+from relay.delivery.recovery import Recovery
+from relay.delivery.sender import Sender
 from relay.errors import RelayError
-from relay.process.active import USUAL, ActiveClaim, Purpose
-from relay.process.database_calls import DatabaseCalls
-from relay.process.leases import Leases
-from relay.process.recovery import Recovery
-from relay.process.sender import Sender
 from relay.telemetry.metrics import Metrics
 from relay.timers import Interval, period_s
 
@@ -47,8 +46,9 @@ class Claimer:
         self._calls = calls
         self._leases = leases
         self._metrics = metrics
-        self.ahead: deque[ActiveClaim | None] = deque(maxlen=1)
-        """The result of the next `claim`, if that is known already."""
+        self.knows_next = False
+        """True if the result of the next `claim` is known already: it is `_next`."""
+        self._next: ActiveClaim | None = None
         self._unconfirmed: UUID | None = None
         """The token of a claim that was requested, and whose response was lost."""
         self._pause = Interval(0.0)
@@ -56,9 +56,14 @@ class Claimer:
         """The seconds that the last claim took."""
 
     def claim(self, room: int) -> ActiveClaim | float | None:
-        """Claim up to `room` messages, or return None if nothing is due. If the circuit, a rate, a window or a database
-        error prevents the claim, return the seconds to wait.
+        """Claim up to `room` messages, unless a settle has done that. Return None if nothing is due. If the lack of
+        room, the circuit, a rate, a window or a database error prevents the claim, return the seconds to wait.
         """
+        if self.knows_next:
+            known, self._next, self.knows_next = self._next, None, False
+            return known
+        if not room:
+            return LONGEST_WAIT_S
         if self._queue.in_flight and (pause_s := self._pause.remaining):
             return pause_s
         purpose = self._recovery.next_purpose()
@@ -84,13 +89,13 @@ class Claimer:
         return active
 
     def settle(self, claim: Claim, settlement: Settlement, room: int) -> None:
-        """Settle a claim, and raise as `Queue.settle` does. In the usual case, the same call claims up to `room`
-        messages into `ahead`.
+        """Settle a claim, and raise as `Queue.settle` does. In the usual case, the same call makes the next claim, of
+        up to `room` messages.
         """
         if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
             asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
             following = self._queue.settle_and_claim(claim, settlement, NextClaim(limit, self._unconfirmed))
-            self.ahead.append(self._received(following, USUAL, asked_at))
+            self._next, self.knows_next = self._received(following, USUAL, asked_at), True
             return
         self._queue.settle(claim, settlement)
         with suppress(RelayError):  # The next claim tries again, but a shutdown or an open circuit makes none.
@@ -110,10 +115,13 @@ class Claimer:
         self._queue.in_flight.pop(active.claim.token, None)
         active.context.run(active.resources.close)
 
+    def expect_nothing(self) -> None:
+        """Note that a claim right now would find nothing."""
+        self.knows_next = True
+
     def look_again(self) -> None:
         """Forget that the next claim was known to find nothing."""
-        if not any(self.ahead):
-            self.ahead.clear()
+        self.knows_next = self._next is not None
 
     @contextmanager
     def removing(self, ids: Mapping[ActiveClaim, Collection[int]]) -> Iterator[None]:
@@ -150,6 +158,6 @@ class Claimer:
     def _may_claim_ahead(self, claim: Claim, settlement: Settlement) -> bool:
         is_troubled = self._shared.unavailable or self._recovery.is_testing or self._unconfirmed is not None
         is_slow = self._took_s > SLOW_CLAIM_SHARE * self._shared.settings.lease
-        if is_troubled or is_slow or self._sender.limiter or any(self.ahead):
+        if is_troubled or is_slow or self._sender.limiter or self._next is not None:
             return False
         return self._queue.can_claim_ahead and self._queue.is_one_call(claim, settlement)

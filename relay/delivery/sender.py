@@ -12,15 +12,16 @@ import structlog
 
 from relay.claims.batch_size import SendTimer
 from relay.claims.claim import Claim, LostClaim
+from relay.claims.outages.circuit import PROBE_MESSAGES
 from relay.claims.outcomes import batch_of, describe_error, error_location, merge_outcomes, sanitize, validate
 from relay.claims.queue import SharedState
+from relay.delivery.active import ActiveClaim, Sent
+from relay.delivery.leases import Lease
 from relay.errors import RelayError
 from relay.liveness import expect_progress_within
 from relay.outage_retries import Backoff
-from relay.process.active import ActiveClaim, Sent
-from relay.process.leases import Lease
-from relay.process.shutdown import Shutdown
 from relay.rate_limits.limiter import Allowance, Limiter
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from relay.timers import Interval
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
@@ -99,15 +100,6 @@ class Sender:
         sent.outcomes, sent.purpose = merge_outcomes(claim, sent.answers, decided), active.purpose
         return sent
 
-    def send_part(self, active: ActiveClaim, part: Claim) -> Sent:
-        """Send some messages of a claim, in the thread of a slot."""
-        sent = self._try(
-            active, part, batch_of(part, {}, settled=(), lost=active.lease.lost, stopping=self._shutdown.is_set)
-        )
-        if sent.error is None:
-            self.timer.grow()
-        return sent
-
     def _try(self, active: ActiveClaim, claim: Claim, batch: Batch) -> Sent:
         try:
             answers, certain = self.send(batch, active.lease) if batch.messages else SendResult(())
@@ -120,6 +112,7 @@ class Sender:
 
     def send(self, batch: Batch, lease: Lease) -> SendResult:
         """Send a batch. If the outcome is unknown, ask a fenced sink again under the same token, for up to one lease.
+        A large batch that has timed out is not sent again: smaller ones ask about its token.
 
         Raises:
             SinkUnavailable, ClaimRevoked: as `Sink.send`.
@@ -130,12 +123,17 @@ class Sender:
         ask_until = time.monotonic() + self._settings.lease
         while True:
             expect_progress_within(self.sink.longest_send(batch))
+            started = time.monotonic()
             try:
                 if not self._open:
                     self.sink.open()
                     self._open = True
                 outcomes = validate(self.sink.send(batch))
             except SinkUnavailable as error:
+                # The batch may be too large for the link, and would then time out again.
+                has_timed_out = time.monotonic() - started > self._settings.send_timeout / 2
+                if is_too_large := has_timed_out and len(batch.messages) > PROBE_MESSAGES:
+                    self.timer.timed_out(len(batch.messages))
                 if not self.sink.fenced:
                     if error.unknown and batch.receipts is not None and not batch.receipts.in_doubt:
                         batch.receipts.in_doubt.update(message.id for message in batch.messages)
@@ -145,7 +143,7 @@ class Sender:
                 if certain:
                     raise
                 # The broker can say later what became of it, as long as nobody else asks under another token.
-                if lease.lost() or self._shutdown.is_set() or time.monotonic() > ask_until:
+                if is_too_large or lease.lost() or self._shutdown.is_set() or time.monotonic() > ask_until:
                     raise SinkUnavailable(error.reason, unknown=True) from error
                 self.close()
                 self.broken(error.reason)

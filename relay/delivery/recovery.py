@@ -11,9 +11,9 @@ from relay.claims.outages.pools import Pooling
 from relay.claims.outages.searches import Search, Searches, find
 from relay.claims.queue import Queue
 from relay.claims.settlement import Settlement
-from relay.process.active import Purpose, Sent
-from relay.process.sender import Sender
-from relay.process.shutdown import Shutdown
+from relay.delivery.active import Purpose, Sent
+from relay.delivery.sender import Sender
+from relay.shutdown import Shutdown
 from sinks.base import Outcome, SinkUnavailable
 
 
@@ -32,6 +32,11 @@ class Recovery:
     def is_testing(self) -> bool:
         """True if the next claim is a probe or a search."""
         return self._circuit.reason is not None or self._searches.is_planned
+
+    @property
+    def is_untroubled(self) -> bool:
+        """True if a delivery is no evidence, because nothing is refused."""
+        return not (self._destinations.unavailable or self._destinations.refusals.selective)
 
     def next_purpose(self) -> Purpose:
         return Purpose(self._searches.take(), self._circuit.reason is not None)
@@ -66,7 +71,7 @@ class Recovery:
             return
         if settlement.unavailable is not None:
             reason = sent.error.reason if isinstance(sent.error, SinkUnavailable) else settlement.unavailable
-            self._broken(sent, reason, len(settlement.delivered))
+            self._record_outage(sent, reason, len(settlement.delivered))
         elif sent.error is not None and len(sent.answers) > 1:
             # Refusals depend on the message. Batches start over at one, until the cause is alone and can be parked.
             self._sender.timer.start_over()
@@ -74,8 +79,8 @@ class Recovery:
             self._sender.answered(sent.answers)
             self._searches.after_batch(search, sent.answers)
 
-    def _broken(self, sent: Sent, reason: str, delivered: int) -> None:
-        """Open the circuit, unless this was the search that ends a refused probe. After such a probe, plan it."""
+    def _record_outage(self, sent: Sent, reason: str, delivered: int) -> None:
+        """Open the circuit. If a probe was refused, try newer messages next."""
         search, is_probe = sent.purpose
         if delivered or search is None or not search.is_probe:
             self._sender.broken(reason, delivered)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 from contextvars import Context
 from dataclasses import dataclass
@@ -10,8 +10,12 @@ from typing import NamedTuple
 
 from relay.claims.claim import Claim
 from relay.claims.outages.searches import Search
-from relay.process.leases import Lease
+from relay.delivery.leases import Lease
 from sinks.base import Outcome
+from sinks.concurrency import Origin
+
+LONGEST_WAIT_S = 1.0
+"""The seconds after its claim at which a message is given back if it has not started."""
 
 
 class Purpose(NamedTuple):
@@ -38,6 +42,15 @@ class ActiveClaim:
     context: Context
     """The context that has its trace span."""
     resources: ExitStack
+    is_scheduled: bool = False
+    """True once the scheduler has its messages, which then end in parts."""
+
+
+@dataclass(slots=True, eq=False)
+class ClaimOrigin(Origin):
+    """A claim as the scheduler knows it."""
+
+    active: ActiveClaim
 
 
 @dataclass(slots=True)
@@ -58,3 +71,5 @@ class Sent:
     """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""
     is_overlapped: bool = False
     """True if the worker went on meanwhile, so that a later send may have opened the circuit."""
+    surplus: Collection[str] = ()
+    """The destinations that are only slow. The settle leaves their messages parked."""

@@ -1,0 +1,20 @@
+"""The round of a worker whose sink takes whole batches."""
+
+from __future__ import annotations
+
+from relay.delivery.active import ActiveClaim
+from relay.delivery.engine import Engine
+
+
+class BatchEngine(Engine):
+    """Claims a batch, sends it, and settles it. The settle usually makes the next round's claim in the same call."""
+
+    def run_once(self) -> float | None:
+        active = self._claim(self._settings.batch_messages)
+        if not isinstance(active, ActiveClaim):
+            return active
+        self._work_on(active, self._send_whole)
+        return 0.0
+
+    def _room(self) -> int:
+        return 0 if self._shutdown.is_set() else self._settings.batch_messages

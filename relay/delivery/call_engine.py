@@ -1,0 +1,212 @@
+"""The round of a worker whose messages end one by one. It connects the outbox to a `sinks.scheduling` scheduler."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections import deque
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from contextvars import copy_context
+from typing import Any, cast
+
+from relay.claims.claim import Claim
+from relay.claims.queue import Queue
+from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, ClaimOrigin, Sent
+from relay.delivery.endings import Ending, Endings, ids_by_claim, pool_refused, sent_of
+from relay.delivery.engine import Engine
+from relay.delivery.surplus import SurplusParking
+from relay.delivery.suspects import Suspects
+from relay.errors import RelayError, SchemaMismatch
+from relay.liveness import expect_work_done_by
+from sinks.base import DELIVERED, Batch, Cancellation, Outcome, Sink
+from sinks.concurrency import Concurrent
+from sinks.scheduling.jobs import Job, jobs_of, link_lanes
+from sinks.scheduling.scheduler import Scheduler
+
+MOST_BATCHES = 3
+"""The batches' worth of bytes at which a worker stops claiming. One of them is kept for idle destinations. The worker's
+two largest claims do not count, so that huge, slow messages do not stop the others.
+"""
+
+
+class CallEngine(Engine):
+    """Settles what has ended, claims for the free slots, and hands the new messages to the scheduler. If all that has
+    ended was delivered, one call to the database does the first two steps.
+    """
+
+    def __init__(self, queue: Queue, sink: Sink, **arguments: Any) -> None:
+        super().__init__(queue, sink, **arguments)
+        size = (MOST_BATCHES - 1) * self._settings.batch_bytes
+        self._scheduler = Scheduler(
+            self._callee, queue.shared.judge, self._note_due, self._settings.batch_messages, size
+        )
+        self._surplus = SurplusParking(queue, self._scheduler)
+        self._endings = Endings()
+        self._unsettled_endings: deque[Ending] = deque()
+        self._may_prefetch = True
+        self._scheduled: list[ActiveClaim] = []
+        """In an ordered sink, the claims that still own their whole shards."""
+        self._suspects = Suspects(queue.in_flight)
+
+    def run_once(self) -> float | None:
+        self.is_finishing = self._shutdown.is_set()
+        expect_work_done_by(self._oldest_call_ends_by)
+        self._settle_ended()
+        active = self._suspects.waiting() or self._claim(self._room())
+        if self._settings.ordered and self._share_shards(has_found_nothing=active is None):
+            active = self._claim(self._room())
+        if not isinstance(active, ActiveClaim):
+            return active
+        if not active.claim.is_suspect or active is self._suspects.current:
+            self._work_on(active, self._start)
+        elif not self._suspects.admit(active):
+            self._work_on(active, self._postpone)
+        return 0.0
+
+    def until_due(self) -> float | None:
+        if not self.has_claims:
+            return None
+        return 0.0 if self._unsettled_endings else min(self._scheduler.until_due(), LONGEST_WAIT_S)
+
+    # Settle.
+
+    def _settle_ended(self) -> None:
+        # If a claim follows anyway, the settle costs no round trip of its own.
+        jobs = self._scheduler.collect(early=not self._claimer.knows_next and self._room() > 0)
+        self._time_calls(jobs)
+        self._unsettled_endings += self._endings.of(jobs)
+        while self._unsettled_endings:
+            self._settle(self._unsettled_endings.popleft())
+        if self._surplus.refill(jobs):
+            self._claimer.look_again()
+
+    def _settle(self, ending: Ending) -> None:
+        ids = ids_by_claim(ending.jobs) or {cast(ActiveClaim, ending.active): set[int]()}
+        with self._claimer.removing(ids):
+            pool_refused(ending, self._recovery)
+            self._write(ending, ids)
+
+    def _write(self, ending: Ending, ids: dict[ActiveClaim, set[int]]) -> None:
+        sent, asked_at = sent_of(ending, ids), time.monotonic()
+        sent.surplus = self._surplus.names()
+        try:
+            is_written = sent.active.context.run(self._settler.settle, sent, self._room)
+        except SchemaMismatch as error:
+            self._settler.give_back(sent.claim, error)
+            return
+        for active, taken in ids.items():
+            if is_written:
+                active.lease.renewed(asked_at)
+            elif len(ids) > 1:  # Only some of them may be gone.
+                self._write(
+                    Ending([job for job in ending.jobs if cast(ClaimOrigin, job.origin).active is active]),
+                    {active: taken},
+                )
+            else:
+                active.lease.lose()
+
+    def _time_calls(self, jobs: Sequence[Job]) -> None:
+        if calls := {job.call for job in jobs if job.call is not None}:
+            self._metrics.took_calls(self.name, [(call.origin.context, call.started, call.ended) for call in calls])
+
+    def _oldest_call_ends_by(self) -> float:
+        if (call := self._scheduler.oldest_call()) is None:
+            return math.inf
+        batch = Batch(cast(ClaimOrigin, call.origin).active.claim.token, call.messages, call.origin.claimed_us)
+        return call.started + self._sender.sink.longest_send(batch)
+
+    # Claim.
+
+    def _room(self) -> int:
+        if not self._may_claim():
+            return 0
+        if self._surplus.is_parking and not self._recovery.is_testing:
+            return self._scheduler.space()  # The messages of other destinations may be far behind.
+        prefetch = self._may_prefetch and not self._recovery.is_testing
+        return self._scheduler.room(prefetch=prefetch, slow=self._surplus.rooms())
+
+    def _may_claim(self) -> bool:
+        if (
+            self._shutdown.is_set()
+            or self._unsettled_endings
+            or self._endings.awaits_probe
+            or self._suspects.stop_claims
+        ):
+            return False
+        sizes = sorted(claim.size for claim in self.queue.in_flight.values())
+        return sum(sizes[:-2]) < MOST_BATCHES * self._settings.batch_bytes
+
+    def _share_shards(self, *, has_found_nothing: bool) -> bool:
+        """Narrow the claims of long jobs to their keys. Return True if other workers have newly done so."""
+        long_since = time.monotonic() - LONGEST_WAIT_S
+        self._scheduled = [one for one in self._scheduled if one.claim.token in self.queue.in_flight]
+        long = [one.claim for one in self._scheduled if one.received_at < long_since and not one.claim.waiting]
+        with suppress(RelayError):  # The next round tries again.
+            if long:
+                self.queue.narrow(long)
+                self._scheduled = [one for one in self._scheduled if not one.claim.is_narrowed]
+            return has_found_nothing and self.queue.look_for_narrowed()
+        return False
+
+    # Start.
+
+    def _start(self, active: ActiveClaim) -> None:
+        claim = active.claim
+        if claim.unread_bytes is not None and not self._read(active):
+            return
+        decided = self._decided(active)
+        if len(decided) == len(claim.rows):
+            self._send_admitted(active, decided)
+            return
+        jobs = self._jobs_of(active, decided)
+        lanes = link_lanes(self._sender.sink, jobs, ordered=claim.ordered)
+        if active.purpose == USUAL:
+            self._surplus.set_aside(claim, lanes)
+        if self._sender.limiter is None or self._take_allowance(active, self._sendable(lanes)):
+            self._may_prefetch = not _is_fragile(claim, self._settings.max_attempts)
+            self._endings.expect_probes(active, lanes, self.queue.shared.destinations.unavailable)
+            self._schedule(active, lanes)
+            self._scheduled += [active] if claim.ordered else []
+
+    def _postpone(self, active: ActiveClaim) -> None:
+        # The settle needs its key. Its data must not be read if that could be what kills the relay.
+        if self._read(active, self._settings.batch_bytes):
+            active.claim.unsent.clear()
+            self._settler.settle(Sent(active, active.claim, [self._suspects.postponement()] * len(active.claim.rows)))
+
+    def _jobs_of(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> list[Job]:
+        claim, cancellation = active.claim, Cancellation(active.lease.lost, self._shutdown.is_set)
+        start_by = time.monotonic() + LONGEST_WAIT_S
+        origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active)
+        jobs = jobs_of(self._sender.sink, claim.messages, origin)
+        for position, outcome in decided.items():
+            jobs[position].outcome = outcome
+        return jobs
+
+    def _schedule(self, active: ActiveClaim, lanes: Sequence[Job]) -> None:
+        active.is_scheduled = True
+        if active.claim.waiting:
+            self._unsettled_endings.append(Ending([], active))
+        self._scheduler.add(lanes)
+        if not self.queue.has_backlog:
+            self._claimer.expect_nothing()
+
+    @staticmethod
+    def _sendable(lanes: Sequence[Job]) -> int:
+        """Return the number of messages that may reach the broker."""
+        return sum(1 for first in lanes if first.outcome in (None, DELIVERED) for _ in first.lane())
+
+    def _callee(self) -> Concurrent:
+        return cast(Concurrent, self._sender.sink)
+
+    def _note_due(self) -> None:
+        self.on_ended()
+
+
+def _is_fragile(claim: Claim, max_attempts: int) -> bool:
+    """Return whether a crash would make most of a claim's messages dead or suspect. It would do that to the waiting
+    ones too, so then none is fetched ahead.
+    """
+    fragile = [row for row in claim.rows if row.deaths or (row.attempt or 1) >= (row.max_attempts or max_attempts)]
+    return 2 * len(fragile) > len(claim.rows)

@@ -1,0 +1,144 @@
+"""Sorts the jobs that have ended into settles, and describes each settle as the result of one claim."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple, cast
+from uuid import uuid4
+
+from relay.claims.batch_size import UNSENT
+from relay.claims.claim import Claim
+from relay.claims.outcomes import validate
+from relay.claims.regrouping import regroup
+from relay.delivery.active import USUAL, ActiveClaim, ClaimOrigin, Purpose, Sent
+from relay.delivery.recovery import Recovery
+from sinks.base import DELIVERED, Outcome, SinkUnavailable
+from sinks.concurrency import Failed
+from sinks.scheduling.jobs import Job
+
+
+class Ending(NamedTuple):
+    """Jobs that share a settle."""
+
+    jobs: Sequence[Job]
+    active: ActiveClaim | None = None
+    """Their claim, if they are one piece of evidence, as the messages of a probe are. Otherwise each call is one."""
+    error: BaseException | None = None
+    """The unexpected exception of their call."""
+
+
+@dataclass(slots=True, eq=False)
+class _Group:
+    """Jobs that wait for each other's end."""
+
+    ending: Ending
+    left: int
+
+
+class Endings:
+    """Keeps the jobs of a group back until all of them have ended."""
+
+    def __init__(self) -> None:
+        self._groups: dict[Job, _Group] = {}
+        self._probe: _Group | None = None
+
+    @property
+    def awaits_probe(self) -> bool:
+        """True while a probe of the circuit runs."""
+        return self._probe is not None and self._probe.left > 0
+
+    def expect_probes(self, active: ActiveClaim, lanes: Sequence[Job], unavailable: Collection[str]) -> None:
+        """Make a group of a probe of the circuit, of a search, or of each probe of an unavailable destination."""
+        if active.purpose != USUAL:
+            group = self.expect(active, lanes)
+            self._probe = group if active.purpose.is_probe else self._probe
+        elif unavailable:
+            tested = {row.id: row.destination for row in active.claim.rows if row.destination in unavailable}
+            probes: defaultdict[str | None, list[Job]] = defaultdict(list)
+            for first in lanes if tested else ():
+                if first.message.id in tested:
+                    probes[tested[first.message.id]].append(first)
+            for together in probes.values():
+                self.expect(active, together)
+
+    def expect(self, active: ActiveClaim, lanes: Iterable[Job]) -> _Group:
+        """Make a group of whole lanes. A job must not be settled before an earlier one of its lane."""
+        jobs = [job for first in lanes for job in first.lane()]
+        group = _Group(Ending(jobs, active), len(jobs))
+        self._groups.update(dict.fromkeys(jobs, group))
+        return group
+
+    def of(self, ended: Sequence[Job]) -> list[Ending]:
+        """Return the settles that are due now that these jobs have ended."""
+        endings = [Ending([job for job in ended if job not in self._groups] if self._groups else ended)]
+        for job in ended if self._groups else ():
+            if (group := self._groups.pop(job, None)) is not None:
+                group.left -= 1
+                endings += [] if group.left else [group.ending]
+        if self._probe is not None and not self._probe.left:
+            self._probe = None
+        return [part for ending in endings for part in _without_crashes(ending) if part.jobs]
+
+
+def _without_crashes(ending: Ending) -> list[Ending]:
+    """Return an ending without the calls that raised an unexpected exception, and then one for each of these."""
+    crashes: dict[object, Ending] = {}
+    for job in [job for job in ending.jobs if job.outcome is not DELIVERED]:
+        if isinstance(job.outcome, Failed) and not isinstance(job.outcome.error, SinkUnavailable):
+            of_call = [other for other in ending.jobs if other.call is job.call]
+            crashes[job.call] = Ending(of_call, None, job.outcome.error)
+    if not crashes:
+        return [ending]
+    return [ending._replace(jobs=[job for job in ending.jobs if job.call not in crashes]), *crashes.values()]
+
+
+def ids_by_claim(jobs: Iterable[Job]) -> dict[ActiveClaim, set[int]]:
+    """Return the message ids of these jobs, by the claim that they are in."""
+    ids: defaultdict[object, set[int]] = defaultdict(set)
+    for job in jobs:
+        ids[job.origin].add(job.message.id)
+    return {cast(ClaimOrigin, origin).active: taken for origin, taken in ids.items()}
+
+
+def pool_refused(ending: Ending, recovery: Recovery) -> None:
+    """Pass the evidence of each call or probe to `recovery`, and give refused jobs the pools in which they wait."""
+    if ending.error or (
+        recovery.is_untroubled and ending.active is None and all(job.outcome is DELIVERED for job in ending.jobs)
+    ):
+        return
+    pieces: defaultdict[object, list[Job]] = defaultdict(list)
+    for job in sorted(ending.jobs, key=lambda job: job.message.id):
+        if job.call is not None:
+            pieces[ending.active or job.call].append(job)
+    rows = {row.id: row for active in ids_by_claim(ending.jobs) for row in active.claim.rows}
+    for jobs in pieces.values():
+        active = cast(ClaimOrigin, jobs[0].origin).active
+        claim, messages = active.claim, [job.message for job in jobs]
+        part = Claim(claim.token, claim.sink, [rows[one.id] for one in messages], messages, 0, ordered=claim.ordered)
+        answers = validate([job.outcome for job in jobs])
+        pooled = recovery.pooled(Sent(active, part, answers, answers, purpose=_purpose(ending)))
+        for job, outcome in zip(jobs, pooled, strict=True):
+            job.outcome = outcome
+
+
+def sent_of(ending: Ending, ids: dict[ActiveClaim, set[int]]) -> Sent:
+    """Return an ending as the result of one claim. That is a new one, unless the jobs are all that is left of theirs.
+
+    Args:
+        ids: the message ids of its jobs, by claim.
+    """
+    first = next(iter(ids))
+    claim = first.claim
+    # The history would copy the mark of a narrowed claim.
+    if len(ids) > 1 or len(ids[first]) < len(claim.rows) or claim.is_narrowed:
+        claim = regroup([(active.claim, taken) for active, taken in ids.items()], uuid4())
+    others = {job.message.id: job.outcome or UNSENT for job in ending.jobs if job.outcome is not DELIVERED}
+    outcomes: list[Outcome] = [others.get(row.id, DELIVERED) for row in claim.rows]
+    answers = [job.outcome for job in ending.jobs if job.call is not None and job.outcome is not None]
+    return Sent(first, claim, outcomes, answers, ending.error, _purpose(ending), is_overlapped=True)
+
+
+def _purpose(ending: Ending) -> Purpose:
+    return USUAL if ending.active is None else ending.active.purpose

@@ -1,0 +1,202 @@
+"""The steps that all workers share: a claim, the checks before a send, and the send of a whole batch.
+
+`claimer.py` sizes and keeps the claims, `sender.py` calls the sink, and `settler.py` writes the outcomes. `recovery.py`
+has all that follows from a failing broker or destination.
+"""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+
+from relay.claims.outcomes import not_sent, sanitize
+from relay.claims.queue import Queue
+from relay.database.connection import us_since_1970
+from relay.delivery.active import ActiveClaim, Sent
+from relay.delivery.claimer import Claimer
+from relay.delivery.database_calls import DatabaseCalls
+from relay.delivery.leases import Leases
+from relay.delivery.recovery import Recovery
+from relay.delivery.sender import Sender
+from relay.delivery.settler import Settler
+from relay.errors import RelayError, SchemaMismatch
+from relay.rate_limits.limiter import Limiter
+from relay.shutdown import Shutdown
+from relay.statements import statement
+from relay.telemetry.metrics import Metrics
+from sinks.base import Outcome, Retry, Sink
+
+
+class Engine(ABC):
+    """The claim, send and settle of one worker.
+
+    Args:
+        queue, sink: objects that no other worker uses.
+        leases: the process's leases, which the heartbeat renews.
+        renew: called before the sink is opened; returns it, or a new one if its secrets have changed.
+    """
+
+    def __init__(
+        self,
+        queue: Queue,
+        sink: Sink,
+        *,
+        leases: Leases,
+        shutdown: Shutdown,
+        metrics: Metrics,
+        renew: Callable[[Sink], Sink] = lambda sink: sink,
+    ) -> None:
+        self._settings = settings = queue.shared.settings
+        self.name = settings.name
+        self.queue = queue
+        self._shutdown = shutdown
+        self._metrics = metrics
+        queue.shared.destinations.bind(sink)
+        limiter = Limiter(queue.database, settings, metrics) if settings.rate or settings.window else None
+        self._calls = DatabaseCalls(self.name, shutdown.wait_for_abort, self._unsettled, settings.lease)
+        self._sender = Sender(queue.shared, sink, shutdown, renew, limiter)
+        self._recovery = Recovery(queue, self._sender, shutdown)
+        self._claimer = Claimer(queue, self._sender, self._recovery, self._calls, leases, metrics)
+        self._settler = Settler(queue, self._sender, self._recovery, self._claimer, self._calls, metrics)
+        self.claimed = 0
+        """The number of non-empty claims so far."""
+        self.waited_s = 0.0
+        """The age of the last claim's oldest message at that claim, in seconds."""
+        self.is_finishing = False
+        """True once the worker has seen the stop, and only waits for its running calls."""
+        self.on_backlog: Callable[[], None] = lambda: None
+        """Called when a claim may have left messages for other workers."""
+        self.on_ended: Callable[[], None] = lambda: None
+        """Called from any thread when `until_due` has become shorter."""
+
+    @abstractmethod
+    def run_once(self) -> float | None:
+        """Run one round. Return 0 after a claim, and None if nothing was due. If something prevented the claim, such as
+        the circuit or a lack of slots, return the seconds to wait.
+
+        Claims outlive a round, so the caller goes on for as long as `has_claims` is true.
+        """
+
+    @abstractmethod
+    def _room(self) -> int:
+        """Return the most messages that a settle may claim in the same call."""
+
+    def _claim(self, room: int) -> ActiveClaim | float | None:
+        """Return the claim that the last settle has made, or else one of up to `room` messages. Otherwise, return as
+        `run_once` does.
+        """
+        active = self._claimer.claim(room)
+        if isinstance(active, ActiveClaim):
+            claim = active.claim
+            self.claimed += 1
+            self.waited_s = (claim.claimed_us - us_since_1970(claim.rows[0].created_at)) / 1e6 if claim.rows else 0.0
+            if self.queue.has_backlog:
+                self.on_backlog()
+        return active
+
+    def _work_on(self, active: ActiveClaim, step: Callable[[ActiveClaim], None]) -> None:
+        """Run a step in the claim's trace span. Then forget the claim, unless the step has scheduled its messages."""
+        try:
+            active.context.run(step, active)
+        except SchemaMismatch as error:
+            self._settler.give_back(active.claim, error)
+        finally:
+            if not active.is_scheduled:
+                self._claimer.end(active)
+        self._sender.export_counts(self._metrics)
+
+    def _send_whole(self, active: ActiveClaim) -> None:
+        if (decided := self._admit(active)) is not None:
+            self._send_admitted(active, decided)
+
+    def _send_admitted(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
+        started = time.monotonic()
+        sent = self._sender.send_whole(active, decided, has_backlog=self.queue.has_backlog)
+        if sent.error is None:
+            self._metrics.took("send", self.name, started)
+        sent.outcomes = self._recovery.pooled(sent)
+        self._settler.settle(sent, self._room)
+
+    def _admit(self, active: ActiveClaim) -> Mapping[int, Outcome] | None:
+        """Prepare a claim for its send. Return the outcomes, by position, of the messages that the sink does not get,
+        or None if the claim had to be ended.
+        """
+        if active.claim.unread_bytes is not None and not self._read(active):
+            return None
+        decided = self._decided(active)
+        return decided if self._take_allowance(active, len(active.claim.messages) - len(decided)) else None
+
+    def _decided(self, active: ActiveClaim) -> dict[int, Outcome]:
+        skipped = self.queue.shared.destinations.skip_unavailable(active.claim)
+        return not_sent(active.claim, skipped, fenced=self._sender.sink.fenced)
+
+    def _take_allowance(self, active: ActiveClaim, messages: int) -> bool:
+        """Take `messages` from the sink's rate and window. If they refuse, release the claim and return False."""
+        if self._sender.limiter is None or not messages:
+            return True
+        try:
+            if self._calls.call(partial(self._sender.limiter.take, messages, active.claim.shares), "pace"):
+                return True
+        except RelayError:
+            self._shutdown.wait(self._calls.wait())
+        self._settler.release(active.claim, unknown=False, reason="not sent: another worker used up the rate or window")
+        return False
+
+    def _read(self, active: ActiveClaim, most_bytes: int | None = None) -> bool:
+        """Fetch the data of a message that was claimed without it. Return False if that failed and ended the claim."""
+        claim, limit = active.claim, most_bytes or self._settings.message_bytes
+        failed = self._calls.read(
+            claim.messages[0].id, lambda: self.queue.read(claim, min(limit, self._sender.sink.largest or limit))
+        )
+        if failed is None:
+            return True
+        if failed.is_message_error and claim.messages[0].kind:
+            self._settler.settle(Sent(active, claim, [Retry(sanitize(failed.reason))]))
+        else:
+            self._settler.release(claim, unknown=False, reason=failed.reason)
+        self._shutdown.wait(failed.wait)
+        return False
+
+    def _unsettled(self, reason: str | None) -> None:
+        circuit = self.queue.shared.circuit
+        if circuit.note_unsettled(self, reason):
+            self._metrics.unsettled.labels(self.name).set(len(circuit.unsettled))
+
+    # Between the rounds.
+
+    @property
+    def has_claims(self) -> bool:
+        """True if a further round has something to send or to settle."""
+        return bool(self.queue.in_flight)
+
+    @property
+    def database_error(self) -> str | None:
+        """The database's last error; None after a success."""
+        return self._calls.database_error
+
+    @property
+    def schema_fits(self) -> bool:
+        """False while the schema is the cause of `database_error`."""
+        return self._calls.schema_fits
+
+    def until_due(self) -> float | None:
+        """Return the most seconds until the next round, for the sake of its claims; None if there are none."""
+        return 0.0 if self.has_claims else None
+
+    def ping(self) -> bool:
+        """Return whether the connection still leads to a writable server. If not, the next claim connects again.
+
+        An empty claim would cost more than this, because each vacuum makes PostgreSQL plan it again.
+        """
+        with suppress(RelayError):
+            if self.queue.database.query(statement("process/ping")):
+                return True
+        self.queue.database.close()
+        return False
+
+    def close(self) -> None:
+        self._sender.close()
+        self.queue.close()

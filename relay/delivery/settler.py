@@ -1,0 +1,130 @@
+"""Writes the result of a send to the database, to the metrics and to the log."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+import structlog
+
+from relay.claims.claim import Claim, LostClaim
+from relay.claims.holds import park_ahead
+from relay.claims.outcomes import describe_error, error_location, sanitize
+from relay.claims.queue import Mismatch, Queue
+from relay.claims.settlement import Settlement
+from relay.delivery.active import Sent
+from relay.delivery.claimer import Claimer
+from relay.delivery.database_calls import DatabaseCalls
+from relay.delivery.recovery import Recovery
+from relay.delivery.sender import Sender
+from relay.errors import RelayError, SchemaMismatch
+from relay.telemetry.logs import log_settlement
+from relay.telemetry.metrics import Metrics
+from sinks.base import ClaimRevoked, Retry, SinkUnavailable
+
+log = structlog.get_logger("relay")
+
+
+class Settler:
+    """Ends the claims of one worker. Its methods return False if the claim was gone."""
+
+    def __init__(
+        self, queue: Queue, sender: Sender, recovery: Recovery, claimer: Claimer, calls: DatabaseCalls, metrics: Metrics
+    ) -> None:
+        self._queue = queue
+        self._settings = queue.shared.settings
+        self._name = self._settings.name
+        self._sender = sender
+        self._recovery = recovery
+        self._claimer = claimer
+        self._calls = calls
+        self._metrics = metrics
+
+    def settle(self, sent: Sent, room: Callable[[], int] = lambda: 0) -> bool:
+        """Write the result of a send. In the usual case, the same call claims up to `room()` further messages."""
+        if sent.error is not None:
+            return self._settle_error(sent, sent.error)
+        settlement = self._queue.decide(sent.claim, sent.outcomes)
+        self._recovery.note(sent, settlement)
+        is_written = self._write_outcomes(sent, settlement, room)
+        # Where an answer was unknown, a copy of the request may still be under way: its fence record must stay.
+        if is_written and sent.answers and sent.certain and not (sent.claim.is_inferred or sent.is_overlapped):
+            self._sender.settled.append(sent.claim.token)
+        return is_written
+
+    def release(self, claim: Claim, *, unknown: bool, reason: str, died: bool = False) -> bool:
+        """End a claim without outcomes, as `Queue.release` does."""
+        return self.write(
+            claim, lambda: self._queue.release(claim, unknown=unknown, reason=sanitize(reason), died=died)
+        )
+
+    def write(self, claim: Claim, write: Callable[[], None]) -> bool:
+        """Call `write` until the database takes it, and claim nothing meanwhile."""
+        is_written = self._calls.retry(write, lost=LostClaim)
+        if not is_written and len(claim.sources) < 2:
+            self._lost(claim, "it was gone at the settle")
+        return is_written
+
+    def give_back(self, claim: Claim, error: SchemaMismatch) -> None:
+        """Release a claim that the schema does not let this relay settle, and stop the sink's claims in this process
+        until the schema changes. If the release fails too, the lease runs out.
+        """
+        self._queue.shared.mismatch = Mismatch(str(error), None)
+        with suppress(RelayError, LostClaim):
+            self._queue.release(claim, unknown=True, reason="its relay could not settle it: the schema does not fit")
+        log.warning("claim given back", code="claim_given_back", sink=self._name, count=len(claim.messages))
+
+    def _write_outcomes(self, sent: Sent, settlement: Settlement, room: Callable[[], int]) -> bool:
+        claim, answered_at = sent.claim, time.monotonic()
+        for name in settlement.destinations.keys() & sent.surplus:
+            settlement.destinations[name].is_surplus = True
+        if not self.write(claim, lambda: self._claimer.settle(claim, settlement, room())):
+            return False
+        self._metrics.took("settle", self._name, answered_at)
+        self._metrics.settled(
+            self._name, settlement, claim.claimed_us + round((answered_at - sent.active.received_at) * 1e6)
+        )
+        log_settlement(self._name, settlement, self._queue.shared.destinations)
+        if settlement.on_hold and self._sender.limiter is not None:
+            with suppress(RelayError):  # Later claims park them too.
+                park_ahead(self._queue.database, self._settings, claim.rows[0].id)
+        return True
+
+    def _settle_error(self, sent: Sent, error: BaseException) -> bool:
+        """End a claim whose send raised. An outage counts no attempt."""
+        claim = sent.claim
+        if isinstance(error, ClaimRevoked | LostClaim):
+            is_revoked = isinstance(error, ClaimRevoked)
+            self._lost(claim, "the broker knows a later claim" if is_revoked else "the lease ran out during the send")
+            return False
+        self._sender.close()
+        if not isinstance(error, SinkUnavailable):
+            return self._settle_crash(claim, error)
+        self._metrics.traces.failed("sink_unavailable")
+        settlement = self._queue.decide(claim, sent.outcomes)
+        self._recovery.note(sent, settlement)
+        if settlement.unavailable is not None or len(sent.answers) > 1:
+            return self.release(claim, unknown=error.unknown, reason=error.reason)
+        settlement.unknown = claim.token if error.unknown else None  # The message itself is refused, and is parked.
+        return self._write_outcomes(sent, settlement, lambda: 0)
+
+    def _settle_crash(self, claim: Claim, error: BaseException) -> bool:
+        """Log an unexpected exception of the sink, and end the claim with its messages in doubt. It counts as an
+        attempt only if the claim has a single message.
+        """
+        self._metrics.traces.failed("sink_failed")
+        cause = {"error": type(error).__name__, "where": error_location(error)}
+        log.error("sink failed", code="sink_failed", sink=self._name, count=len(claim.messages), **cause)
+        if len(claim.messages) != 1:
+            return self.release(claim, unknown=True, reason=describe_error(error), died=True)
+        settlement = self._queue.decide(claim, [Retry(describe_error(error))])
+        settlement.unknown = claim.token
+        return self.write(claim, lambda: self._queue.settle(claim, settlement))
+
+    def _lost(self, claim: Claim, how: str) -> None:
+        self._metrics.lost.labels(self._name).inc()
+        self._metrics.traces.failed("claim_lost")
+        log.warning(
+            "claim lost", code="claim_lost", sink=self._name, token=str(claim.token), count=len(claim.messages), how=how
+        )

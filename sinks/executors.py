@@ -1,0 +1,175 @@
+"""The places where calls run: a pool of threads, an event loop, and a watchdog for their time limits.
+
+All threads are daemons. The standard library's pool would delay the exit of the process until its work has ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context
+from queue import SimpleQueue
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+Work = Callable[[], Callable[[], None] | None]
+"""A function for a pool. It returns the function that reports its end, or None if its thread must not be used again."""
+
+
+class ThreadPool:
+    """Runs each function at once, in an idle thread or a new one.
+
+    A thread counts as idle before it reports an end. So it gets the work that the report starts, without a change of
+    threads.
+
+    Args:
+        on_exit: called in each thread before it ends.
+    """
+
+    def __init__(self, name: str, on_exit: Callable[[], None] = lambda: None) -> None:
+        self._name = name
+        self._on_exit = on_exit
+        self._idle: list[tuple[SimpleQueue[Work | None], threading.Thread]] = []
+        self._generation = 0
+
+    def run(self, work: Work) -> None:
+        """Raises `RuntimeError` if no thread can be started."""
+        try:
+            inbox, _ = self._idle.pop()
+        except IndexError:
+            inbox = SimpleQueue()
+            threading.Thread(target=self._serve, args=(inbox, self._generation), name=self._name, daemon=True).start()
+        inbox.put(work)
+
+    def close(self, wait_s: float = 0.0) -> None:
+        """End the idle threads, and wait so long for each. The others end after their work. The pool stays usable."""
+        self._generation += 1
+        ending = []
+        while True:
+            try:
+                inbox, thread = self._idle.pop()
+            except IndexError:
+                break
+            inbox.put(None)
+            ending.append(thread)
+        for thread in ending:
+            if thread is not threading.current_thread():
+                thread.join(wait_s)
+
+    def _serve(self, inbox: SimpleQueue[Work | None], generation: int) -> None:
+        this = (inbox, threading.current_thread())
+        try:
+            while (work := inbox.get()) is not None and (report := work()) is not None:
+                if is_kept := generation == self._generation:
+                    self._idle.append(this)
+                report()
+                del work, report  # An idle thread must not keep a payload alive.
+                if not is_kept:
+                    return
+        finally:
+            self._on_exit()
+
+
+class EventLoop:
+    """An event loop in a thread of its own.
+
+    Args:
+        on_error: called with an exception that has stopped the loop, such as `SystemExit` in a task. The loop goes on.
+    """
+
+    def __init__(self, name: str, on_error: Callable[[BaseException], None] = lambda error: None) -> None:
+        self.loop = asyncio.new_event_loop()
+        self._on_error = on_error
+        self._inbox: deque[Callable[[], object]] = deque()
+        self._is_woken = self._is_closing = False
+        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread.start()
+
+    def call(self, function: Callable[[], object]) -> None:
+        """Call a function that raises nothing in the loop's thread. Many calls in a row share one wake-up."""
+        if threading.get_ident() == self._thread.ident:
+            function()
+            return
+        self._inbox.append(function)
+        if not self._is_woken:
+            self._is_woken = True
+            self.loop.call_soon_threadsafe(self._take_inbox, context=Context())
+
+    def close(self) -> None:
+        """Stop and close the loop. Only its own thread may call this."""
+        self._is_closing = True
+        self.loop.stop()
+
+    def join(self, seconds: float) -> None:
+        if threading.get_ident() != self._thread.ident:
+            self._thread.join(seconds)
+
+    def _take_inbox(self) -> None:
+        self._is_woken = False
+        while self._inbox:
+            self._inbox.popleft()()
+
+    def _serve(self) -> None:
+        while not (self._is_closing or self.loop.is_closed()):
+            try:
+                self.loop.run_forever()
+            except BaseException as error:  # noqa: BLE001 - what one task has left running must not end all others
+                self._on_error(error)
+        # Unlike `asyncio.run`, this does not wait for a DNS look-up that hangs.
+        self.loop.close()
+
+
+class Watchdog(Generic[T]):
+    """Gives each item the same time limit. Its one thread runs only while there are items, and for a second more.
+
+    Args:
+        expire: called in that thread with an item whose time is up. While it returns False, it is called again soon.
+    """
+
+    def __init__(self, name: str, seconds: Callable[[], float], expire: Callable[[T], bool]) -> None:
+        self._name = name
+        self._seconds = seconds
+        self._expire = expire
+        self._started: dict[T, float] = {}
+        self._lock = threading.Lock()
+        self._is_running = False
+
+    def watch(self, item: T) -> None:
+        """Raises `RuntimeError` if the thread cannot be started."""
+        self._started[item] = time.monotonic()
+        if self._is_running:
+            return
+        with self._lock:
+            if not self._is_running:
+                try:
+                    threading.Thread(target=self._serve, name=self._name, daemon=True).start()
+                except RuntimeError:
+                    del self._started[item]
+                    raise
+                self._is_running = True
+
+    def release(self, item: T) -> bool:
+        """Stop watching an item. Return False if its time was up, so that `expire` gets it."""
+        return self._started.pop(item, None) is not None
+
+    def _serve(self) -> None:
+        expired: list[T] = []
+        while True:
+            time.sleep(0.02 if expired else self._until_next())
+            started_by = time.monotonic() - self._seconds()
+            expired += [item for item, at in self._started.copy().items() if at <= started_by and self.release(item)]
+            expired = [item for item in expired if not self._expire(item)]
+            with self._lock:
+                # In this order, because `watch` adds its item before it reads the flag.
+                self._is_running = False
+                if not (self._started or expired):
+                    return
+                self._is_running = True
+
+    def _until_next(self) -> float:
+        now = time.monotonic()
+        return max(0.0, min(min(self._started.copy().values(), default=now) + self._seconds() - now, 1.0))

@@ -1,0 +1,431 @@
+"""The scheduler: it keeps the order of each lane and the limits of each destination, and starts a sink's calls.
+
+Its owner adds jobs, and collects those that have ended, in one thread. A call that ends starts the next, in the thread
+that reports the end. So a job never waits for the owner, which may be busy with its source of messages.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from sinks.base import DELIVERED, Defer, Outcome
+from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
+from sinks.key_order import AFTER_FAILURE
+from sinks.scheduling.jobs import Job, ScheduledCall
+from sinks.scheduling.judge import RECENT_S, Judge, Record
+
+PREFETCH_S: Final = 0.25
+"""About as many jobs as were delivered in this many seconds may wait for a slot."""
+COLLECT_DELAY_S: Final = 0.05
+"""The seconds for which a delivery waits to be collected with others, while the slots have enough to do."""
+GATHER_S: Final = 0.003
+"""The same, when they need more. Calls that began together often end together."""
+
+
+class _Pace:
+    """The deliveries of about the last `PREFETCH_S`. Long calls count for less, so that their jobs are not hoarded."""
+
+    __slots__ = ("_at", "_count")
+
+    def __init__(self) -> None:
+        self._count = self._at = 0.0
+
+    def add(self, messages: int, seconds: float, now: float) -> None:
+        weight = messages if seconds < PREFETCH_S else messages * PREFETCH_S / seconds
+        self._count, self._at = self._count * math.exp((self._at - now) / PREFETCH_S) + weight, now
+
+    def count(self, now: float) -> int:
+        return int(self._count * math.exp((self._at - now) / PREFETCH_S))
+
+
+@dataclass(slots=True, eq=False)
+class _Destination:
+    """The load of one destination."""
+
+    name: str | None
+    capacity: Capacity
+    record: Record
+    waiting: deque[Job] = field(default_factory=deque)
+    """The jobs that need only a slot."""
+    running: int = 0
+    """The number of its slots that are in use."""
+    doubted: list[ScheduledCall] = field(default_factory=list)
+    """Failed calls that wait for the others to show whose fault it was. They keep their slots, so that an outage costs
+    one round of calls.
+    """
+    is_halted: bool = False
+    """True if nothing starts until `collect` has given back the waiting jobs: all, so that none overtakes another."""
+    cause: Defer | None = None
+    """The refusal that halted it."""
+    origin: Origin | None = None
+    """That of its latest call."""
+    message_bytes: int = 0
+    """The mean size of the messages in its latest call."""
+    full_since: float = math.inf
+    pace: _Pace = field(default_factory=_Pace)
+
+
+class Scheduler:
+    """The running and waiting jobs of one instance of a sink.
+
+    Args:
+        sink: returns that instance, which its owner may replace.
+        on_due: called from any thread when `until_due` has become shorter.
+        messages: the most jobs that run or wait for a slot. As many again may wait behind others of their lanes.
+        size: the bytes in running calls from which a destination with rivals gets no further slot.
+    """
+
+    def __init__(
+        self, sink: Callable[[], Concurrent], judge: Judge, on_due: Callable[[], None], messages: int, size: float
+    ) -> None:
+        self._sink = sink
+        self._judge = judge
+        self._on_due = on_due
+        self._most_messages = messages
+        self._most_bytes = size
+        self._lock = threading.Lock()
+        self._starting = threading.local()
+        self._destinations: dict[str | None, _Destination] = {}
+        self._startable: dict[_Destination, None] = {}
+        """The destinations that may have a waiting job and a free slot of their own."""
+        self._calls: dict[Call, tuple[_Destination, list[Job]]] = {}
+        """The calls that have a slot, oldest first."""
+        self._origins: set[Origin] = set()
+        self._slots = self._running = self._running_bytes = self._waiting = self._behind = 0
+        """The slots in use, the jobs and bytes in them, the jobs that need only a slot, and those behind another."""
+        self._pace = _Pace()
+        self._low_water = 0
+        """The number of waiting jobs from which on down the owner should fetch more."""
+        self._ended: list[Job] = []
+        self._collect_at = math.inf
+
+    # For the owner.
+
+    def room(self, *, prefetch: bool = True, slow: Collection[str] = ()) -> int:
+        """Return the number of jobs to fetch now: for the free slots, and with `prefetch` to keep quick ones busy. The
+        waiting jobs of `slow` destinations will not fill other slots.
+        """
+        capacity = self._sink().capacity()
+        with self._lock:
+            left = self._most_messages - self._running
+            waiting = self._waiting - sum(len(self._destinations[name].waiting) for name in slow)
+            if capacity.messages > 1 and capacity.has_rivals:
+                ahead = left  # Only a large fetch fills the calls of many destinations.
+            else:
+                ahead = min(self._pace.count(time.monotonic()), left) if prefetch else 0
+            self._low_water = ahead // 2
+            wanted = (capacity.calls - self._slots) * capacity.messages + (ahead if waiting <= self._low_water else 0)
+            return max(0, min(wanted - waiting, left - self._waiting))
+
+    def space(self) -> int:
+        """Return the most jobs that may be added now, whether or not slots are free for them."""
+        return max(0, self._most_messages - self._running - self._waiting)
+
+    def add(self, lanes: Sequence[Job]) -> None:
+        """Take the lanes of one origin, each by its first job, and start as many calls as there are free slots."""
+        with self._lock:
+            for job in lanes:
+                job.origin.unstarted += 1
+                if job.next is not None:
+                    self._admit_followers(job)
+                self._enqueue(job)
+            self._origins.update(job.origin for job in lanes[:1])
+            calls = self._next_calls(now := time.monotonic())
+            self._note_congestion(now)
+        self._start(calls)
+
+    def until_due(self) -> float:
+        """Return the seconds after which `collect` should be called."""
+        with self._lock:
+            due = min([self._collect_at, *(origin.start_by for origin in self._origins if origin.unstarted)])
+            return max(0.0, due - time.monotonic())
+
+    def collect(self, *, early: bool = False) -> list[Job]:
+        """Return the jobs that have ended or may no longer start, those of a lane in their order. Unless `early`,
+        deliveries wait a little for others.
+        """
+        with self._lock:
+            now = time.monotonic()
+            self._origins = {origin for origin in self._origins if origin.unstarted}
+            overdue = {origin for origin in self._origins if _is_overdue(origin, now)}
+            for _, jobs in self._calls.values() if overdue and self._behind else ():
+                for job in jobs:
+                    if job.origin in overdue:
+                        self._give_back_followers(job, None)
+            for one in list(self._destinations.values()):
+                if one.doubted and now >= one.doubted[0].ended + RECENT_S:
+                    self._close_doubted(one)
+                if one.is_halted or (overdue and any(job.origin in overdue for job in one.waiting)):
+                    self._give_back_waiting(one)
+            calls = self._next_calls(now)
+            self._note_congestion(now)
+            ended: list[Job] = []
+            if early or now >= self._collect_at:
+                ended, self._ended = self._ended, ended
+                doubted = (one.doubted[0].ended for one in self._destinations.values() if one.doubted)
+                self._collect_at = min(doubted, default=math.inf) + RECENT_S
+        self._start(calls)
+        return ended
+
+    def oldest_call(self) -> ScheduledCall | None:
+        with self._lock:
+            call = next(iter(self._calls), None)
+        return call if isinstance(call, ScheduledCall) else None
+
+    def slow_destinations(self, full_s: float, also: Collection[str]) -> dict[str, int]:
+        """Return how many more jobs each slow destination has room for, and each of `also`.
+
+        A destination is slow if it has been short of slots for `full_s`, while the sink delivers less than its most
+        jobs in a second. A faster sink clears the way about as soon as setting jobs aside would.
+        """
+        with self._lock:
+            now = time.monotonic()
+            slow = [self._destination(name) for name in also]
+            if self._pace.count(now) < PREFETCH_S * self._most_messages:
+                slow += [one for one in self._destinations.values() if one.full_since <= now - full_s]
+            return {one.name: self._room_of(one, now) for one in slow if one.name is not None}
+
+    # The way of a job: it waits, starts, and ends.
+
+    def _admit_followers(self, job: Job) -> None:
+        while (following := job.next) is not None:
+            if self._behind >= self._most_messages:
+                job.next, self._collect_at = None, 0.0
+                for surplus in following.lane():
+                    surplus.next = surplus.outcome = None
+                    self._ended.append(surplus)
+                return
+            self._behind += 1
+            job.origin.unstarted += 1
+            job = following
+
+    def _enqueue(self, job: Job | None) -> None:
+        while job is not None and job.outcome is not None:
+            job.origin.unstarted -= 1
+            self._ended.append(job)
+            self._collect_at = 0.0
+            job = self._follower(job, goes_on=job.outcome == DELIVERED)
+        if job is not None:
+            one = self._destinations.get(job.destination) or self._destination(job.destination)
+            if one.capacity.keeps_order and job.origin is one.origin:
+                one.waiting.appendleft(job)
+            else:
+                one.waiting.append(job)
+            self._waiting += 1
+            self._startable[one] = None
+
+    def _next_calls(self, now: float) -> list[ScheduledCall]:
+        """Begin calls while there are slots, each for the destination that has the fewest."""
+        calls = []
+        while self._startable:
+            one = min(self._startable, key=_rank) if len(self._startable) > 1 else next(iter(self._startable))
+            if one.is_halted or not one.waiting or one.running >= one.capacity.calls_each:
+                del self._startable[one]
+            elif self._is_crowded_out(one):
+                break
+            elif one.capacity.keeps_order and one.running and one.waiting[0].origin is not one.origin:
+                del self._startable[one]
+            elif _is_overdue(one.waiting[0].origin, now):
+                one.is_halted, self._collect_at = True, 0.0
+            else:
+                calls.append(self._begin(one, now))
+        return calls
+
+    def _begin(self, one: _Destination, now: float) -> ScheduledCall:
+        job = one.waiting.popleft()
+        self._waiting -= 1
+        jobs, origin, size = [job], job.origin, len(job.message.data)
+        if one.capacity.messages > 1:
+            size = self._fill(jobs, one, size)
+        call = ScheduledCall([job.message for job in jobs], one.name, origin, self._end, size, now)
+        self._calls[call] = (one, jobs)
+        origin.unstarted -= len(jobs)
+        one.running += 1
+        one.origin, one.message_bytes = origin, size // len(jobs)
+        self._slots += not one.capacity.is_apart
+        self._running += len(jobs)
+        self._running_bytes += size
+        return call
+
+    def _fill(self, jobs: list[Job], one: _Destination, size: int) -> int:
+        """Add further jobs to the first of a call, as far as they fit. Return the bytes of all."""
+        capacity = one.capacity
+        while len(jobs) < capacity.messages:
+            follower = jobs[-1].next if capacity.keeps_order else None
+            job = follower or (one.waiting[0] if one.waiting else None)
+            if job is None or job.origin is not jobs[0].origin or job.destination != one.name:
+                break
+            if size + len(job.message.data) > capacity.call_bytes or job.outcome is not None:
+                break
+            if follower is None:
+                one.waiting.popleft()
+                self._waiting -= 1
+            else:
+                self._follower(jobs[-1], goes_on=True)
+            jobs.append(job)
+            size += len(job.message.data)
+        return size
+
+    def _start(self, calls: list[ScheduledCall]) -> None:
+        # A call may end within its own start, and begin others. They join this loop, or the stack would overflow.
+        state = self._starting.__dict__
+        if (pending := state.get("calls")) is not None:
+            pending += calls
+            return
+        state["calls"] = calls
+        try:
+            for call in calls:
+                try:
+                    self._sink().start(call)
+                except BaseException as error:  # noqa: BLE001 - no message may stop the relay
+                    call.fail(error)
+        finally:
+            state["calls"] = None
+
+    def _end(self, call: Call, results: Sequence[Result]) -> None:
+        with self._lock:
+            if not isinstance(call, ScheduledCall) or call.ended:
+                return
+            now, collect_at, one = time.monotonic(), self._collect_at, self._calls[call][0]
+            call.ended, call.results = now, results
+            if is_accepted := DELIVERED in results:
+                self._judge.accepted(one.record, call.started, now)
+            if not is_accepted and any(isinstance(result, Doubt) and result.outage for result in results):
+                one.record.failures += 1
+                one.doubted.append(call)
+                self._collect_at = min(collect_at, now + RECENT_S)
+            else:
+                self._close(call)
+            if one.doubted and (is_accepted or len(one.doubted) == one.running):
+                self._close_doubted(one)
+            calls = self._next_calls(now)
+            if self._ended:
+                delay_s = COLLECT_DELAY_S if calls and self._waiting > self._low_water else GATHER_S
+                self._collect_at = min(self._collect_at, now + delay_s if self._calls else 0.0)
+            is_sooner = self._collect_at < collect_at
+        if is_sooner:
+            self._on_due()
+        if calls:
+            self._start(calls)
+
+    def _close(self, call: ScheduledCall) -> None:
+        """Free a call's slot, give its jobs their outcomes, and let their lanes go on."""
+        one, jobs = self._calls.pop(call)
+        one.running -= 1
+        self._slots -= not one.capacity.is_apart
+        self._running -= len(jobs)
+        self._running_bytes -= call.size
+        delivered = 0
+        for job, result in zip(jobs, call.results, strict=True):
+            job.call = call
+            if result is DELIVERED:
+                job.outcome = DELIVERED
+                delivered += 1
+            else:
+                job.outcome = self._judge.outcome(result, job.message.id, one.name, call.started)
+                self._note_failure(one, job.outcome)
+            self._ended.append(job)
+            if job.next is not None:
+                self._enqueue(self._follower(job, goes_on=job.outcome == DELIVERED or one.capacity.keeps_order))
+        self._pace.add(delivered, call.ended - call.started, call.ended)
+        if one.capacity.has_rivals:
+            one.pace.add(delivered, call.ended - call.started, call.ended)
+        if one.capacity.messages > 1:  # Only these sinks learn their limits from responses.
+            one.capacity = self._capacity(one.name)
+        self._startable[one] = None
+
+    def _close_doubted(self, one: _Destination) -> None:
+        while one.doubted:
+            self._close(one.doubted.pop(0))
+
+    def _note_failure(self, one: _Destination, outcome: Outcome) -> None:
+        self._collect_at = 0.0
+        if isinstance(outcome, Defer) and outcome.destination in (None, one.name):
+            one.record.accepted_end = -math.inf
+            for refused in [one] if outcome.destination else self._destinations.values():
+                refused.is_halted, refused.cause = True, outcome
+
+    def _follower(self, job: Job, *, goes_on: bool) -> Job | None:
+        """Take the next job off a job's lane, or give back the rest of the lane unless it `goes_on`."""
+        if not goes_on:
+            self._give_back_followers(job, AFTER_FAILURE)
+        following, job.next = job.next, None
+        self._behind -= following is not None
+        return following
+
+    def _give_back_waiting(self, one: _Destination) -> None:
+        self._waiting -= len(one.waiting)
+        while one.waiting:
+            self._give_back(job := one.waiting.popleft(), one.cause)
+            self._give_back_followers(job, one.cause)
+        for owner, jobs in self._calls.values() if one.capacity.keeps_order else ():
+            for job in jobs if owner is one else ():
+                self._give_back_followers(job, one.cause)
+        one.is_halted, one.cause = False, None
+
+    def _give_back_followers(self, job: Job, cause: Outcome | None) -> None:
+        following, job.next = job.next, None
+        for follower in following.lane() if following else ():
+            self._behind -= 1
+            follower.next = None
+            self._give_back(follower, cause)
+
+    def _give_back(self, job: Job, cause: Outcome | None) -> None:
+        job.outcome, job.cause = None, cause
+        job.origin.unstarted -= 1
+        self._ended.append(job)
+        self._collect_at = 0.0
+
+    # The limits of destinations.
+
+    def _destination(self, name: str | None) -> _Destination:
+        if name not in self._destinations:
+            self._destinations[name] = _Destination(name, self._capacity(name), self._judge.record(name))
+        return self._destinations[name]
+
+    def _capacity(self, name: str | None) -> Capacity:
+        capacity = self._sink().capacity(name)
+        if capacity.has_rivals and capacity.calls > self._most_messages:
+            return capacity._replace(calls=self._most_messages, reserved=self._most_messages // 4)
+        return capacity
+
+    def _is_crowded_out(self, one: _Destination) -> bool:
+        """Return whether the calls of all destinations together leave this one no further slot."""
+        capacity = one.capacity
+        if capacity.is_apart:
+            return False
+        if not (one.running and capacity.has_rivals):
+            return self._slots >= capacity.calls
+        return self._slots >= capacity.calls - capacity.reserved or self._running_bytes >= self._most_bytes
+
+    def _note_congestion(self, now: float) -> None:
+        """Note since when each destination is short of slots, and forget the idle ones."""
+        for one in list(self._destinations.values()):
+            capacity = one.capacity
+            if one.running and (one.running >= capacity.calls_each or self._is_crowded_out(one)):
+                if capacity.has_rivals and not capacity.keeps_order:
+                    one.full_since = min(one.full_since, now)
+            elif not (one.running or one.waiting or one.is_halted or one.pace.count(now)):
+                del self._destinations[one.name]
+            elif not one.running or (not one.waiting and 2 * one.running < capacity.calls_each):
+                one.full_since = math.inf
+
+    def _room_of(self, one: _Destination, now: float) -> int:
+        free = 0 if self._is_crowded_out(one) else (one.capacity.calls_each - one.running) * one.capacity.messages
+        fitting = (self._most_bytes - self._running_bytes) / max(one.message_bytes, 1)
+        # Without a running call, nothing would end and ask for the next jobs.
+        return int(max(min(free + one.pace.count(now), fitting), not one.running)) - len(one.waiting)
+
+
+def _rank(one: _Destination) -> tuple[bool, int, int]:
+    return not one.capacity.is_apart, one.running, one.waiting[0].message.id if one.waiting else 0
+
+
+def _is_overdue(origin: Origin, now: float) -> bool:
+    return now >= origin.start_by or origin.cancellation.lost() or origin.cancellation.stopping()

@@ -1,0 +1,171 @@
+"""The scheduler and its judge, with a sink whose calls the test ends by hand."""
+
+import math
+import random
+import time
+from collections import Counter, defaultdict
+from contextvars import Context
+
+import pytest
+
+from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
+from sinks.concurrency import Capacity, Concurrent, Doubt, Origin
+from sinks.scheduling import judge
+from sinks.scheduling.jobs import jobs_of, link_lanes
+from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
+from sinks.scheduling.scheduler import Scheduler
+from sinks.testing import message
+
+DOWN = Defer("502", "a")
+DOUBT = Doubt("502", outage=DOWN)
+
+
+class ByHand(Sink, Concurrent):
+    """A message's kind is its destination."""
+
+    def __init__(self, capacity, *, ordered=False, most=1000):
+        super().__init__(SinkConfig("main", SinkOptions(), ordered=ordered))
+        self.limits, self.running = capacity, []
+        self.scheduler = Scheduler(lambda: self, Judge(), lambda: None, most, math.inf)
+
+    def send(self, batch):
+        raise NotImplementedError
+
+    def capacity(self, destination=None):
+        return self.limits
+
+    def destination(self, message):
+        return message.kind
+
+    def lane(self, message, destination):
+        return f"{destination} {message.key}" if self.limits.keeps_order else None
+
+    def start(self, call):
+        self.running.append(call)
+
+    def add(self, messages):
+        jobs = jobs_of(self, messages, origin := Origin(0, None, NEVER, Context(), math.inf))
+        self.scheduler.add(link_lanes(self, jobs, ordered=self.config.ordered))
+        return origin
+
+    def end(self, result=DELIVERED, at=0):
+        call = self.running.pop(at)
+        call.end([result] * len(call.messages))
+        return call
+
+    def outcomes(self):
+        return [job.outcome for job in self.scheduler.collect(early=True)]
+
+
+def some(count):
+    return [message(number, kind="a") for number in range(count)]
+
+
+@pytest.fixture
+def skip(monkeypatch):
+    """A clock that stands still, and the function that moves it."""
+    now = [time.monotonic()]
+    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    return lambda seconds: now.__setitem__(0, now[0] + seconds)
+
+
+@pytest.mark.parametrize("seed", range(60))
+def test_each_job_ends_once_within_the_limits_and_in_the_order_of_its_lane(seed):
+    chance, mode = random.Random(seed), ("unordered", "ordered", "groups")[seed % 3]
+    capacity = Capacity(5, 3, chance.choice([1, 4]), reserved=1, has_rivals=True, keeps_order=mode == "groups")
+    sink, origins, ended, started, added = ByHand(capacity, ordered=mode == "ordered", most=40), [], [], [], 0
+    while added < 300 or len(ended) < added:
+        if added < 300 and chance.random() < 0.2:
+            # A source fetches no key again that is still in an ordered sink's scheduler.
+            keys = [f"{len(origins) if mode == 'ordered' else ''} {key}" for key in range(4)]
+            count = min(chance.randint(1, 30), sink.scheduler.space())
+            origins.append(
+                sink.add([message(added + n, kind=chance.choice("abc"), key=chance.choice(keys)) for n in range(count)])
+            )
+            added += count
+        elif sink.running and chance.random() < 0.9:
+            at = chance.randrange(len(sink.running))
+            name = sink.running[at].destination
+            failures = [Retry("no"), Reject("no"), Defer("down", name), Doubt("502", outage=Defer("502", name))]
+            started += sink.end(DELIVERED if chance.random() < 0.9 else chance.choice(failures), at).messages
+        else:
+            if origins and chance.random() < 0.1:
+                chance.choice(origins).start_by = 0.0
+            ended += sink.scheduler.collect(early=chance.random() < 0.5)
+        assert len(sink.running) <= 5
+        assert max(Counter(call.destination for call in sink.running).values(), default=0) <= 3
+    assert sorted(job.message.id for job in ended) == list(range(added))
+    assert sorted(one.id for one in started) == sorted(job.message.id for job in ended if job.outcome is not None)
+    assert (sink.scheduler.space(), sink.scheduler.oldest_call(), {one.unstarted for one in origins}) == (40, None, {0})
+    lanes = defaultdict(list)
+    for one in started if mode != "unordered" else ():
+        lanes[one.key if mode == "ordered" else (one.kind, one.key)].append(one.id)
+    assert all(lane == sorted(lane) for lane in lanes.values())
+    stopped = set()
+    for job in sorted(ended, key=lambda job: job.message.id) if mode == "ordered" else ():
+        assert job.outcome is None or job.message.key not in stopped
+        stopped |= set() if job.outcome == DELIVERED else {job.message.key}
+
+
+def test_calls_that_end_within_their_start_do_not_nest():
+    sink = ByHand(Capacity(1, 1), most=5000)
+    sink.start = lambda call: call.end([Reject("no")])
+    sink.add(some(5000))
+    assert sink.outcomes() == [Reject("no")] * 5000
+
+
+@pytest.mark.parametrize(("seconds", "room"), [(0.001, 32), (5.0, 16)])
+def test_only_quick_jobs_are_fetched_ahead(skip, seconds, room):
+    sink = ByHand(Capacity(16, 16))
+    sink.add(some(16))
+    assert sink.scheduler.room() == 0
+    skip(seconds)
+    while sink.running:
+        sink.end()
+    assert (sink.scheduler.room(), sink.scheduler.room(prefetch=False)) == (room, 16)
+
+
+def test_a_failure_waits_for_the_calls_beside_it(skip):
+    sink = ByHand(Capacity(2, 2))
+    sink.add(some(4))
+    sink.end(DOUBT)
+    assert (sink.outcomes(), len(sink.running)) == ([], 1)
+    sink.end()
+    assert (sink.outcomes(), len(sink.running)) == ([DELIVERED, Retry("502", counted=False)], 2)
+
+
+def test_a_failure_does_not_wait_long_for_a_call_that_hangs(skip):
+    sink = ByHand(Capacity(2, 2))
+    sink.add(some(2))
+    sink.end(DOUBT)
+    skip(sink.scheduler.until_due())
+    assert sink.outcomes() == [DOWN]
+
+
+def test_failures_in_a_row_are_an_outage_however_recent_the_last_delivery_is(skip):
+    sink = ByHand(Capacity(1, 1))
+    sink.add(some(10))
+    sink.end()
+    while sink.running:
+        sink.end(DOUBT)
+    retries = [Retry("502", counted=False)] * (FAILURES_IN_A_ROW - 1)
+    assert sink.outcomes() == [DELIVERED, *retries, DOWN, *[None] * (9 - FAILURES_IN_A_ROW)]
+
+
+def test_the_delay_of_a_retry_counts_from_the_first_failure_that_was_no_outage(skip):
+    one = Judge()
+    assert one.outcome(DOUBT, 1, "a", time.monotonic()) == DOWN
+    delays = []
+    for seconds in (500, 100, 400, 3600):
+        skip(seconds)
+        delays.append(one.outcome(Doubt("500"), 1, "a", time.monotonic()).after)
+    assert delays == pytest.approx([0, 10, 50, 0])
+
+
+def test_retries_slow_down_although_too_many_messages_fail_to_remember_them(skip, monkeypatch):
+    monkeypatch.setattr(judge, "REMEMBERED", 10)
+    one = Judge()
+    for _ in range(2):
+        delays = [one.outcome(Doubt("500"), number, "a", time.monotonic()).after for number in range(30)]
+        skip(100)
+    assert delays == pytest.approx([10] * 30)
