@@ -52,7 +52,8 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
 
     @property
     def takes_calls(self) -> bool:
-        return not self._keeps_order(self.sole_destination)  # Only one claim at a time keeps its groups in order.
+        # A sole FIFO destination would leave a second claim nothing to do but wait for the first.
+        return super().takes_calls and not self._keeps_order(self.sole_destination)
 
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight, has_rivals = self.config.options.in_flight, self.sole_destination is None

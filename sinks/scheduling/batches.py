@@ -23,6 +23,11 @@ NOT_STARTED: Final = Defer("not started: the relay is stopping")
 class ScheduledSink(Sink[OptionsT_co], Concurrent):
     """The base class of sinks that implement `start` instead of `send`."""
 
+    @property
+    def takes_calls(self) -> bool:
+        # A plug-in may extend a built-in sink by overriding `send`, which must then see every message.
+        return type(self).send is ScheduledSink.send
+
     def send(self, batch: Batch) -> Sequence[Outcome]:
         """Return when all calls have ended. Raise the exception of a call, unless that would hide a final outcome."""
         self._judge.recent_from = time.monotonic()  # By the contract, a batch that fails whole is an outage.

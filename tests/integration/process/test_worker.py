@@ -44,6 +44,8 @@ from sinks.base import (
     SinkUnavailable,
 )
 from sinks.concurrency import Capacity, Concurrent
+from sinks.local.handlers import LocalOptions
+from sinks.local.sink import LocalSink
 from tests.facts import Facts
 from tests.harness.functions import rewrite
 from tests.harness.served import Served
@@ -689,6 +691,21 @@ def test_a_call_that_raises_costs_only_its_own_message_an_attempt(relay_database
         assert one.circuit.reason is None
     assert "sink_failed" in str(said)
     assert "secret" not in str(said)
+
+
+def test_a_plug_in_that_overrides_the_send_of_a_built_in_sink_sees_every_message(relay_database_url) -> None:
+    seen = []
+
+    class Extended(LocalSink):
+        def send(self, batch):
+            seen.extend(message.id for message in batch.messages)
+            return super().send(batch)
+
+    sink = Extended(SinkConfig("main", LocalOptions(handlers={"*": "builtins:id"}, concurrency=4)))
+    with closing(Worker(relay_database_url, sink)) as one:
+        ids = one.insert(10)
+        one.until_claimed()
+        assert (seen, one.state()) == (ids, [])
 
 
 def during_a_cutover(one: Worker) -> list[int]:
