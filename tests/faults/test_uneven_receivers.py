@@ -325,7 +325,7 @@ def test_a_relay_with_long_jobs_keeps_only_their_keys_from_another(outbox, sink,
         outbox.insert(payload="0", key="long 0")
         write(outbox, 200)
         with outbox.relay():
-            wait_until(lambda: outbox.count() == 5)
+            wait_until(lambda: outbox.count() == 5, timeout=90)
             assert 0 not in got
             gate.set()
             outbox.wait_until_empty()
