@@ -23,6 +23,7 @@ def files(blog):
     return {path: path.read_bytes() for path in found}
 
 
+@pytest.mark.timeout(400)
 def test_sqlite_is_refused_at_the_start_unless_the_gem_is_off(blog):
     assert API_RESULT in blog(USE_API)
     blog(INSTALL)
