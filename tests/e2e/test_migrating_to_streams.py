@@ -151,14 +151,17 @@ def test_page_of_a_table_can_be_followed(
 ) -> None:
     follow("table", outbox, tmp_path, redis_url)
     outbox.sql(
-        "insert into jobs (kind, payload, status, attempts, run_at) select 'SendMail', to_jsonb(n),"
-        " case when n % 10 = 0 then 'retry' when n % 10 = 1 then 'running' else 'new' end, n % 10 / 9,"
-        " (now() at time zone 'UTC') + case when n % 10 = 2 then interval '1 h' else '0' end"
+        "insert into jobs (tenant_id, number, payload, status, attempts, available_at)"
+        " select n % 2, n / 2, jsonb_build_object('task', 'send_receipt', 'arguments', jsonb_build_array(n)),"
+        " case when n % 10 = 0 then 'retry' when n % 10 = 1 then 'running' else 'new' end,"
+        " case n % 10 when 3 then 5 when 9 then 1 else 0 end,"
+        " floor(extract(epoch from now())) + case when n % 10 = 2 then 3600 else 0 end"
         " from generate_series(1, 100) n"
     )
     with outbox.relay(url=outbox.url.replace("postgres@", f"{role}@")):
-        wait_until(lambda: len(jobs(redis_client)) == 80)
-    assert sorted(job["args"][0] for job in jobs(redis_client)) == [n for n in range(1, 101) if n % 10 not in (1, 2)]
+        wait_until(lambda: len(jobs(redis_client)) == 70)
+    found = sorted((job["args"][0], job["class"]) for job in jobs(redis_client))
+    assert found == [(n, "SendReceipt") for n in range(1, 101) if n % 10 not in (1, 2, 3)]
     assert outbox.sql("select status, count(*), count(finished_at) from jobs group by 1 order by 1") == [
-        *(("done", 80, 80), ("new", 10, 0), ("running", 10, 0)),
+        *(("done", 70, 70), ("new", 20, 0), ("running", 10, 0)),
     ]
