@@ -5,22 +5,19 @@ from __future__ import annotations
 import importlib
 import os
 import pkgutil
-import re
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import partial
 from inspect import isawaitable, signature
 from pathlib import Path
 from traceback import FrameSummary, extract_tb, format_exception
-from typing import Annotated, Any, Final, Literal, NamedTuple
-
-from pydantic import Field, field_validator
+from typing import Any, NamedTuple
 
 from sinks import base
 from sinks.events import Events
 from sinks.local.message import Defer, Message, Reject, Retry
+from sinks.local.options import LocalOptions as LocalOptions
 from sinks.patterns import matches
-from sinks.quantities import Seconds
 
 
 class Handler(NamedTuple):
@@ -40,54 +37,6 @@ None unless debug logging is on: a traceback may quote a payload.
 """
 
 log = Events("sinks.local")
-
-REFERENCE: Final = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*:[^\W\d]\w*(\.[^\W\d]\w*)*")
-MAX_TIMEOUT_S: Final = 30 * 86_400.0
-
-
-class LocalOptions(base.SinkOptions):
-    """The keys of a sink that calls Python functions. See docs/sinks/local.md."""
-
-    handlers: Annotated[dict[str, str], Field(min_length=1, description='a table such as { "Kind" = "module:name" }')]
-    """The handler of each kind, as `module:function`.
-
-    A kind may be a pattern: `*` matches any characters, `?` one. An exact kind wins, then the first matching pattern
-    in the order of the file.
-    """
-    executor: Literal["thread", "process"] = "thread"
-    """Where handlers run: in threads of the relay, or in child processes.
-
-    "process" suits CPU-bound handlers, and those that may crash.
-    """
-    concurrency: Annotated[int, Field(ge=1, le=1000)] = 1
-    """The most messages that one worker runs at the same time. `batch_messages` is by default 1,000 more."""
-    timeout: Seconds = 600.0
-    """The time limit of one job, up to 30 days. The handler is then interrupted, and the attempt counts as failed."""
-    on_error: str | None = None
-    """A `module:function` that is called with the exception and the message when a handler raises anything but `Retry`,
-    `Reject` or `Defer`."""
-
-    @field_validator("on_error")
-    @classmethod
-    def _reference(cls, name: str | None) -> str | None:
-        if name is not None and not REFERENCE.fullmatch(name):
-            raise ValueError('"module:function", such as "shop.jobs:report_error"')
-        return name
-
-    @field_validator("handlers")
-    @classmethod
-    def _references(cls, handlers: dict[str, str]) -> dict[str, str]:
-        for kind, name in handlers.items():
-            if not kind or not REFERENCE.fullmatch(name):
-                raise ValueError('"module:function" for each kind, such as "shop.jobs:send_receipt"')
-        return handlers
-
-    @field_validator("timeout")
-    @classmethod
-    def _in_bounds(cls, seconds: float) -> float:
-        if not 0 < seconds <= MAX_TIMEOUT_S:
-            raise ValueError("a duration above zero and up to 30 days")
-        return seconds
 
 
 class NotImportable(Exception):
