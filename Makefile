@@ -153,8 +153,8 @@ reference: venv
 	$(BIN)/python -m release.reference
 
 schema: venv
-	$(BIN)/python -m tests.function_files
-	$(BIN)/python -m tests.schema_file
+	$(BIN)/python -m release.function_files
+	$(BIN)/python -m release.schema_file
 
 # Only the command line names the version: many shells have a variable VERSION of their own.
 release:

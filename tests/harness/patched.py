@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.function_files import RECOMPILE
+from release.function_files import RECOMPILE
 
 ROOT = Path(__file__).parents[2]
 TREE = ("relay", "sinks", "sql")

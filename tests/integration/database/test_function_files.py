@@ -7,7 +7,7 @@ import psycopg
 
 from relay.database import migrations
 from relay.statements import folder
-from tests import function_files
+from release import function_files
 
 GENERATED = ["route", "group_of", "schema_version"]
 

@@ -1,4 +1,4 @@
-from tests.schema_file import FILE, generate
+from release.schema_file import FILE, generate
 
 
 def test_the_schema_file_is_what_the_migrations_make():
