@@ -30,7 +30,7 @@ MAX_BATCHES_PER_S: Final = 33
 POLL_INTERVAL_S: Final = 0.25
 QUIET_S: Final = 15.0
 """Seconds without a change by native workers after which they count as stopped. Statistics can lag by 10 s."""
-EXACT_COUNTS: Final = 150_000
+FIRST_VERSION_WITH_STATS_FLUSH: Final = 150_000
 """The first `server_version` of PostgreSQL in which a session can flush its statistics at a commit."""
 
 
@@ -58,7 +58,7 @@ class Throttle:
         They are assumed to run at a `share` of 1 to 99 percent. At 100, the table's statistics decide, which needs
         PostgreSQL 15. Call this before a batch, in its transaction.
         """
-        if share < 100 or conn.info.server_version < EXACT_COUNTS:
+        if share < 100 or conn.info.server_version < FIRST_VERSION_WITH_STATS_FLUSH:
             self._relations = []
             self._poll.restart(0)
         elif self._poll.is_due():

@@ -22,7 +22,7 @@ from psycopg.types.string import ByteaBinaryLoader
 
 from relay.database.backends import Backend, Backends
 from relay.database.failures import Role, TooLate, not_connected, translated
-from relay.database.session import codec_of, conninfo, fit
+from relay.database.session import codec_of, conninfo, replace_unencodable_characters
 from relay.liveness import expect_progress_within
 from relay.statements import statement
 
@@ -216,7 +216,7 @@ class Database:
         self.pooled = self.pooled or not self._begin_session(conn)
         conn.prepare_threshold = None if self.pooled else 5 if self._brief else 0
         if not self._brief:
-            fit(conn)
+            replace_unencodable_characters(conn)
         # What a writer supplied stays bytes and times stay integers: nothing is parsed that is only passed on, and what
         # cannot be read is found out message by message.
         conn.adapters.register_loader("json", ByteaBinaryLoader)

@@ -56,7 +56,7 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
     return make_conninfo("", **{**ours, **given})
 
 
-def fit(conn: psycopg.Connection[Any]) -> None:
+def replace_unencodable_characters(conn: psycopg.Connection[Any]) -> None:
     """Make this connection send `?` for characters that the database's encoding lacks, in text and JSON parameters."""
     # psycopg keeps every dumper class for good, and makes four for each JSON function. So connections must share both.
     codec = codec_of(conn)

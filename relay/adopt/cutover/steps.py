@@ -14,7 +14,7 @@ from psycopg.types.json import Jsonb
 from relay.admin import audit
 from relay.adopt import table_checks
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
-from relay.adopt.throttle import EXACT_COUNTS
+from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -83,7 +83,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings) -> None:
         conn.execute(statement("adopt/transfer/begin"), asked)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
-        if conn.info.server_version >= EXACT_COUNTS:
+        if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
             conn.execute(statement("adopt/cutover/steps/flush_statistics"))
         # One job that the database refuses does not mean that the others cannot move.
         with suppress(FinishRefused, *JOB_ERRORS):

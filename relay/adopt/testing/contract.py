@@ -23,7 +23,7 @@ import psycopg
 from relay.adopt.table_checks import problems
 from relay.adopt.testing.cutover import CutoverContract
 from relay.adopt.testing.native import LATER_S, Conn
-from relay.adopt.throttle import EXACT_COUNTS, POLL_INTERVAL_S
+from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH, POLL_INTERVAL_S
 from relay.adopt.transfer import move, take
 
 
@@ -125,7 +125,7 @@ class LibraryContract(CutoverContract):
             self.complete(worker, self.claim(worker) or "")
         deadline = time.monotonic() + 60
         with self.mover(url, shared_rate=100) as mover:
-            while conn.info.server_version >= EXACT_COUNTS and mover.shown()["shared_rate"] is None:
+            while conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH and mover.shown()["shared_rate"] is None:
                 assert time.monotonic() < deadline
                 time.sleep(min(mover.round(), POLL_INTERVAL_S))
 
