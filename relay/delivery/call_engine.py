@@ -49,6 +49,10 @@ class CallEngine(Engine):
         """In an ordered sink, the claims that still own their whole shards."""
         self._suspects = Suspects(queue.in_flight)
 
+    @property
+    def scheduler(self) -> Scheduler:
+        return self._scheduler
+
     def run_once(self) -> float | None:
         self.is_finishing = self._shutdown.is_set()
         expect_work_done_by(self._oldest_call_ends_by)

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import cast
+from typing import Final, cast
 
-from sinks.base import Message, Outcome, Sink
+from sinks.base import Message, Outcome, Reject, Sink
 from sinks.concurrency import Call, Concurrent, Origin, Result, Uploading
+
+CANCELLED: Final = Reject("cancelled by an operator")
+"""The `cause` of a job that an operator has cancelled while it ran. Its owner neither retries nor stores it."""
 
 
 class Job:
@@ -45,6 +48,7 @@ class ScheduledCall(Call):
     started: float
     ended: float = 0.0
     results: Sequence[Result] = ()
+    is_cancelled: bool = False
 
 
 def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[Job]:

@@ -12,12 +12,13 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from itertools import takewhile
+from typing import Final, cast
 
 from sinks.base import DELIVERED, Defer, Outcome
 from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
 from sinks.key_order import AFTER_FAILURE
-from sinks.scheduling.jobs import Job, ScheduledCall
+from sinks.scheduling.jobs import CANCELLED, Job, ScheduledCall
 from sinks.scheduling.judge import RECENT_S, Judge, Record
 
 PREFETCH_S: Final = 0.25
@@ -191,6 +192,21 @@ class Scheduler:
                 slow += [one for one in self._destinations.values() if one.full_since <= now - full_s]
             return {one.name: self._room_of(one, now) for one in slow if one.name is not None}
 
+    # For an operator, from any thread.
+
+    def stoppable_calls(self, started_before: float) -> list[ScheduledCall]:
+        """Return the running calls that started before this `time.monotonic()`; none if the sink cannot stop calls."""
+        if type(self._sink()).stop is Concurrent.stop:
+            return []
+        with self._lock:
+            calls = cast("Collection[ScheduledCall]", self._calls)
+            return [call for call in takewhile(lambda call: call.started < started_before, calls) if not call.ended]
+
+    def cancel(self, call: ScheduledCall) -> None:
+        """Stop a call. Unless it succeeds all the same, its jobs are given back with the cause `CANCELLED`."""
+        call.is_cancelled = True
+        self._sink().stop(call)
+
     # The way of a job: it waits, starts, and ends.
 
     def _admit_followers(self, job: Job) -> None:
@@ -327,6 +343,8 @@ class Scheduler:
             if result is DELIVERED:
                 job.outcome = DELIVERED
                 delivered += 1
+            elif call.is_cancelled:
+                job.call, job.cause = None, CANCELLED
             else:
                 job.outcome = self._judge.outcome(result, job.message.id, one.name, call.started)
                 self._note_failure(one, job.outcome)

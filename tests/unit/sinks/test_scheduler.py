@@ -11,7 +11,7 @@ import pytest
 from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
 from sinks.concurrency import Capacity, Concurrent, Doubt, Origin
 from sinks.scheduling import judge
-from sinks.scheduling.jobs import jobs_of, link_lanes
+from sinks.scheduling.jobs import CANCELLED, jobs_of, link_lanes
 from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
 from sinks.scheduling.scheduler import Scheduler
 from sinks.testing import message
@@ -169,3 +169,25 @@ def test_retries_slow_down_although_too_many_messages_fail_to_remember_them(skip
         delays = [one.outcome(Doubt("500"), number, "a", time.monotonic()).after for number in range(30)]
         skip(100)
     assert delays == pytest.approx([10] * 30)
+
+
+class Stoppable(ByHand):
+    def stop(self, call):
+        self.stopped = call
+        return True
+
+
+@pytest.mark.parametrize("result", [DELIVERED, Reject("cancelled by an operator"), Retry("its cleanup has failed")])
+def test_a_cancelled_call_keeps_its_lane_until_it_ends_and_is_no_failure(skip, result):
+    sink, other = Stoppable(Capacity(2, 2), ordered=True), ByHand(Capacity(2, 2))
+    sink.add([message(1, key="k"), message(2, key="k")])
+    other.add(some(1))
+    skip(2)
+    sink.add([message(3, key="younger")])
+    assert other.scheduler.stoppable_calls(math.inf) == []
+    (call,) = sink.scheduler.stoppable_calls(time.monotonic() - 1)
+    sink.scheduler.cancel(call)
+    assert (sink.stopped, len(sink.running), sink.outcomes()) == (call, 2, [])
+    sink.end(result)
+    job = next(job for job in sink.scheduler.collect(early=True) if job.message.id == 1)
+    assert (job.outcome, job.cause) == ((DELIVERED, None) if result is DELIVERED else (None, CANCELLED))
