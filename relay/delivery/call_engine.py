@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from typing import Any, cast
 
 from relay.claims.claim import Claim
@@ -95,7 +96,7 @@ class CallEngine(Engine):
         sent, asked_at = sent_of(ending, ids), time.monotonic()
         sent.surplus = self._surplus.names()
         try:
-            is_written = sent.active.context.run(self._settler.settle, sent, self._room)
+            is_written = sent.active.context.run(self._settler.settle, sent, partial(self._room, top_up=True))
         except SchemaMismatch as error:
             self._settler.give_back(sent.claim, error)
             return
@@ -122,13 +123,13 @@ class CallEngine(Engine):
 
     # Claim.
 
-    def _room(self) -> int:
+    def _room(self, *, top_up: bool = False) -> int:
         if not self._may_claim():
             return 0
         if self._surplus.is_parking and not self._recovery.is_testing:
             return self._scheduler.space()  # The messages of other destinations may be far behind.
         prefetch = self._may_prefetch and not self._recovery.is_testing
-        return self._scheduler.room(prefetch=prefetch, slow=self._surplus.rooms())
+        return self._scheduler.room(prefetch=prefetch, slow=self._surplus.rooms(), top_up=top_up)
 
     def _may_claim(self) -> bool:
         if (

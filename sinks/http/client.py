@@ -25,6 +25,7 @@ from sinks.http.connector import LARGEST_HEAD, Connector, MalformedResponse
 from sinks.http.errors import Failure, failure_of_error, failure_of_status, retry_after
 from sinks.http.options import HttpOptions
 from sinks.http.request import Request
+from sinks.http.time_limits import TimeLimits
 from sinks.options import tls_context
 
 LARGEST_WRITE: Final = 2**20
@@ -52,6 +53,7 @@ class HttpClient:
         self._events = EventLoop(f"http {config.name}")
         # A thread for each host, so that names that take long to fail delay no other. Threads start only when needed.
         self._events.loop.set_default_executor(ThreadPoolExecutor(hosts + 1, f"dns {config.name}"))
+        self._time_limits = TimeLimits(self._events.loop, self._timeout)
         self._running: dict[Call, asyncio.Task[None]] = {}
         self._events.call(partial(self._open_session, context))
 
@@ -68,22 +70,27 @@ class HttpClient:
         """Send a request within `send_timeout`. Return None if the response is 2xx."""
         body = BytesIO(request.body) if len(request.body) > LARGEST_WRITE else request.body
         try:
-            async with asyncio.timeout(self._timeout):
-                response = await self._session.post(
-                    request.url, data=body, headers=request.headers, allow_redirects=False
-                )
+            async with asyncio.timeout(None) as timeout:
+                self._time_limits.add(timeout)
+                try:
+                    response = await self._session.post(
+                        request.url, data=body, headers=request.headers, allow_redirects=False
+                    )
+                finally:
+                    self._time_limits.remove(timeout)
         except (aiohttp.ClientError, OSError) as error:
             if not isinstance(error.__cause__, MalformedResponse):
                 return failure_of_error(error, self._timeout)
-            status, after = error.__cause__.code, 0.0
+            status, wait = error.__cause__.code, None
         else:
             async with response:
                 if not response.content.is_eof():
                     await _discard(response.content)
-            status, after = response.status, retry_after(response.headers.get("Retry-After"), time.time())
+            status, wait = response.status, response.headers.get("Retry-After")
         if 200 <= status < 300:
             return None
         dead, disables = self._options.dead_statuses, self._options.gone == "disable"
+        after = retry_after(wait, time.time())
         return failure_of_status(status, after, dead, path_varies=path_varies, disables=disables)
 
     def close(self) -> None:

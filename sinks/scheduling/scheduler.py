@@ -23,10 +23,8 @@ from sinks.scheduling.judge import RECENT_S, Judge, Record
 
 PREFETCH_S: Final = 0.25
 """About as many jobs as were delivered in this many seconds may wait for a slot."""
-COLLECT_DELAY_S: Final = 0.05
-"""The seconds for which a delivery waits to be collected with others, while the slots have enough to do."""
 GATHER_S: Final = 0.003
-"""The same, when they need more. Calls that began together often end together."""
+"""The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
 
 
 class _Pace:
@@ -104,13 +102,18 @@ class Scheduler:
         self._low_water = 0
         """The number of waiting jobs from which on down the owner should fetch more."""
         self._ended: list[Job] = []
+        self._first_end = math.inf
+        """The earliest end of a call that has not been collected."""
         self._collect_at = math.inf
 
     # For the owner.
 
-    def room(self, *, prefetch: bool = True, slow: Collection[str] = ()) -> int:
+    def room(self, *, prefetch: bool = True, slow: Collection[str] = (), top_up: bool = False) -> int:
         """Return the number of jobs to fetch now: for the free slots, and with `prefetch` to keep quick ones busy. The
         waiting jobs of `slow` destinations will not fill other slots.
+
+        Jobs are fetched ahead once half of them have started. With `top_up` that is done at once, for a fetch that
+        costs no round trip of its own.
         """
         capacity = self._sink().capacity()
         with self._lock:
@@ -121,7 +124,8 @@ class Scheduler:
             else:
                 ahead = min(self._pace.count(time.monotonic()), left) if prefetch else 0
             self._low_water = ahead // 2
-            wanted = (capacity.calls - self._slots) * capacity.messages + (ahead if waiting <= self._low_water else 0)
+            wanted = (capacity.calls - self._slots) * capacity.messages
+            wanted += ahead if top_up or waiting <= self._low_water else 0
             return max(0, min(wanted - waiting, left - self._waiting))
 
     def space(self) -> int:
@@ -144,7 +148,7 @@ class Scheduler:
     def until_due(self) -> float:
         """Return the seconds after which `collect` should be called."""
         with self._lock:
-            due = min([self._collect_at, *(origin.start_by for origin in self._origins if origin.unstarted)])
+            due = min([self._due_at(), *(origin.start_by for origin in self._origins if origin.unstarted)])
             return max(0.0, due - time.monotonic())
 
     def collect(self, *, early: bool = False) -> list[Job]:
@@ -167,8 +171,8 @@ class Scheduler:
             calls = self._next_calls(now)
             self._note_congestion(now)
             ended: list[Job] = []
-            if early or now >= self._collect_at:
-                ended, self._ended = self._ended, ended
+            if early or now >= self._due_at():
+                ended, self._ended, self._first_end = self._ended, ended, math.inf
                 doubted = (one.doubted[0].ended for one in self._destinations.values() if one.doubted)
                 self._collect_at = min(doubted, default=math.inf) + RECENT_S
         self._start(calls)
@@ -206,6 +210,12 @@ class Scheduler:
         """Stop a call. Unless it succeeds all the same, its jobs are given back with the cause `CANCELLED`."""
         call.is_cancelled = True
         self._sink().stop(call)
+
+    def _due_at(self) -> float:
+        """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
+        return min(
+            self._collect_at, self._first_end + (PREFETCH_S / 2 if self._waiting > self._low_water else GATHER_S)
+        )
 
     # The way of a job: it waits, starts, and ends.
 
@@ -308,23 +318,24 @@ class Scheduler:
         with self._lock:
             if not isinstance(call, ScheduledCall) or call.ended:
                 return
-            now, collect_at, one = time.monotonic(), self._collect_at, self._calls[call][0]
+            now, due_at, one = time.monotonic(), self._due_at(), self._calls[call][0]
             call.ended, call.results = now, results
             if is_accepted := DELIVERED in results:
                 self._judge.accepted(one.record, call.started, now)
             if not is_accepted and any(isinstance(result, Doubt) and result.outage for result in results):
                 one.record.failures += 1
                 one.doubted.append(call)
-                self._collect_at = min(collect_at, now + RECENT_S)
+                self._collect_at = min(self._collect_at, now + RECENT_S)
             else:
                 self._close(call)
             if one.doubted and (is_accepted or len(one.doubted) == one.running):
                 self._close_doubted(one)
             calls = self._next_calls(now)
             if self._ended:
-                delay_s = COLLECT_DELAY_S if calls and self._waiting > self._low_water else GATHER_S
-                self._collect_at = min(self._collect_at, now + delay_s if self._calls else 0.0)
-            is_sooner = self._collect_at < collect_at
+                self._first_end = min(self._first_end, now)
+                if not calls:
+                    self._collect_at = min(self._collect_at, now + GATHER_S if self._calls else 0.0)
+            is_sooner = self._due_at() < due_at
         if is_sooner:
             self._on_due()
         if calls:

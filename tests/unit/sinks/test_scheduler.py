@@ -13,7 +13,7 @@ from sinks.concurrency import Capacity, Concurrent, Doubt, Origin
 from sinks.scheduling import judge
 from sinks.scheduling.jobs import CANCELLED, jobs_of, link_lanes
 from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
-from sinks.scheduling.scheduler import Scheduler
+from sinks.scheduling.scheduler import PREFETCH_S, Scheduler
 from sinks.testing import message
 
 DOWN = Defer("502", "a")
@@ -123,6 +123,29 @@ def test_only_quick_jobs_are_fetched_ahead(skip, seconds, room):
     while sink.running:
         sink.end()
     assert (sink.scheduler.room(), sink.scheduler.room(prefetch=False)) == (room, 16)
+
+
+def test_a_backlog_needs_one_collection_for_each_half_of_the_jobs_that_are_fetched_ahead(skip):
+    sink, collections = ByHand(Capacity(4, 4), most=100), []
+    sink.add(some(100))
+    for _ in range(2000):
+        skip(0.001)
+        sink.end()
+        if not sink.scheduler.until_due():
+            collections.append(len(sink.scheduler.collect()))
+            room = sink.scheduler.room(top_up=True)
+            skip(0.001)
+            sink.end()  # While the owner fetches.
+            sink.add(some(room))
+    assert min(collections[5:]) >= 45
+
+
+def test_a_delivery_is_collected_although_many_jobs_wait(skip):
+    sink = ByHand(Capacity(1, 1))
+    sink.add(some(100))
+    sink.end()
+    skip(PREFETCH_S / 2)
+    assert len(sink.scheduler.collect()) == 1
 
 
 def test_a_failure_waits_for_the_calls_beside_it(skip):
