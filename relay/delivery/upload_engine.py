@@ -55,7 +55,7 @@ class UploadEngine(CallEngine):
     def _callee(self) -> Concurrent:
         return self._uploads
 
-    def _room(self) -> int:
+    def _room(self, *, top_up: bool = False) -> int:
         return self._scheduler.space() if self._may_claim() else 0
 
     def _start(self, active: ActiveClaim) -> None:
