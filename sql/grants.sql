@@ -45,6 +45,8 @@ begin
        to relay_writer;
     grant execute on function relay.find_job, relay.cancel_job, relay.reschedule_job, relay.has_scheduled_jobs, relay.is_unattended
        to relay_writer;
+    -- Not for relay_consumer: storing a failure writes a message to any sink.
+    grant execute on function relay.store_failure, relay.is_key_waiting to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
   end if;
   if exists (select from pg_catalog.pg_roles where rolname = 'relay_worker') then
@@ -72,6 +74,7 @@ begin
                               relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,
                               relay.cancel_task
        to relay_worker;
+    grant execute on function relay.store_failure, relay.is_key_waiting to relay_worker;
     grant usage on sequence relay.outbox_id_seq to relay_worker;
   end if;
   -- Granted by name, so a new table or column is hidden until it is listed here. No payload, body, headers or native job.

@@ -890,6 +890,12 @@ $_$;
 
 COMMENT ON FUNCTION relay.enqueue_with_priority(kind text, args json, priority text, run_at timestamp with time zone, max_attempts integer, dedupe_key text, headers jsonb, key text, sink text, expires_at timestamp with time zone, on_duplicate text, max_wait interval) IS 'As relay.enqueue, with the priority as its third argument.';
 
+CREATE FUNCTION relay.failure_prefix(key text) RETURNS text
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN (('consumed:'::text || lpad((COALESCE((relay.hash_of(key, NULL::uuid) & '9223372036854775807'::bigint), (0)::bigint))::text, 20, '0'::text)) || ':'::text);
+
+COMMENT ON FUNCTION relay.failure_prefix(key text) IS 'The beginning of the dedupe_key of the messages that relay.store_failure stores for a key.';
+
 CREATE FUNCTION relay.find_job(jid text) RETURNS TABLE(kind text, queue text, run_at timestamp with time zone)
     LANGUAGE sql STABLE SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -1121,6 +1127,25 @@ end
 $_$;
 
 COMMENT ON FUNCTION relay.is_key_taken(sink text, dedupe_key text) IS 'True if the unique index has this dedupe_key. Tested by an insert that is rolled back.';
+
+CREATE FUNCTION relay.is_key_waiting(sink text, key text) RETURNS boolean
+    LANGUAGE plpgsql STABLE SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $_$
+#variable_conflict use_column
+declare
+  v_prefix constant text := relay.failure_prefix($2);
+begin
+  return exists (select from relay.outbox o
+                  where o.sink = $1 and o.dedupe_key between v_prefix || 'a' and v_prefix || 'z' and o.key = $2)
+      or exists (select from relay.stuck_keys k
+                  where k.sink = $1 and k.key_hash = relay.hash_of($2, null) and k.key = $2 and k.retry_at is null);
+end
+$_$;
+
+COMMENT ON FUNCTION relay.is_key_waiting(sink text, key text) IS 'Whether a key is blocked, or has a message from relay.store_failure in the outbox. Its next message must then be stored too.';
 
 CREATE FUNCTION relay.is_replicating() RETURNS boolean
     LANGUAGE sql STABLE
@@ -2150,7 +2175,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 39$$;
+    AS $$select 40$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2350,6 +2375,79 @@ begin
   return null;
 end
 $_$;
+
+CREATE FUNCTION relay.store_failure(sink text, source text, consumer_group text, message_id uuid, kind text, error text, payload json DEFAULT NULL::json, body bytea DEFAULT NULL::bytea, key text DEFAULT NULL::text, headers jsonb DEFAULT NULL::jsonb, created_at timestamp with time zone DEFAULT NULL::timestamp with time zone, retry_after interval DEFAULT '00:00:01'::interval, counted boolean DEFAULT true, rejected boolean DEFAULT false, blocks boolean DEFAULT false, suspect boolean DEFAULT false, max_attempts integer DEFAULT NULL::integer) RETURNS text
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET jit TO 'off'
+    AS $_$
+#variable_conflict use_variable
+declare
+  v_sink constant relay.sinks := (select s from relay.sinks s where s.name = sink);
+  v_attempts constant integer := (error is not null and counted)::integer;
+  v_retry_at constant timestamptz := case when error is not null then clock_timestamp() + retry_after end;
+  v_is_ordered constant boolean := v_sink.shards > 0 and key is not null;
+  v_problem constant text := case
+    when v_sink.name is null then format('sink: expected a sink that relay apply has written, got %L', left(sink, 100))
+    when coalesce(source, '') !~ '^[a-z0-9_-]{1,63}$' then format('source: expected the name of a sink, got %L', left(source, 100))
+    when coalesce(octet_length(consumer_group), 0) not between 1 and 255 then 'consumer_group: expected a name of 1 to 255 bytes'
+    when message_id is null then 'message_id: expected the id that the message has in the broker, got null'
+    when coalesce(length(kind), 0) not between 1 and 255 then 'kind: expected 1 to 255 characters'
+    when (payload is null) = (body is null) then 'payload, body: expected exactly one of them'
+    when jsonb_typeof(headers) <> 'object' then 'headers: expected a JSON object'
+    when max_attempts < 1 then 'max_attempts: expected at least 1'
+    when num_nulls(counted, rejected, blocks, suspect) > 0 then 'counted, rejected, blocks, suspect: expected true or false, got null'
+    when rejected and error is null then 'error: expected the reason why the message is rejected, got null'
+    when retry_after is null or retry_after > '36525 days' then 'retry_after: expected at most 36525 days'
+  end;
+  v_dedupe_key text;
+  v_id bigint;
+begin
+  if v_problem is not null then
+    raise exception using errcode = 'invalid_parameter_value', message = v_problem;
+  end if;
+  -- A writer may use one message_id for several messages, so the content counts too.
+  v_dedupe_key := format('%sfrom:%s:%s:%s', relay.failure_prefix(key), source, consumer_group, left(encode(sha256(
+    uuid_send(message_id) || convert_to(kind, 'UTF8') || coalesce(body, convert_to(payload::text, 'UTF8'))), 'hex'), 32));
+  -- Two consumers may have the same message, and relay.dead has no unique key.
+  perform pg_advisory_xact_lock(hashtext('relay failures of ' || sink), hashtext(v_dedupe_key));
+  if exists (select from relay.outbox o where o.sink = sink and o.dedupe_key = v_dedupe_key)
+     or exists (select from relay.dead d where d.sink = sink and d.dedupe_key = v_dedupe_key) then
+    return 'duplicate';
+  end if;
+
+  if rejected or v_attempts >= coalesce(max_attempts, v_sink.max_attempts) then
+    v_id := nextval('relay.outbox_id_seq');
+    insert into relay.dead (id, sink, shard, kind, key, payload, body, headers, message_id, attempts, max_attempts, dedupe_key, error,
+                            created_at)
+    values (v_id, sink, relay.shard_of(key, message_id, v_sink.shards), kind, key, payload, body, headers, message_id, v_attempts,
+            max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()));
+    if v_is_ordered and blocks then
+      insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, reason)
+      values (sink, relay.hash_of(key, null), key, v_id - 1, left(error, 500))
+          on conflict on constraint stuck_keys_pkey do update
+         set upto = least(stuck.upto, excluded.upto), retry_at = null, destination = null, hold = null, reason = excluded.reason;
+    end if;
+    return 'dead';
+  end if;
+
+  insert into relay.outbox as o (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
+                                 last_error, created_at, deaths)
+  values (sink, kind, key, payload, body, headers, message_id, case when not v_is_ordered then v_retry_at end, v_attempts,
+          max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()), case when suspect then 2 end)
+  returning o.id into v_id;
+  -- In an ordered sink the key waits, and not the message. The next claim parks the message.
+  if v_is_ordered and v_retry_at > clock_timestamp() then
+    insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at, reason)
+    values (sink, relay.hash_of(key, null), key, v_id - 1, v_retry_at, left(error, 500))
+        on conflict do nothing;
+  end if;
+  return 'stored';
+end
+$_$;
+
+COMMENT ON FUNCTION relay.store_failure(sink text, source text, consumer_group text, message_id uuid, kind text, error text, payload json, body bytea, key text, headers jsonb, created_at timestamp with time zone, retry_after interval, counted boolean, rejected boolean, blocks boolean, suspect boolean, max_attempts integer) IS 'Store a message that a consumer could not handle, for one sink. Returns stored, dead or duplicate. Acknowledge it after the commit.';
 
 CREATE FUNCTION relay.sum_up_listeners() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -3591,6 +3689,8 @@ CREATE UNIQUE INDEX audit_watchdog_once ON relay.audit USING btree (run) WHERE (
 CREATE INDEX claims_by_sink ON relay.claims USING btree (sink);
 
 CREATE INDEX claims_by_xid ON relay.claims USING btree (created_xid, sink COLLATE "C");
+
+CREATE INDEX dead_by_dedupe_key ON relay.dead USING btree (sink, dedupe_key) WHERE (dedupe_key IS NOT NULL);
 
 CREATE INDEX dead_by_sink ON relay.dead USING btree (sink, id);
 

@@ -91,7 +91,7 @@ class TopicReader:
             ends = self._ends(consumer, topic)
             times = [TopicPartition(*where, max(since_ms, 0)) for where in ends]
             found = consumer.offsets_for_times(times, self._timeout) if times else []
-        starts = {where: offset for where, offset in _offsets(found).items() if offset >= 0}
+        starts = {where: offset for where, offset in offsets_of(found).items() if offset >= 0}
         for record in self._between(starts, ends):
             value, partition = record.value(), record.partition()
             message_id = dict(record.headers() or ()).get(header) or _structured_id(value)
@@ -134,7 +134,7 @@ class TopicReader:
     def _committed(self, consumer: Consumer, group: str, partitions: Iterable[tuple[str, int]]) -> Offsets:
         """Return the offsets of `consumer`'s group, which are negative without a commit. Refuses a share group."""
         asked = [TopicPartition(*where) for where in partitions]
-        found = _offsets(consumer.committed(asked, self._timeout)) if asked else {}
+        found = offsets_of(consumer.committed(asked, self._timeout)) if asked else {}
         is_named = group in self._config.options.consumer_groups
         if is_named and max(found.values(), default=0) < 0 and time.monotonic() >= self._type_due.get(group, 0):
             self.group_reader().refuse_share_group(group)
@@ -175,7 +175,7 @@ class TopicReader:
                     if _is_data(record) and record.offset() < ends[record.topic(), record.partition()]:
                         yield record
                         received_at = time.monotonic()
-                reached = _offsets(consumer.position([TopicPartition(*where) for where in left]))
+                reached = offsets_of(consumer.position([TopicPartition(*where) for where in left]))
                 left = {where for where in left if reached[where] < ends[where]}
                 # Kafka ends the open transaction of a killed relay within two send time-outs.
                 if left and time.monotonic() - received_at > 3 * self._timeout:
@@ -221,7 +221,9 @@ class LagReader(TopicReader):
         committed = self._committed(consumer, group, [(topic, one) for one in partitions])
         # As timestamps, these two constants ask for the first and the end offsets, in one request for each broker.
         firsts, ends = (
-            _offsets(consumer.offsets_for_times([TopicPartition(topic, one, at) for one in partitions], self._timeout))
+            offsets_of(
+                consumer.offsets_for_times([TopicPartition(topic, one, at) for one in partitions], self._timeout)
+            )
             for at in (OFFSET_BEGINNING, OFFSET_END)
         )
         # A consumer without a commit, or with one outside the partition's range, may start from the beginning.
@@ -260,7 +262,8 @@ def _is_data(record: Any) -> bool:
     return error is None
 
 
-def _offsets(partitions: list[TopicPartition]) -> Offsets:
+def offsets_of(partitions: list[TopicPartition]) -> Offsets:
+    """Return the offsets of a response. Raises `SinkUnavailable` if a partition has an error."""
     for one in partitions:
         if one.error is not None:
             raise SinkUnavailable(f"topic {one.topic}: {describe(one.error)}", unknown=False)

@@ -39,9 +39,11 @@ from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
 from sinks.kafka.reader import LagReader, TopicReader
 from sinks.kafka.records import as_binary_event, to_record
 from sinks.kafka.results import KafkaTracker
+from sinks.kafka.source import KafkaSource
 from sinks.kafka.transactions import TransactionalSender
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.references import Referring, reference_of
+from sinks.sources import Consumable, Owner, Source, Subscription
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
 
@@ -52,7 +54,7 @@ MAX_PRODUCERS_PER_SEND: Final = 4
 """The number of fatal producer errors after which a send without transactions leaves the rest to a later send."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Measured, Examined, Referring):
+class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Measured, Examined, Referring, Consumable):
     """The sink of `type = "kafka"`: one record for each message, at least once or, with `exactly_once`, in
     transactions.
     """
@@ -104,6 +106,9 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
             return destination_of(message, self.config.options.topic.render(message, self.config.name))
         except Unsendable:
             return None
+
+    def source(self, subscription: Subscription, owner: Owner) -> Source:
+        return KafkaSource(self.config, self.options, subscription, owner)
 
     def ask(self) -> bool:
         self._check_credentials()

@@ -9,6 +9,7 @@ from pydantic import Field, field_validator
 
 from sinks import base
 from sinks.quantities import Seconds
+from sinks.sources import Consume
 
 REFERENCE: Final = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*:[^\W\d]\w*(\.[^\W\d]\w*)*")
 MAX_TIMEOUT_S: Final = 30 * 86_400.0
@@ -35,6 +36,8 @@ class LocalOptions(base.SinkOptions):
     on_error: str | None = None
     """A `module:function` that is called with the exception and the message when a handler raises anything but `Retry`,
     `Reject` or `Defer`."""
+    consume: Consume | None = None
+    """A broker from which this sink also takes messages, such as `{ sink = "orders", group = "billing" }`."""
 
     @field_validator("on_error")
     @classmethod

@@ -1,4 +1,4 @@
--- The record of message ids with which a consumer skips duplicates.
+-- For the consumers of a broker: the record of message ids with which they skip duplicates, and the storing of their failures.
 
 -- Digests are spread evenly, so the rows that follow one are a random sample. An index on expires_at would be read from its
 -- start by every call, through all the deleted rows that an old snapshot or the caller's own transaction keeps there.
@@ -73,3 +73,106 @@ language sql
 return relay.first_delivery(consumer, message_id, interval '30 days');
 comment on function relay.first_delivery(text, text) is
   'Record a message id for a consumer in the caller''s transaction, for at least 30 days. False: it is a duplicate.';
+
+-- A failure's dedupe_key is `consumed:KEY_HASH:from:SOURCE:GROUP:DIGEST`. So the index outbox_dedupe finds a redelivery, and also all
+-- failures of a key, and writers pay for no further index. The hash has 20 digits, which sort alike in every collation.
+create or replace function relay.failure_prefix(key text) returns text
+language sql immutable parallel safe
+return 'consumed:' || lpad(coalesce(relay.hash_of(key, null) & 9223372036854775807, 0)::text, 20, '0') || ':';
+comment on function relay.failure_prefix is 'The beginning of the dedupe_key of the messages that relay.store_failure stores for a key.';
+
+create or replace function relay.is_key_waiting(sink text, key text) returns boolean
+language plpgsql stable security definer
+set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+#variable_conflict use_column
+declare
+  v_prefix constant text := relay.failure_prefix($2);
+begin
+  return exists (select from relay.outbox o
+                  where o.sink = $1 and o.dedupe_key between v_prefix || 'a' and v_prefix || 'z' and o.key = $2)
+      or exists (select from relay.stuck_keys k
+                  where k.sink = $1 and k.key_hash = relay.hash_of($2, null) and k.key = $2 and k.retry_at is null);
+end
+$$;
+comment on function relay.is_key_waiting is
+  'Whether a key is blocked, or has a message from relay.store_failure in the outbox. Its next message must then be stored too.';
+
+-- `sink` gets the message. `source` is the sink that wrote to the broker, and `consumer_group` the group that read it there.
+-- `error` is the reason why its first attempt failed. It is null for a message that was not tried, such as one whose key is waiting.
+-- With `counted` false, the failure uses no attempt. With `rejected`, or without a further attempt, the message is dead, and with
+-- `blocks` it then blocks its key. A `suspect` may have killed its consumers, so a relay runs it apart from others.
+create or replace function relay.store_failure(sink text, source text, consumer_group text, message_id uuid, kind text, error text,
+                                    payload json default null, body bytea default null, key text default null,
+                                    headers jsonb default null, created_at timestamptz default null,
+                                    retry_after interval default '1 second', counted boolean default true,
+                                    rejected boolean default false, blocks boolean default false, suspect boolean default false,
+                                    max_attempts integer default null) returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+#variable_conflict use_variable
+declare
+  v_sink constant relay.sinks := (select s from relay.sinks s where s.name = sink);
+  v_attempts constant integer := (error is not null and counted)::integer;
+  v_retry_at constant timestamptz := case when error is not null then clock_timestamp() + retry_after end;
+  v_is_ordered constant boolean := v_sink.shards > 0 and key is not null;
+  v_problem constant text := case
+    when v_sink.name is null then format('sink: expected a sink that relay apply has written, got %L', left(sink, 100))
+    when coalesce(source, '') !~ '^[a-z0-9_-]{1,63}$' then format('source: expected the name of a sink, got %L', left(source, 100))
+    when coalesce(octet_length(consumer_group), 0) not between 1 and 255 then 'consumer_group: expected a name of 1 to 255 bytes'
+    when message_id is null then 'message_id: expected the id that the message has in the broker, got null'
+    when coalesce(length(kind), 0) not between 1 and 255 then 'kind: expected 1 to 255 characters'
+    when (payload is null) = (body is null) then 'payload, body: expected exactly one of them'
+    when jsonb_typeof(headers) <> 'object' then 'headers: expected a JSON object'
+    when max_attempts < 1 then 'max_attempts: expected at least 1'
+    when num_nulls(counted, rejected, blocks, suspect) > 0 then 'counted, rejected, blocks, suspect: expected true or false, got null'
+    when rejected and error is null then 'error: expected the reason why the message is rejected, got null'
+    when retry_after is null or retry_after > '36525 days' then 'retry_after: expected at most 36525 days'
+  end;
+  v_dedupe_key text;
+  v_id bigint;
+begin
+  if v_problem is not null then
+    raise exception using errcode = 'invalid_parameter_value', message = v_problem;
+  end if;
+  -- A writer may use one message_id for several messages, so the content counts too.
+  v_dedupe_key := format('%sfrom:%s:%s:%s', relay.failure_prefix(key), source, consumer_group, left(encode(sha256(
+    uuid_send(message_id) || convert_to(kind, 'UTF8') || coalesce(body, convert_to(payload::text, 'UTF8'))), 'hex'), 32));
+  -- Two consumers may have the same message, and relay.dead has no unique key.
+  perform pg_advisory_xact_lock(hashtext('relay failures of ' || sink), hashtext(v_dedupe_key));
+  if exists (select from relay.outbox o where o.sink = sink and o.dedupe_key = v_dedupe_key)
+     or exists (select from relay.dead d where d.sink = sink and d.dedupe_key = v_dedupe_key) then
+    return 'duplicate';
+  end if;
+
+  if rejected or v_attempts >= coalesce(max_attempts, v_sink.max_attempts) then
+    v_id := nextval('relay.outbox_id_seq');
+    insert into relay.dead (id, sink, shard, kind, key, payload, body, headers, message_id, attempts, max_attempts, dedupe_key, error,
+                            created_at)
+    values (v_id, sink, relay.shard_of(key, message_id, v_sink.shards), kind, key, payload, body, headers, message_id, v_attempts,
+            max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()));
+    if v_is_ordered and blocks then
+      insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, reason)
+      values (sink, relay.hash_of(key, null), key, v_id - 1, left(error, 500))
+          on conflict on constraint stuck_keys_pkey do update
+         set upto = least(stuck.upto, excluded.upto), retry_at = null, destination = null, hold = null, reason = excluded.reason;
+    end if;
+    return 'dead';
+  end if;
+
+  insert into relay.outbox as o (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
+                                 last_error, created_at, deaths)
+  values (sink, kind, key, payload, body, headers, message_id, case when not v_is_ordered then v_retry_at end, v_attempts,
+          max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()), case when suspect then 2 end)
+  returning o.id into v_id;
+  -- In an ordered sink the key waits, and not the message. The next claim parks the message.
+  if v_is_ordered and v_retry_at > clock_timestamp() then
+    insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at, reason)
+    values (sink, relay.hash_of(key, null), key, v_id - 1, v_retry_at, left(error, 500))
+        on conflict do nothing;
+  end if;
+  return 'stored';
+end
+$$;
+comment on function relay.store_failure is
+  'Store a message that a consumer could not handle, for one sink. Returns stored, dead or duplicate. Acknowledge it after the commit.';

@@ -38,7 +38,10 @@ WRITERS_MAY_CALL = {
     "relay.cancel_task(uuid)",
     "relay.find_job(text)",
     "relay.has_scheduled_jobs()",
+    "relay.is_key_waiting(text,text)",
     "relay.is_unattended()",
+    "relay.store_failure(text,text,text,uuid,text,text,json,bytea,text,jsonb,timestamp with time zone,interval,"
+    "boolean,boolean,boolean,boolean,integer)",
     "relay.reschedule_job(text,timestamp with time zone)",
     "relay.reschedule(text,timestamp with time zone,text)",
 }

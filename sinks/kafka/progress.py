@@ -1,0 +1,72 @@
+"""A consumer's progress in one partition, and the note that it commits beside the offset.
+
+The committed offset is that of the first unfinished record. Kafka knows nothing else, so the note has the rest:
+
+- which later records have ended. The next owner skips them, so one long job causes no flood of duplicates.
+- whether the owner was still at work. If so, it has crashed, and the next owner notes each fetch before it runs it. If
+  that one crashes too, the third knows the records that have been through two crashes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from itertools import accumulate, pairwise
+from typing import Final
+
+from sinks.sources import Lease
+
+MOST_RANGES: Final = 100
+"""The most ranges of ended records in a note. A broker takes 4,096 bytes by default."""
+
+_NOTE: Final = re.compile(r"outbox-relay at=(\d+) running=([01]) suspect=(\d+) ended=((?:\d+,\d+,?)*)")
+
+
+class Progress:
+    """One partition while this consumer owns it. It starts from the group's commit, which is negative without one."""
+
+    def __init__(self, lease: Lease, offset: int, note: str | None) -> None:
+        self.lease = lease
+        self.next = offset
+        """The offset after the last record that was fetched."""
+        self.unfinished: dict[int, None] = {}
+        """The offsets of the records that were fetched and not acknowledged, in their order."""
+        self.committed: tuple[int, str] | None = None
+        """The offset and the note that were last sent."""
+        self.follows_crash = False
+        self.doubtful_below: int | None = None
+        """After a crash, the partition's end at the first fetch. The record that caused the crash lies below it."""
+        self.suspect_below = 0
+        """The records below this offset have been through two crashes."""
+        self._ended: deque[tuple[int, int]] = deque()
+        """The ranges of offsets, each without its end, that an earlier owner has ended."""
+        found = _NOTE.fullmatch(note or "")
+        # A tool that resets the offset may keep the note.
+        if found and int(found[1]) == offset:
+            self.follows_crash, self.suspect_below = found[2] == "1", int(found[3])
+            bounds = list(accumulate(map(int, filter(None, found[4].split(","))), initial=offset))[1:]
+            self._ended.extend(zip(bounds[::2], bounds[1::2], strict=False))
+
+    def take(self, offset: int) -> bool:
+        """Note a fetched record. Return False if an earlier owner has ended it."""
+        self.next = offset + 1
+        ended = self._ended
+        while ended and ended[0][1] <= offset:
+            ended.popleft()
+        if ended and ended[0][0] <= offset:
+            return False
+        self.unfinished[offset] = None
+        return True
+
+    def commit(self, *, is_running: bool) -> tuple[int, str]:
+        """Return the offset and the note to commit. `is_running` is False for the last commit of this owner."""
+        first = next(iter(self.unfinished), self.next)
+        ranges = [(low + 1, high) for low, high in pairwise([*self.unfinished, self.next]) if low + 1 < high]
+        ranges += [(max(low, self.next), high) for low, high in self._ended if high > self.next]
+        bounds = [first, *(bound for one in ranges[:MOST_RANGES] for bound in one)]
+        ended = ",".join(str(high - low) for low, high in pairwise(bounds))
+        suspect = max(self.suspect_below, min(self.next, self.doubtful_below or 0) if is_running else 0)
+        return (
+            first,
+            f"outbox-relay at={first} running={is_running:d} suspect={suspect * (suspect > first)} ended={ended}",
+        )

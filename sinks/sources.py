@@ -1,0 +1,196 @@
+"""An optional part of the contract: a broker from which a local sink can read what a sink has sent there.
+
+`relay/delivery/consuming/` runs the messages. A `Source` only fetches, keeps and acknowledges them.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Annotated, Any, ClassVar, Final
+
+from pydantic import BeforeValidator, Field
+
+from sinks.base import BadOption, Message, SinkOptions
+
+JOB: Final = "relay.job"
+"""The header with what a handler needs, and a broker's format lacks. `Consumable.for_handlers` writes it."""
+
+Names = Annotated[
+    tuple[Annotated[str, Field(min_length=1)], ...],
+    BeforeValidator(lambda names: [names] if isinstance(names, str) else names),
+]
+
+
+class Consume(SinkOptions):
+    """The broker from which a local sink also takes messages. See docs/sinks/consuming.md."""
+
+    sink: str
+    """The name of the Kafka, SQS or Redis Streams sink whose messages are read. Its keys give the connection."""
+    group: (
+        Annotated[str, Field(pattern=r"^[!-~]{1,255}$", description="1 to 255 ASCII characters, no spaces")] | None
+    ) = None
+    """The consumer group. The default is this sink's name. SQS has no groups: there it only labels the failures."""
+    destinations: Names = ()
+    """The topics, the stream or the queue to read. The default is the other sink's, unless that depends on the message.
+
+    Kafka takes several, and patterns with `*` and `?`.
+    """
+    kinds: Names = ("*",)
+    """The patterns of the kinds to run. Other messages are acknowledged without a run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Subscription:
+    """What one local sink reads."""
+
+    group: str
+    destinations: tuple[str, ...]
+    """Empty for the one destination of the broker's sink."""
+    ordered: bool
+    lease_s: float
+    """The seconds after which the broker gives a silent consumer's messages to another."""
+
+    def destinations_or(self, template: str, sink: str, what: str) -> tuple[str, ...]:
+        """Return `destinations`, or else the one name that the template of the broker's `sink` gives.
+
+        Raises:
+            BadOption: the name depends on the message.
+        """
+        name = template.replace("{sink}", sink)
+        if not self.destinations and "{" in name.replace("{{", ""):
+            raise BadOption("consume", f'destinations with the {what} to read, as sink "{sink}" writes to "{template}"')
+        return self.destinations or (name.replace("{{", "{").replace("}}", "}"),)
+
+
+class Lease:
+    """A consumer's hold on some records, such as those of one partition. Once it is lost, it stays lost."""
+
+    __slots__ = ("is_ending", "keys_since", "until")
+
+    def __init__(self, until: float, keys_since: float = -math.inf) -> None:
+        self.until = until
+        """The `time.monotonic()` from which another consumer may have the records."""
+        self.keys_since = keys_since
+        """The `time.monotonic()` by which other consumers had stored all failures that precede these records."""
+        self.is_ending = False
+        """True once none of the records may start, because they are about to go to another consumer."""
+
+    def is_lost(self) -> bool:
+        return time.monotonic() >= self.until
+
+    def renew(self, until: float) -> None:
+        if not self.is_lost():
+            self.until = until
+
+    def lose(self) -> None:
+        self.until = -math.inf
+
+
+@dataclass(slots=True, eq=False)
+class Record:
+    """A message that was fetched from a broker, and is not acknowledged yet."""
+
+    message: Message
+    lease: Lease
+    position: Any
+    """What the source needs to acknowledge it."""
+    crashes: int = 0
+    """The number of consumers that had it before, and did not end it."""
+    max_attempts: int | None = None
+    problem: str | None = None
+    """The reason why it cannot be read. `message` then has its raw content."""
+
+
+@dataclass(frozen=True, slots=True)
+class Owner:
+    """The consumer, as its source sees it."""
+
+    wake: threading.Event = field(default_factory=threading.Event)
+    """Set when the consumer has something to do. A source may wait for it, and its own threads may set it."""
+    wind_down: Callable[[Collection[Lease]], None] = lambda leases: None
+    """Lets the running jobs of these leases end, for a limited time. It calls `acknowledge`, but never `fetch`."""
+
+
+class Source(ABC):
+    """One member of a consumer group. One thread uses it, and the constructor does not connect.
+
+    The methods that call the broker raise `SinkUnavailable`. The source stays usable after that.
+    """
+
+    handover_s: float = 0.0
+    """In an ordered sink, the seconds for which a stored failure must stay unacknowledged. Only a broker that moves
+    keys between consumers unannounced needs them: in that time the other consumers learn of the failure.
+    """
+
+    @abstractmethod
+    def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
+        """Return about `most` records at most, those of a key in their order. If there is none, wait about `wait_s`.
+
+        It also joins the group, sends acknowledgements and renews leases. So it is called often, even for 0 records.
+        """
+
+    @abstractmethod
+    def acknowledge(self, records: Sequence[Record]) -> None:
+        """Note that these records have ended. It neither blocks nor raises: `fetch` and `close` tell the broker."""
+
+    def release(self, records: Sequence[Record]) -> None:
+        """Note that these records, which have not started, are for other consumers. It neither blocks nor raises."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Send the acknowledgements, give all other records back, and leave the group. It never raises. A later `fetch`
+        joins again.
+        """
+
+    @abstractmethod
+    def lag(self) -> int:
+        """Return about how many messages the group has not acknowledged. It does not join; call `close` afterwards."""
+
+    @abstractmethod
+    def rewind(self, to_ms: int) -> None:
+        """Make the group go on from the first message at or after this time, in milliseconds since 1970.
+
+        Raises:
+            CannotRewind: nothing was changed.
+        """
+
+
+class CannotRewind(Exception):
+    """The broker keeps no log, or the group is in use. The text names the remedy."""
+
+
+class Consumable(ABC):
+    """A mixin for a sink whose messages a local sink can read."""
+
+    sends_keys: ClassVar[bool] = True
+    """False if the broker's format has no place for a message's key."""
+
+    @classmethod
+    def for_handlers(cls, message: Message, max_attempts: int | None) -> Message:
+        """Return the message with the header `JOB`, unless it arrives whole without that."""
+        job: dict[str, Any] = {}
+        if max_attempts is not None:
+            job["max_attempts"] = max_attempts
+        if message.key is not None and not cls.sends_keys:
+            job["key"] = message.key
+        if message.body is not None:
+            job["body"] = True
+        if typed := [name for name, value in message.headers.items() if not isinstance(value, str)]:
+            job["json"] = typed
+        if not job and JOB not in message.headers:
+            return message
+        return message._replace(headers={**message.headers, JOB: json.dumps(job, separators=(",", ":"))})
+
+    @abstractmethod
+    def source(self, subscription: Subscription, owner: Owner) -> Source:
+        """Return a new source, which shares no connection with this sink.
+
+        Raises:
+            BadOption: the subscription cannot be served. The name is that of the local sink's key.
+        """
