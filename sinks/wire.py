@@ -143,5 +143,5 @@ def idempotency_key(message: Message) -> str:
 
     It has no dot, which Standard Webhooks forbids in an id, and no colon, which BullMQ forbids.
     """
-    replay = replay_of(message)
-    return f"{message.message_id}_{replay}" if replay else str(message.message_id)
+    text, replay = uuid_bytes(message.message_id).decode(), replay_of(message)
+    return f"{text}_{replay}" if replay else text

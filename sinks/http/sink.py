@@ -53,6 +53,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
             maker = RequestMaker(config, endpoint)
             self._targets[name] = Target(name, maker, state_of(config.name, name, str(maker.url.origin)))
         self._client: HttpClient | None = None
+        self._claimed_us = 0
+        """The time of the latest call's claim."""
         self._lock = threading.RLock()
         if config.options.ca_file or config.options.cert_file:
             tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
@@ -89,7 +91,9 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
 
     def start(self, call: Call) -> None:
         with self._lock:
-            client = self._open()
+            client = self._client
+            if client is None or call.origin.claimed_us != self._claimed_us:  # `_open` reads the TLS files' times.
+                client, self._claimed_us = self._open(), call.origin.claimed_us
             client.start(call, self._post)
 
     def longest_send(self, batch: Batch) -> float:
