@@ -407,3 +407,33 @@ def test_priorities_keep_their_shares_behind_a_slow_destination(outbox, receiver
         wait_until(lambda: len(receiver.requests) >= 202, timeout=100)
     turns = Counter(json.loads(request.body) for request in receiver.requests[2:202])
     assert [turns[priority] for priority in PRIORITIES] == pytest.approx([140, 20, 20, 20], abs=6)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("order", ["none", "key"])
+def test_a_huge_backlog_of_a_slow_endpoint_delays_the_others_only_once(outbox, receiver, order):
+    backlog = 100_000
+    with run_receiver() as slow:
+        slow.answer = lambda request: time.sleep(8) or 204
+        endpoints = {"slow": {"url": slow.url}, "fast": {"url": receiver.url}}
+        sink = {"type": "http", "endpoint": "{header.to}", "endpoints": endpoints}
+        outbox.configure({"main": sink}, order=order, **PATIENT)
+        write(outbox, backlog, key="'slow' || n", to="slow")
+        with outbox.relay() as relay:
+
+            def claims_until_delivery():
+                before, accepted = relay.metric("relay_claim_seconds_count", sink="main"), len(receiver.accepted)
+                write(outbox, 1, to="fast")
+                wait_until(lambda: len(receiver.accepted) > accepted, timeout=300)
+                return relay.metric("relay_claim_seconds_count", sink="main") - before
+
+            # The backlog is set aside in full claims, and never read again.
+            assert claims_until_delivery() < 1.5 * backlog / PATIENT["batch_messages"]
+            wait_until(lambda: outbox.count("run_at is null") < 100, timeout=300, interval=0.5)
+            for _ in range(3):
+                started = len(slow.requests)
+                wait_until(lambda started=started: len(slow.requests) > started)
+                assert claims_until_delivery() < 25
+            assert len({request.body for request in slow.requests}) == len(slow.requests)
+            relay.kill()
