@@ -95,6 +95,7 @@ begin
       grant select (batch, sink, claimed_at, delivered_at, worker, ids, message_ids, kinds, keys, created_ats, destinations,
                     positions, failures)
          on relay.history_batches to %1$I;
+      grant select (name, cron, timezone, kind, next_tick, last_tick, error) on relay.schedules to %1$I;
       grant execute on function relay.like_of to %1$I;
     $viewer$, v_role);
   end loop;

@@ -3509,6 +3509,34 @@ COMMENT ON COLUMN relay.rewinds.kept_until IS 'Commits up to this time are there
 
 COMMENT ON COLUMN relay.rewinds.known_until IS 'The time of the latest commit that the relay knows to be lost.';
 
+CREATE TABLE relay.schedules (
+    name text NOT NULL,
+    cron text NOT NULL,
+    timezone text NOT NULL,
+    kind text NOT NULL,
+    payload json NOT NULL,
+    key text,
+    headers json NOT NULL,
+    sink text,
+    priority text NOT NULL,
+    max_attempts integer,
+    dedupe_key text,
+    on_duplicate text,
+    expires_after interval,
+    next_tick timestamp with time zone NOT NULL,
+    last_tick timestamp with time zone,
+    retry_at timestamp with time zone,
+    error text
+);
+
+COMMENT ON TABLE relay.schedules IS 'Messages that relays write at the ticks of cron expressions. From the configuration: relay apply.';
+
+COMMENT ON COLUMN relay.schedules.next_tick IS 'The first tick that is not written yet.';
+
+COMMENT ON COLUMN relay.schedules.retry_at IS 'The time of the next try, if next_tick could not be written.';
+
+COMMENT ON COLUMN relay.schedules.error IS 'Why next_tick could not be written.';
+
 CREATE VIEW relay.serving AS
  SELECT r.worker,
     r.host,
@@ -3669,6 +3697,9 @@ ALTER TABLE ONLY relay.rewinds
 ALTER TABLE ONLY relay.routes
     ADD CONSTRAINT routes_pkey PRIMARY KEY (kind, sink, lo);
 
+ALTER TABLE ONLY relay.schedules
+    ADD CONSTRAINT schedules_pkey PRIMARY KEY (name);
+
 ALTER TABLE ONLY relay.shadow_jobs
     ADD CONSTRAINT shadow_jobs_pkey PRIMARY KEY (adoption, id);
 
@@ -3776,6 +3807,8 @@ CREATE INDEX outbox_waiting ON relay.outbox USING btree (sink, relay.hash_of(key
 COMMENT ON INDEX relay.outbox_waiting IS 'Order by key: finds the parked messages of a stuck key.';
 
 CREATE UNIQUE INDEX replays_unfinished ON relay.replays USING btree (target) WHERE (finished_at IS NULL);
+
+CREATE INDEX schedules_due ON relay.schedules USING btree (COALESCE(retry_at, next_tick));
 
 CREATE INDEX stuck_keys_by_age ON relay.stuck_keys USING btree (sink, destination, upto) WHERE (destination IS NOT NULL);
 

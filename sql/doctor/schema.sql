@@ -24,9 +24,9 @@ with schema as (
    cross join aclexplode(c.relacl) a
    where a.grantee <> c.relowner and c.relkind <> 'S'
      and (a.grantee = 0 or a.grantee in (select oid from writers)
-                           and c.relname in ('outbox', 'dead', 'claims', 'sinks', 'routes', 'history_batches')
+                           and c.relname in ('outbox', 'dead', 'claims', 'sinks', 'routes', 'history_batches', 'schedules')
           or a.grantee = to_regrole('relay_viewer')
-             and (a.privilege_type <> 'SELECT' or c.relname in ('outbox', 'dead', 'messages', 'history_batches')))
+             and (a.privilege_type <> 'SELECT' or c.relname in ('outbox', 'dead', 'messages', 'history_batches', 'schedules')))
   union all
   select 'schema relay', a.grantee, a.privilege_type
     from schema cross join aclexplode(schema.nspacl) a

@@ -172,7 +172,9 @@ def test_a_viewer_only_reads_and_an_operator_changes_little(world: World) -> Non
     viewer, operator = rights("relay_viewer"), rights("relay_operator")
     assert {right for _, right, _ in viewer} == {"SELECT"}
     assert {table for table, _, column in viewer if column is None} == VIEWERS_TABLES
-    assert {table for table, _, column in viewer if column} == {"outbox", "messages", "dead", "history_batches"}
+    assert {table for table, _, column in viewer if column} == {
+        *("outbox", "messages", "dead", "history_batches", "schedules")
+    }
     assert {column for *_, column in viewer} & {"payload", "payloads", "body", "bodies", "headers", "native"} == set()
     assert viewer <= operator
     assert {(table, right) for table, right, column in operator - viewer if column is None} == {
