@@ -27,6 +27,7 @@ _REFERENCE: Final = re.compile(r"\$\$\{|\$\{([^}]*)\}")
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _FILE: Final = "file:"
 _SCHEME: Final = re.compile(r"\s*(?:jdbc:|r2dbc:)?[A-Za-z][A-Za-z0-9_+.-]*://")
+_QUOTED_URL: Final = re.compile(rf"""(["'])({_SCHEME.pattern}.*)\1""")
 _WORD: Final = re.compile(r"(?:^|\s)\w++\s*+=\s*+'?$")
 
 
@@ -89,6 +90,9 @@ def interpolate(value: Any, resolve: Callable[[str, KeyPath], str], path: KeyPat
         if match[1] is None:
             return "${"
         text = resolve(match[1], path)
+        # Unlike a shell, `docker --env-file` keeps the quotes around a value.
+        if match.start() == 0 and (quoted := _QUOTED_URL.fullmatch(text)):
+            text = quoted[2]
         return _escaped(text, value[: match.start()], value[match.end() :], path) if escape else text
 
     return _REFERENCE.sub(replace, value)

@@ -28,6 +28,8 @@ _HTTP_PATH: Final = re.compile(r"(?is)(https?://[^/?#]*+[/?#]).+")
 # A webhook's URL with a mistyped scheme, or without one.
 _ALMOST_HTTP_PATH: Final = re.compile(r"(?is)^(\W*+(?:h[a-z]*+:?/++|(?=[\w-]++\.))[^/?#]++[/?#]).+")
 _HTTP_TOKEN: Final = re.compile(r"(?i)(https?://)[^:/?#@]++@")
+# Anything else in the place of a name may be a token, or the rest of a password that was not percent-encoded.
+_PARAMETER: Final = re.compile(r"([A-Za-z][A-Za-z_.-]{2,39})=")
 _PUBLIC_URLS: Final = frozenset(["queue", "source"])
 """The settings whose HTTP URL is only a name: that of an SQS queue, and the source of CloudEvents."""
 
@@ -55,8 +57,8 @@ def secret_name(name: str) -> bool:
 def mask_wrong(names: Iterable[str], value: Any) -> Any:
     """Return an invalid setting's `value` masked for an error message. `names` are the keys that lead to it.
 
-    Besides what `mask_value` masks, it masks a URL's query, all values of a connection string, most client library
-    options, and dashboard users' entries.
+    Besides what `mask_value` masks, it masks all values of a URL's query and of a connection string, most client
+    library options, and dashboard users' entries.
 
     A URL's query, a connection string or a client library's options may hold a secret under a mistyped name.
     """
@@ -75,8 +77,18 @@ def mask_wrong(names: Iterable[str], value: Any) -> Any:
         return value
     url = bool(names) and names[-1].endswith(("url", "standbys"))
     if "://" in value or url:
-        value = re.sub(r"\?.+", f"?{MASK}", value, flags=re.DOTALL)
+        value = re.sub(r"(?<=\?).+", lambda query: _mask_query(query[0]), value, flags=re.DOTALL)
     return _WORDS.sub(rf"\1{MASK}", value) if url and "://" not in value else value
+
+
+def parameter_name(pair: str) -> str | None:
+    """Return the name in a query's `name=value`, or None if it may be a part of a secret."""
+    found = _PARAMETER.match(pair)
+    return found[1] if found and "@" not in pair else None
+
+
+def _mask_query(query: str) -> str:
+    return "&".join(f"{name}={MASK}" if (name := parameter_name(pair)) else MASK for pair in query.split("&"))
 
 
 def mask_value(names: Iterable[str], value: Any) -> Any:

@@ -18,8 +18,13 @@ _IGNORED: Final = frozenset(
         "schema pgbouncer connection_limit pool_timeout socket_timeout statement_cache_size",  # Prisma
         "pool encoding checkout_timeout reaping_frequency prepared_statements advisory_locks",  # Rails
         "currentSchema prepareThreshold reWriteBatchedInserts socketTimeout stringtype tcpKeepAlive",  # JDBC
+        "loginTimeout loggerLevel defaultRowFetchSize preferQueryMode assumeMinServerVersion autosave",  # JDBC
+        "preparedStatementCacheQueries binaryTransfer useUnicode characterEncoding",  # JDBC
+        "serverVersion charset",  # Symfony, Laravel
         "conn_max_age conn_health_checks prepared_statement_cache_size",  # Django, SQLAlchemy
         "pool_size pool_max_conns pool_min_conns default_query_exec_mode",  # Ecto, pgx
+        "pool_max_conn_lifetime pool_max_conn_idle_time pool_health_check_period statement_cache_capacity",  # pgx
+        "uselibpqcompat",  # node-postgres
         "supa",  # Supabase
         "schema_search_path search_path",
     )
@@ -27,9 +32,12 @@ _IGNORED: Final = frozenset(
 )
 """Parameters about another client's pool, statements or default schema. None decides the server or the encryption."""
 
+_NO_VERIFICATION: Final = "sslfactory=org.postgresql.ssl.NonValidatingFactory"
 _RENAMED: Final = {"applicationname": "application_name", "connecttimeout": "connect_timeout"}
 _REPLACED: Final = {
     "ssl=false": "sslmode=disable",
+    "sslfactory=org.postgresql.ssl.libpqfactory": "",
+    _NO_VERIFICATION.lower(): "",
     "sslmode=no-verify": "sslmode=require",
     **{f"ssl={mode}": f"sslmode={mode}" for mode in ("disable", "prefer", "require", "verify-ca", "verify-full")},
     **{f"targetservertype={role}": "target_session_attrs=primary" for role in ("primary", "master")},
@@ -47,8 +55,9 @@ def libpq_url(url: str) -> str:
     query = found["query"] or ""
     if found["java"]:
         # In Java "+" is a space, and "ssl=true" verifies the server. For libpq it only encrypts.
-        verify = "" if "sslmode=" in query else "sslmode=verify-full"
-        query = re.sub(r"(?<![^&])ssl(=true)?(?![^&])", verify, query.replace("+", "%20"))
+        mode = "require" if _NO_VERIFICATION in query.split("&") else "verify-full"
+        replacement = "" if "sslmode=" in query else f"sslmode={mode}"
+        query = re.sub(r"(?<![^&])ssl(=true)?(?![^&])", replacement, query.replace("+", "%20"))
     parameters = "&".join(filter(None, map(_parameter, query.split("&"))))
     scheme = "postgres" if url.startswith("postgres://") else "postgresql"
     return f"{scheme}://{found['place']}{'?' * bool(parameters)}{parameters}"

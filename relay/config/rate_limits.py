@@ -24,14 +24,16 @@ _UNITS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 def parse_rate(value: object) -> float:
     """Parse `"500/s"`, `"30 per minute"`, `"100/10s"` or a number into messages per second. Raises `ValueError`."""
     text = f"{value:.30f}" if isinstance(value, float) else str(value)
-    rate = 0.0
+    rate = None
     if match := _RATE.fullmatch(" ".join(text.lower().split())):
         number, thousands, per = match.groups("")
         with suppress(ValueError, ZeroDivisionError):
             seconds = parse_duration(f"1{per}" if per.isalpha() else per or "1s")
             rate = float(parse_number(number)) * (1000 if thousands else 1) / seconds
+    if rate is None:
+        raise ValueError('a rate without a sign or an exponent, such as "500/s", "30/m" or "100/10s"')
     if not 0 < rate <= LARGEST:
-        raise ValueError('a rate above zero, such as "500/s", "30/m" or "100/10s"')
+        raise ValueError(f"a rate of at most {LARGEST:,}/s" if rate else 'a rate above zero, such as "500/s"')
     return rate
 
 
@@ -44,7 +46,7 @@ def format_rate(rate: float) -> str:
 def _parse_percentage(value: object) -> float:
     match = re.fullmatch(rf"\s*({NUMBER})\s*%\s*", str(value))
     if match is None or not 0 < parse_number(match[1]) <= 100:
-        raise ValueError('a percentage above zero, such as "70%"')
+        raise ValueError('a percentage above 0% and up to 100%, such as "70%"')
     return float(parse_number(match[1])) / 100
 
 

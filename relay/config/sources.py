@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from copy import deepcopy
 from functools import cache, partial
 from pathlib import Path
@@ -219,7 +219,9 @@ def read_sources(config: Path | None, env: Mapping[str, str], known: Mapping[str
     problems: list[str] = []
     merged: dict[str, Any] = tree or {}
     warnings: list[str] = []
+    _join_kafka_options(merged)  # First, so that a variable finds the key that it overrides.
     origins = apply_environment(merged, env, known, problems, warnings)
+    _join_kafka_options(merged)
     if tree is None and ("database", "url") not in origins and ("database",) not in origins:
         remedy = _USE_DATABASE_URL if env.get("DATABASE_URL") else "`relay init` writes the file"
         problems.append(f"{path}: expected this file or RELAY_DATABASE_URL, got neither: {remedy}")
@@ -228,6 +230,24 @@ def read_sources(config: Path | None, env: Mapping[str, str], known: Mapping[str
     sources.problems[:0] = problems
     sources.warnings[:0] = warnings
     return sources
+
+
+def _join_kafka_options(tree: dict[str, Any]) -> None:
+    """Restore the dots in the names of Kafka's client options. Without quotes, TOML reads `linger.ms` as a table."""
+    sinks = tree.get("sinks")
+    for sink in sinks.values() if isinstance(sinks, dict) else ():
+        if str(find(sink, ("type",))).lower() == "kafka":
+            for path in (("client",), ("schema_registry", "client")):
+                if isinstance(client := find(sink, path), dict):
+                    put(sink, path, dict(_dotted(client)))
+
+
+def _dotted(table: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for key, value in table.items():
+        if isinstance(value, dict) and value and "." not in key:
+            yield from _dotted(value, f"{prefix}{key}.")
+        else:
+            yield f"{prefix}{key}", value
 
 
 @cache

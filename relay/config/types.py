@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 from typing import Annotated, Final
 
@@ -12,6 +12,7 @@ from psycopg.conninfo import conninfo_to_dict
 from psycopg.pq import Conninfo
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
 
+from relay.config.masking import parameter_name
 from relay.config.postgres_url import libpq_url
 from sinks import quantities
 
@@ -75,11 +76,24 @@ def _reason(text: str, url: str) -> str:
         .removesuffix(": …")
         .replace("option …", "option")
     )
+    names = ", ".join(f'"{name}"' for name in _refused_parameters(url))
+    named = f"{reason}: {names}" if names else reason
     known = [option.keyword.decode() for option in Conninfo.get_defaults()]
     near = get_close_matches(quoted[1], known, n=1) if quoted else []
     if reason in ("invalid URI query parameter", "invalid connection option"):
-        return f'{reason}; the nearest is "{near[0]}"' if near else f"{reason}; libpq's own are such as sslmode"
-    return f"{reason}; {_ENCODE if '://' in url else _QUOTE}"
+        return f'{named}; the nearest is "{near[0]}"' if near else f"{named}; libpq's own are such as sslmode"
+    return f"{named}; {_ENCODE if '://' in url else _QUOTE}"
+
+
+def _refused_parameters(url: str) -> Iterator[str]:
+    """Yield the names of the parameters in the query of `url` that libpq refuses."""
+    _, _, after_login = url.rpartition("@")
+    for pair in after_login.partition("?")[2].split("&") if "://" in url else ():
+        try:
+            conninfo_to_dict(f"postgresql://?{pair}")
+        except ProgrammingError:
+            if name := parameter_name(pair):
+                yield name
 
 
 def _whole_number(value: object) -> object:

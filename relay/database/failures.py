@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Final, Literal
 
 import psycopg
@@ -25,6 +26,11 @@ Role = Literal["relay_writer", "relay_worker", "relay_viewer", "relay_operator",
 _OWNER: Final = (
     "nothing was changed; run it as the owner of the schema, or of the database where there is none yet, or give "
     "whoever that is the script: relay migrate --sql"
+)
+
+# The three forms in which libpq and psycopg quote the value of a connection parameter.
+_BAD_VALUE: Final = re.compile(
+    r'invalid "?(\w+)"? value: |invalid integer value .* for connection option "(\w+)"|bad value for (\w+): '
 )
 
 
@@ -74,9 +80,12 @@ def not_connected(error: psycopg.Error, needs: Role, origin: str | None) -> Rela
         origin: the file and key, or the variable, that the address came from. With None there is no advice.
     """
     found = translated(error, needs)
+    text = str(found)
+    if bad := _BAD_VALUE.search(text):
+        name = "".join(bad.groups(""))
+        return type(found)(f'the parameter "{name}" has an invalid value; correct {origin or "the connection string"}')
     if origin is None:
         return found
-    text = str(found)
     if "no password supplied" in text:
         remedy = f"set PGPASSWORD, or add the password to {origin}"
     elif "FATAL" not in text:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import pkgutil
 import re
 from collections.abc import Mapping
+from difflib import get_close_matches
 from typing import Annotated, Any, Final, Literal
 
 from confluent_kafka import KafkaException, Producer
@@ -155,6 +156,8 @@ def producer_options(config: SinkConfig[KafkaOptions]) -> dict[str, Any]:
     option, and `MissingExtra` if IAM needs a package that is not installed.
     """
     given = {ALIASES.get(name, name): value for name, value in config.client.items()}
+    if isinstance(servers := given.get("bootstrap.servers"), str):
+        given["bootstrap.servers"] = servers.strip("\"'")  # `docker --env-file` keeps the quotes around a value.
     expected = _unsafe_options(given, config)
     if expected:
         raise BadClient(expected)
@@ -256,7 +259,9 @@ def _unsafe_options(given: Mapping[str, Any], config: SinkConfig[KafkaOptions]) 
     """
     expected = {name: words for name, words in RESERVED_OPTIONS.items() if name in given}
     if not given.keys() & CLUSTER:
-        expected["bootstrap.servers"] = "at least one HOST:PORT"
+        misspelled = get_close_matches("bootstrap.servers", given, n=1)
+        hint = f' under this name instead of "{misspelled[0]}"' if misspelled else ""
+        expected["bootstrap.servers"] = f"at least one HOST:PORT{hint}"
     if config.options.aws_iam_region is not None:
         logins = given.keys() & {"oauth_cb", "sasl.username", "sasl.password", "sasl.oauthbearer.method"}
         expected |= dict.fromkeys(sorted(logins), "nothing: aws_iam_region provides the login")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, Final
 
 import redis
@@ -11,7 +12,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from relay.private_parts import private_parts
-from sinks.base import SinkConfig, SinkUnavailable
+from sinks.base import BadClient, BadOption, SinkConfig, SinkUnavailable
 from sinks.options import check_files
 from sinks.redis.errors import describe, refused
 from sinks.redis.url import Address, Location
@@ -124,8 +125,35 @@ def bulks(arguments: Iterable[Argument]) -> bytes:
 
 
 def pool_at(place: Location, config: SinkConfig, address: Address | None = None) -> redis.ConnectionPool:
-    """Return a connection pool for a URL's server, or for its node at `address`. Raises `ValueError` if redis-py does
-    not know an option of `client` or of the URL's query."""
+    """Return a connection pool for a URL's server, or for its node at `address`. Raises `ValueError` if redis-py
+    refuses an option of `client`, and `BadOption` for one of the URL's query."""
+    try:
+        return _pool_at(place, config, address)
+    except ValueError as error:
+        name = _refused_parameter(place, config, str(error))
+        if name is None:
+            raise
+        # With an "@" in the query, the name may be a part of a password that was not percent-encoded.
+        query = [value for key, value in place.options.items() if key not in ("username", "password")]
+        shown = f'the parameter "{name}"' if name.isidentifier() and "@" not in str(query) else "a parameter"
+        fault = "names no readable file" if isinstance(error, BadClient) else "has a name or value that it refuses"
+        raise BadOption("url", f"a URL that redis-py takes ({shown} {fault})") from None
+
+
+def _refused_parameter(place: Location, config: SinkConfig, problem: str) -> str | None:
+    """Return the parameter of the URL without which `problem` goes away, if there is one."""
+    for name in sorted(place.options.keys() - {"connection_class", "path"}):
+        others = {other: value for other, value in place.options.items() if other != name}
+        try:
+            _pool_at(replace(place, options=others), config, None)
+        except ValueError as error:
+            if str(error) == problem:
+                continue
+        return name
+    return None
+
+
+def _pool_at(place: Location, config: SinkConfig, address: Address | None) -> redis.ConnectionPool:
     given = _given_options(place, config)
     given.pop("sentinel_kwargs", None)
     if address is not None:

@@ -99,8 +99,10 @@ def _address(text: str, default_port: int) -> Address:
 def _redis_url(url: str) -> str:
     try:
         parse(url)
-    except ValueError:
-        # The text of what went wrong would quote the URL, and with it the password.
+    except ValueError as error:
+        # Any other text of what went wrong may quote the URL, and with it the password.
+        if parameter := re.match(r"Invalid value for \W(\w+)\W in connection URL", str(error)):
+            raise ValueError(f'a Redis URL with a valid value for the parameter "{parameter[1]}"') from None
         raise ValueError(
             "a Redis URL: redis://host:port/0 (the number of a database), redis+sentinel://host:port,host:port/service/0,"
             " redis+cluster://host:port,host:port (each with rediss for TLS) or unix://path"

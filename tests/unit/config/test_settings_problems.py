@@ -198,7 +198,7 @@ client = { "bootstrap.servers" = "b:1", "security.protocol" = "ssl", "ssl.ca.loc
 @pytest.mark.parametrize(
     "sink",
     [
-        'type = "redis-stream"\nurl = "rediss://h/0?ssl_ca_certs=/no/ca"',
+        'type = "redis-stream"\nurl = "rediss://h/0"\nclient.ssl_ca_certs = "/no/ca"',
         'type = "sidekiq"\nqueue = "q"\nurl = "rediss+sentinel://h/service/0"\nclient.ssl_certfile = "/no/ca"',
         'type = "redis-stream"\nurl = "rediss+cluster://h"\nclient.ssl_keyfile = "/no/ca"',
         'type = "sqs"\nqueue = "q"\nregion = "eu-west-1"\nclient.verify = "/no/ca"',

@@ -27,7 +27,7 @@ SPACES = (
 @pytest.mark.parametrize(
     ("url", "reason", "shown"),
     [
-        ("postgresql://db/app?pasword=pw", 'invalid URI query parameter ... "password"', "//db/app?***"),
+        ("postgresql://db/app?pasword=pw", 'invalid URI query parameter ... "password"', "//db/app?pasword=***"),
         ("postgresql://db/app?sslmode", f'missing key/value separator "=" in URI query parameter; {ENCODE}', "?***"),
         ("postgresql://me:pw%@db/app", f"invalid percent-encoded token; {ENCODE}", "//me:***@db/app"),
         *([SPACES] if psycopg.pq.version() >= 180000 else []),  # An older libpq takes them.
