@@ -49,7 +49,7 @@ class StoredPayloads:
         """By URL, the results of `_ask_database`. They cannot be had again once the messages are erased."""
         self._left: dict[str, set[str]] = {}
         self._silent: set[str] = set()
-        """The sinks whose storage did not answer. Each further call might cost a time-out."""
+        """The sinks whose storage is down. Each further call might cost a time-out."""
         self.found: set[str] = set()
         """The URLs of the selected objects."""
         self.unlabelled: set[str] = set()
@@ -95,20 +95,29 @@ class StoredPayloads:
             left = {self._url(sink, one) for one in objects}
             self.found |= left
             if delete:
-                for one in objects:
-                    try:
-                        storage.delete(one.stored)
-                    except StorageError as error:  # One locked object must not keep the others.
-                        if error.code is None:
-                            raise
-                        self.errors.setdefault(sink, str(error))
+                self._delete(sink, objects)
                 # A storage may confirm a delete, and keep the object as an old version.
                 left &= {self._url(sink, one) for one in storage.find({one.message_id for one in objects})}
         except StorageError as error:
             self.errors.setdefault(sink, str(error))
-            if error.code is None:
+            if error.is_outage:
                 self._silent.add(sink)
         return left
+
+    def _delete(self, sink: str, objects: list[Payload]) -> None:
+        from sinks.large_payloads.storage import StorageError
+
+        kept: set[str] = set()
+        # Markers go last. Without its marker, a version that cannot be deleted would become visible again.
+        for stored in sorted((one.stored for one in objects), key=lambda stored: stored.is_marker):
+            try:
+                if not (stored.is_marker and stored.key in kept):
+                    self._storages[sink].delete(stored)
+            except StorageError as error:  # One locked object must not keep the others.
+                if error.is_outage:
+                    raise
+                kept.add(stored.key)
+                self.errors.setdefault(sink, str(error))
 
     def _selected(self, sink: str, *, everywhere: bool) -> list[Payload]:
         wanted = None if self._selection.message_ids is None else {*self._selection.message_ids}
@@ -123,7 +132,7 @@ class StoredPayloads:
                 selected.append(one)
             elif one.message_id in self._message_ids or _origin(sink, one.message_id) in origins:
                 doubtful.append(one)
-            elif is_wanted:
+            elif is_wanted and not one.stored.is_marker:
                 self.unlabelled.add(self._url(sink, one))
         if new := [one for one in doubtful if self._url(sink, one) not in self._verdicts]:
             self._ask_database(sink, new)
@@ -192,7 +201,7 @@ def _storage(settings: BaseSettings, sink: str) -> Storage:
     path, sources = ("sinks", sink, "large_payloads"), settings.sources.copy()
     sources.resolve(path)
     try:
-        return open_storage(sources.checked(build(sources, LargePayloads, path)), sink, TIMEOUT_S)
+        return open_storage(sources.checked(build(sources, LargePayloads, path)), sink, TIMEOUT_S, patient=True)
     except BadOption as error:
         remedy = f"; run: {install_command(error.extra)}" if isinstance(error, MissingExtra) else ""
         raise UsageError(f"sinks.{sink}.{error}{remedy}") from None

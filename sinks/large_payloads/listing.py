@@ -24,6 +24,8 @@ class StoredObject(NamedTuple):
     version: str | None
     generation: str | None = None
     """Google's number of the version."""
+    is_marker: bool = False
+    """True for a delete marker. It has no content, but keeps the object's name."""
 
     def arguments(self) -> dict[str, Any]:
         """Return the arguments of `delete_object` that name this version."""
@@ -40,11 +42,13 @@ def add_hooks(s3: Any) -> None:
 
 
 def versions(s3: Any, bucket: str, prefix: str) -> Iterator[StoredObject]:
-    """Yield all versions. Raises boto3's errors, and `ValueError` if the listing cannot be read to its end."""
+    """Yield all versions and delete markers. Raises boto3's errors, and `ValueError` if the listing is cut short."""
     try:
         for page in _pages(s3.list_object_versions, bucket, prefix):
             for one in page.get("Versions", ()):
                 yield StoredObject(one["Key"], one.get("VersionId"), one.get("Generation"))
+            for one in page.get("DeleteMarkers", ()):
+                yield StoredObject(one["Key"], one.get("VersionId"), is_marker=True)
     except ClientError as error:
         if error.response.get("Error", {}).get("Code") != "NotImplemented":  # Some storage has no versions.
             raise

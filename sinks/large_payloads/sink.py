@@ -53,13 +53,13 @@ class _Uploaded(Message):
     """What the sink gets in its place, or else its outcome."""
 
 
-def open_storage(options: LargePayloads, sink: str, timeout: float) -> Storage:
+def open_storage(options: LargePayloads, sink: str, timeout: float, *, patient: bool = False) -> Storage:
     """Return a sink's storage, without connecting. Raises `BadOption` for invalid options, or without boto3."""
     if find_spec("boto3") is None:
         raise MissingExtra("large_payloads", "s3")
     from sinks.large_payloads.storage import Storage
 
-    return Storage(options, sink, timeout)
+    return Storage(options, sink, timeout, patient=patient)
 
 
 class LargePayloadSink(Sink, Concurrent, Uploading, Examined):

@@ -1,4 +1,4 @@
-"""One sink's objects in S3-compatible storage. boto3's retries are off: only the relay retries.
+"""One sink's objects in S3-compatible storage. boto3's retries are off: the relay retries an upload itself.
 
 An object's key is `PREFIX/SINK/MESSAGE_ID/LABEL/SHA256`. Writers choose their `message_id`, and may repeat one with
 another payload. With the hash in the key, the second payload cannot replace the first. `labels.py` explains the label,
@@ -33,7 +33,10 @@ FRESH_S: Final = 3600.0
 """The age in seconds up to which an object is not written again. An older one is, so that its expiry starts over."""
 MOST_LISTINGS: Final = 200
 """The most messages whose objects are looked up one by one. For more, the sink's whole folder is listed."""
+RETRY_DELAYS_S = (0.25, 0.5, 1.0, 2.0, 4.0)
+"""The pauses before a patient `Storage` repeats a request that was throttled, or met an error of the server."""
 
+_TRANSIENT: Final = (429, 500, 502, 503, 504)
 _NAME: Final = re.compile(r"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})/(?:([^/]+)/)?([^/]+)")
 _CHECKSUMS: Final = "request_checksum_calculation"
 _OF_SESSION: Final = ("profile_name", "aws_access_key_id", "aws_secret_access_key", "aws_session_token")
@@ -43,9 +46,11 @@ _OF_CLIENT: Final = ("region_name", "endpoint_url", "use_ssl", "verify", "config
 class StorageError(Exception):
     """A failed call. Its text has no payload. `code` is the storage's error code; None if it did not answer."""
 
-    def __init__(self, reason: str, code: str | None = None) -> None:
+    def __init__(self, reason: str, code: str | None = None, status: int | None = None) -> None:
         super().__init__(reason)
         self.code = code
+        self.is_outage = code is None or status in _TRANSIENT
+        """True if other calls would probably fail too."""
 
 
 class Payload(NamedTuple):
@@ -58,16 +63,18 @@ class Payload(NamedTuple):
 
 
 class Storage:
-    """The objects of the sink named `sink`. It connects at the first call, and `timeout` is in seconds.
+    """The objects of the sink named `sink`. It connects at the first call, and `timeout` is in seconds. A
+    `patient` one repeats a request after a transient error, which a command needs.
 
     The constructor raises `BadOption` for an invalid option in `client`, and the calls raise `StorageError`.
     """
 
-    def __init__(self, options: LargePayloads, sink: str, timeout: float) -> None:
+    def __init__(self, options: LargePayloads, sink: str, timeout: float, *, patient: bool = False) -> None:
         self.bucket = options.bucket
         self.folder = options.folder(sink)
         self._given = options.client
         self._upload = options.upload
+        self._patient = patient
         self._client: Any = None
         try:
             if unknown := sorted(self._given.keys() - {*_OF_SESSION, *_OF_CLIENT}):
@@ -171,10 +178,17 @@ class Storage:
                 given = {name: self._given[name] for name in _OF_CLIENT if name in self._given}
                 client = session.client("s3", **given | {"config": self._config})
                 add_hooks(client)
+                if self._patient:  # boto3's own retries would also repeat each time-out.
+                    client.meta.events.register("needs-retry.s3", _retry_delay_s)
                 self._client = client
             yield client
         except (BotoCoreError, ClientError, ResponseParserError, ValueError) as error:
             raise _described(error) from error
+
+
+def _retry_delay_s(response: Any, attempts: int, **_: Any) -> float | None:
+    is_transient = response is not None and response[0].status_code in _TRANSIENT
+    return RETRY_DELAYS_S[attempts - 1] if is_transient and attempts <= len(RETRY_DELAYS_S) else None
 
 
 def _md5(body: bytes) -> str:
@@ -184,7 +198,8 @@ def _md5(body: bytes) -> str:
 def _described(error: Exception) -> StorageError:
     if isinstance(error, ClientError):
         parts = error.response.get("Error", {})
-        return StorageError(f"{parts.get('Code')}: {parts.get('Message', '')}"[:300], str(parts.get("Code")))
+        status = error.response.get("ResponseMetadata", {}).get("HTTPStatusCode")
+        return StorageError(f"{parts.get('Code')}: {parts.get('Message', '')}"[:300], str(parts.get("Code")), status)
     if isinstance(error, ResponseParserError):  # Its text quotes the response, which may quote the request.
         return StorageError("the response is not in S3's format: check the endpoint and the proxy")
     return StorageError(str(error)[:300])

@@ -1,6 +1,7 @@
 """`relay erase` and the objects of large payloads."""
 
 import json
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 import pytest
@@ -8,6 +9,8 @@ import pytest
 from sinks.large_payloads import storage
 from sinks.large_payloads.options import LargePayloads
 from tests.harness.cutover import PATIENT
+from tests.integration.large_payloads.test_dialects import table
+from tests.servers.webhooks import Raw
 
 
 @pytest.fixture
@@ -49,6 +52,53 @@ def test_erase_deletes_the_objects_with_their_versions(system, moto, bucket, sto
     code, result = erase(system, "--key", "ann", "--yes")
     assert (code, result["erased"], result["objects"], result["objects_left"]) == (0, 2, 2, [])
     assert [key.split("/")[1] for key in bucket.objects()] == [other]
+
+
+@pytest.mark.parametrize("version", ["old", "expired", "locked"])
+def test_erase_deletes_a_delete_marker_unless_a_version_stays_behind_it(
+    system, moto, bucket, stored, monkeypatch, version
+):
+    moto.s3.put_bucket_versioning(Bucket=bucket.name, VersioningConfiguration={"Status": "Enabled"})
+    stored("ann")
+    (old,) = moto.s3.list_object_versions(Bucket=bucket.name)["Versions"]
+    moto.s3.delete_object(Bucket=bucket.name, Key=old["Key"])
+    if version == "expired":
+        moto.s3.delete_object(Bucket=bucket.name, Key=old["Key"], VersionId=old["VersionId"])
+    delete = storage.Storage.delete
+
+    def delete_unless_locked(self, one):
+        if version == "locked" and one.version == old["VersionId"]:
+            raise storage.StorageError("AccessDenied: object lock", "AccessDenied", 403)
+        delete(self, one)
+
+    monkeypatch.setattr(storage.Storage, "delete", delete_unless_locked)
+    code, _ = erase(system, "--key", "ann", "--yes")
+    left = moto.s3.list_object_versions(Bucket=bucket.name)
+    found = code, len(left.get("Versions", ())), len(left.get("DeleteMarkers", ()))
+    assert found == ((1, 1, 1) if version == "locked" else (0, 0, 0))
+
+
+@pytest.mark.parametrize("recovers", [True, False])
+def test_erase_repeats_a_throttled_request_a_few_times(system, receiver, monkeypatch, recovers):
+    monkeypatch.setattr(storage, "RETRY_DELAYS_S", (0.001, 0.001))
+    message_id = uuid4()
+    keys = {f"main/{message_id}/{name}" for name in "abc"}
+
+    def answer(request):
+        url = urlsplit(request.target)
+        is_listing = "prefix=" in url.query
+        if len(receiver.requests) % 3 or not (recovers or is_listing):
+            return Raw([b"HTTP/1.0 503 Slow Down\r\n\r\n<Error><Code>SlowDown</Code></Error>"])
+        keys.discard(url.path.removeprefix("/payloads/"))
+        listed = "".join(f"<Version><Key>{key}</Key><VersionId>1</VersionId></Version>" for key in keys)
+        text = f"HTTP/1.0 200 OK\r\n\r\n<ListVersionsResult>{listed}</ListVersionsResult>"
+        return Raw([text.encode()]) if is_listing else 204
+
+    receiver.answer = answer
+    system.configure(type="redis-stream", url="redis://127.0.0.1:1", large_payloads=table(receiver))
+    code, result = erase(system, str(message_id), "--yes")
+    assert (code, len(keys), bool(result["objects_left"])) == ((0, 0, False) if recovers else (1, 3, True))
+    assert recovers or sum("versionId" in one.target for one in receiver.requests) == 3, "only one object is tried"
 
 
 def test_erase_finds_the_object_of_a_delivered_message_by_its_id_and_asks_first(system, bucket, stored):
