@@ -121,6 +121,7 @@ class Sender:
         certain = True
         backoff = Backoff(0.05, 1.0)
         ask_until = time.monotonic() + self._settings.lease
+        # Not tenacity: every batch passes here, and whether to try again depends on all earlier errors.
         while True:
             expect_progress_within(self.sink.longest_send(batch))
             started = time.monotonic()

@@ -45,6 +45,9 @@ STATISTICS = [
     "of an empty table",
     *(pytest.param(one, marks=pytest.mark.long) for one in ("fresh", "none", "of another load", "in a replication")),
 ]
+CLAIMS = ("claim_rows", "claim_shards")
+MOST_REPLANNINGS = 4
+"""Of about 14 calls of each of these functions."""
 CONFIGURATION = f"""
 [sinks.rows]
 type = "memory"
@@ -205,13 +208,15 @@ def check_amounts(plans: list[Plan]) -> None:
     bounded = [plan for plan in plans if plan.name not in COUNTS_ALL]
     assert {(plan.name, plan.most_rows) for plan in bounded if plan.most_rows > MOST_ROWS} == set()
     costly = [plan for plan in bounded if plan.most_pages > page_budget(plan)]
-    assert {(plan.name, plan.most_pages, plan.most_rows) for plan in costly} == set()
+    # A function's call includes its planning, which reads the catalog again after each automatic ANALYZE.
+    replanned = [plan for plan in costly if plan.name.startswith(CLAIMS) and plan.most_pages <= page_budget(plan) + 200]
+    assert {(plan.name, plan.most_pages, plan.most_rows) for plan in costly if plan not in replanned} == set()
+    for claim in CLAIMS:
+        assert sum(plan.name.startswith(claim) for plan in replanned) <= MOST_REPLANNINGS
 
 
 def page_budget(plan: Plan) -> float:
-    """A function's call includes its planning, which reads the catalog again after each automatic ANALYZE."""
-    planning = 200 if plan.name.startswith(("claim_rows", "claim_shards")) else 0
-    return PAGES + PAGES_A_ROW * rows_of(plan) + dead_rows_of(plan) + planning
+    return PAGES + PAGES_A_ROW * rows_of(plan) + dead_rows_of(plan)
 
 
 def rows_of(plan: Plan) -> float:

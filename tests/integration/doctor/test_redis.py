@@ -54,17 +54,19 @@ def test_memory_against_what_waits(system: System, server: RedisServer) -> None:
     cures(system, server, "redis_memory")
 
 
-def test_save_that_failed(system: System, server: RedisServer, tmp_path: Path) -> None:
-    wait_until(lambda: not tell(server, "INFO")["aof_rewrite_in_progress"])
+@pytest.mark.one_case
+@pytest.mark.parametrize("version", [DEFAULT_VERSION, "redis:7.0"])
+def test_save_that_failed(system: System, tmp_path: Path, version: str) -> None:
     (gone := tmp_path / "gone").mkdir()
-    tell(server, "CONFIG", "SET", "dir", str(gone))
-    gone.rmdir()
-    tell(server, "BGSAVE")
-    wait_until(lambda: tell(server, "INFO")["rdb_last_bgsave_status"] == "err")
-    system.doctor().one("redis_save_failed")
-    tell(server, "CONFIG", "SET", "save", "3600 1")
-    system.doctor().one("broker_unreachable", "MISCONF")
-    tell(server, "CONFIG", "SET", "save", "")
+    with run_redis(version, folder=gone) as server:
+        system.configure(type="sidekiq", url=server.url)
+        gone.rmdir()
+        tell(server, "BGSAVE")
+        wait_until(lambda: tell(server, "INFO")["rdb_last_bgsave_status"] == "err")
+        system.doctor().one("redis_save_failed")
+        tell(server, "CONFIG", "SET", "save", "3600 1")
+        system.doctor().one("broker_unreachable", "MISCONF")
+        tell(server, "CONFIG", "SET", "save", "")
 
 
 def test_replica(system: System, server: RedisServer) -> None:

@@ -153,7 +153,7 @@ def test_a_write_that_is_routed_late_does_not_replace_a_newer_one(desk: Desk) ->
     for value, sink in enumerate(("main", "unrouted", "main")):
         write(desk, value, sink=sink, on_duplicate="replace")
     sum(reroute(desk.database))
-    assert 2 in sent(desk)
+    assert sorted(sent(desk)) == [1, 2], "0 is replaced, and the late write is sent beside the newer one"
 
 
 @only_unordered
