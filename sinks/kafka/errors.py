@@ -22,6 +22,8 @@ from sinks.events import Events
 log = Events("sinks.kafka")
 
 LOG_INTERVAL_S: Final = 60.0
+_FAILURE_KEPT_S: Final = 40.0
+"""Seconds for which a failure counts as recent. librdkafka repeats one that lasts every 30 seconds."""
 _MAX_LINE_KINDS: Final = 1000
 
 
@@ -165,6 +167,8 @@ class LibraryLog:
         self._lock = threading.Lock()
         self._kinds: dict[tuple[str, str, int], tuple[float, int]] = {}
         """(client, facility, level) → the monotonic time of the last written line, and the lines suppressed since."""
+        self._failures: dict[str, tuple[float, str]] = {}
+        """client.id → the monotonic time and the text of the last failure of a connection."""
 
     def log(self, level: int, message: str, *arguments: Any) -> None:
         """Log one librdkafka line, unless the rate limit suppresses it. `arguments` fill the format `message`, and
@@ -172,12 +176,19 @@ class LibraryLog:
         """
         if level > logging.DEBUG and len(arguments) > 1:
             facility, client = str(arguments[0]), str(arguments[1])
+            if facility == "FAIL":
+                self._failures[client.rpartition("#")[0]] = time.monotonic(), str(arguments[-1])
             left_out = self._left_out((client.partition("#")[0], facility, level))
             if left_out is None:
                 return
             if left_out:
                 message, arguments = f"{message} (%d more lines like this were left out)", (*arguments, left_out)
         log.log(level, message, *arguments)
+
+    def last_failure(self, client_id: str) -> str:
+        """Return the text of the last failure of a connection of the clients with this id. Empty if none is recent."""
+        logged_at, text = self._failures.get(client_id, (0.0, ""))
+        return text if time.monotonic() - logged_at < _FAILURE_KEPT_S else ""
 
     def _left_out(self, kind: tuple[str, str, int]) -> int | None:
         """Count a line of this kind (client, facility, level). Return None if it must be suppressed, else the number of

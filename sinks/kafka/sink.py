@@ -35,6 +35,7 @@ from sinks.kafka.client import UNREPORTED, Deadline, DeliveryReport, KafkaClient
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.legacy_claim_log import legacy_topic
+from sinks.kafka.listeners import naming_unreachable_listener
 from sinks.kafka.options import KafkaOptions, envelope_of, producer_options
 from sinks.kafka.reader import LagReader, TopicReader
 from sinks.kafka.records import as_binary_event, to_record
@@ -112,7 +113,8 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
 
     def ask(self) -> bool:
         self._check_credentials()
-        self._classifier.admin.ping(Deadline(self.config.send_timeout, never))
+        with naming_unreachable_listener(self.options):
+            self._classifier.admin.ping(Deadline(self.config.send_timeout, never))
         return True
 
     def new_token(self) -> UUID:
@@ -121,7 +123,8 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
 
     def open(self) -> None:
         self._check_credentials()
-        self._sender.open(Deadline(self.config.send_timeout, never))
+        with naming_unreachable_listener(self.options):
+            self._sender.open(Deadline(self.config.send_timeout, never))
 
     def close(self) -> None:
         self._sender.close()
@@ -135,7 +138,8 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
         if not batch.messages:
             return []
         state = self._state(batch)
-        self._sender.send(state)
+        with naming_unreachable_listener(self.options):
+            self._sender.send(state)
         # If the claim was lost, some messages are undecided. The relay ignores their outcomes.
         return state.outcomes.complete()
 
@@ -176,7 +180,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
         if self._encoder is not None:
             yield from schema_findings(self._encoder, backlog.destinations, deadline.part(0.5))
         self._check_credentials()
-        with closing(ClusterChecks(self.options, deadline)) as cluster:
+        with naming_unreachable_listener(self.options), closing(ClusterChecks(self.options, deadline)) as cluster:
             if not cluster.supported():
                 yield NOT_CHECKED.found("topics and ACLs: the brokers report no controller, so admin requests fail")
                 return

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, TopicPartition
@@ -67,14 +68,24 @@ class Admin:
         self._client: AdminClient | None = None
 
     def close(self) -> None:
+        self._serve_log()
         self._client = None
+
+    def _serve_log(self) -> None:
+        """Pass on the lines that librdkafka has logged. They tell why a request has timed out."""
+        if self._client is not None:
+            with suppress(KafkaException):
+                self._client.poll(0)
 
     def ping(self, deadline: Deadline) -> None:
         """Check that a broker responds, with a request that librdkafka cannot serve from its cache. Raises
         `SinkUnavailable` if it fails.
         """
-        with as_outage():
-            await_result(self._admin().describe_cluster(request_timeout=_seconds(deadline)), deadline)
+        try:
+            with as_outage():
+                await_result(self._admin().describe_cluster(request_timeout=_seconds(deadline)), deadline)
+        finally:
+            self._serve_log()
 
     def wait(self, deadline: Deadline) -> None:
         """Block for up to `POLL_INTERVAL_S` seconds, as a pause before a retry, while serving the client's events."""

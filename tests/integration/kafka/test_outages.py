@@ -14,6 +14,7 @@ from sinks.base import DELIVERED, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
+from tests.facts import Facts
 from tests.harness.timeouts import send_timeout
 from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.servers.base import wait_until
@@ -38,6 +39,34 @@ def _running(single: KafkaCluster) -> None:
 def unhurried(sink: KafkaSink) -> AbstractContextManager[object]:
     """Seconds for sends that must succeed: a broker that has just started is slow at its first transaction."""
     return send_timeout(sink, 30)
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("call", ["send", "transaction", "ask", "examine"])
+def test_an_advertised_listener_that_cannot_be_reached_is_named(single: KafkaCluster, call: str) -> None:
+    proxy, topic = single.brokers[0].proxy, single.new_topic()
+    client = {"bootstrap.servers": "{}:{}".format(*proxy.upstream), "client.id": new_name()}
+
+    def use(sink: KafkaSink) -> None:
+        if call == "ask":
+            sink.ask()
+        elif call == "examine":
+            list(sink.examine(Backlog(destinations=(topic,)), 2))
+        else:
+            sink.open()
+            sink.send(batch([message(1)]))
+
+    def is_named() -> bool:
+        with closing(make(client, topic, exactly_once=call == "transaction", timeout=2)) as sink:
+            with pytest.raises(SinkUnavailable) as raised:
+                use(sink)
+        return raised.value.reason == Facts(f"127.0.0.1:{proxy.port} ... advertised.listeners ... refused")
+
+    proxy.refuse()
+    try:
+        wait_until(is_named, timeout=15)  # On a slow machine, the bootstrap address may not answer in time either.
+    finally:
+        proxy.resume()
 
 
 def test_topic_that_the_cluster_creates_itself(single: KafkaCluster) -> None:
