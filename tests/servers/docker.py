@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
@@ -31,6 +31,8 @@ class Engine:
 
     command: tuple[str, ...]
     environment: dict[str, str] = field(default_factory=dict)
+    beside: tuple[str, ...] = ()
+    """The beginning of a command that runs in the engine's network."""
 
     def run(self, *arguments: str, timeout: float = 60.0) -> subprocess.CompletedProcess[str]:
         """A `docker` command, to its end."""
@@ -55,25 +57,30 @@ class Engine:
 
 
 @contextmanager
-def new_engine() -> Iterator[Engine]:
+def new_engine(*, publishes_ports: bool = False) -> Iterator[Engine]:
     """An engine of one's own, without networks but the host's: it changes nothing on this machine.
+
+    Args:
+        publishes_ports: give it the bridge that this needs, in a network namespace of its own.
 
     Raises:
         ServerUnavailable: not root on Debian, or the kernel or a container around us does not let it run.
     """
-    apt_install("docker.io", "debootstrap")
+    apt_install("docker.io", "debootstrap", "iproute2")
     with tempfile.TemporaryDirectory(prefix="relay-test-docker-", ignore_cleanup_errors=True) as folder:
         address = f"unix://{folder}/socket"
         engine = Engine(("docker", "-H", address), {"DOCKER_BUILDKIT": "0"})
         places = ["--data-root", f"{folder}/data", "--exec-root", f"{folder}/exec", "--pidfile", f"{folder}/pid"]
-        argv = ["dockerd", "-H", address, *places, "--bridge", "none", "--iptables=false"]
+        argv = ["dockerd", "-H", address, *places, "--iptables=false"]
+        isolated = ["unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
+        argv = [*isolated, *argv] if publishes_ports else [*argv, "--bridge", "none"]
         with ExitStack() as running:
             running.callback(_unmount, Path(folder) / "exec" / "netns" / "default")
             try:
-                running.enter_context(run_server(argv, ready=engine.answers, name="dockerd", timeout=60))
+                server = running.enter_context(run_server(argv, ready=engine.answers, name="dockerd", timeout=60))
             except RuntimeError as error:
                 raise ServerUnavailable("a Docker engine", "Docker", str(error)) from error
-            yield engine
+            yield replace(engine, beside=("nsenter", f"--net=/proc/{server.pid}/ns/net"))
 
 
 def _unmount(place: Path) -> None:
