@@ -15,6 +15,44 @@ select (select count(*) from relay.outbox where sink = %(sink)s and run_at is nu
                and {messages/waiting_state} = any('{later,retrying,keyed,held}')),
        (select count(*) from relay.dead where sink = %(sink)s)
 
+-- name: left_behind
+-- The messages of `sink` that its old routes take, and its new ones do not. They are counted by the old route's pattern, and by the
+-- sink that the routes newly give them: null if there is none. The last columns say whether some were written to several sinks, and
+-- which sinks the old routes gave such copies of that pattern. A consumer's failures came by no route.
+with routes as materialized (
+  select given.is_new, r.*, relay.like_of(r.kind) as kind_like
+    from (values (false, %(old)s::json), (true, %(new)s::json)) as given (is_new, routes)
+   cross join json_to_recordset(given.routes) as r (kind text, sink text, lo smallint, hi smallint)
+), counted as (
+  select kind, bucket, count(*) filter (where not is_dead) as messages, count(*) filter (where is_later) as scheduled,
+         count(*) filter (where is_dead) as dead, bool_or(copies > 1 and not is_dead) as has_copies
+    from (select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id) as bucket, o.copies, false as is_dead,
+                 o.run_at < 'infinity' and o.last_error is null as is_later
+            from ({messages/of_sink}) o
+           where {messages/failure_source} is null
+           union all
+          select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id), o.copies, true, false
+            from relay.dead o
+           where o.sink = %(sink)s and {messages/failure_source} is null) every
+   group by kind, bucket
+), routed as (
+  select c.*, taken.*
+    from counted c
+   cross join lateral (
+         select min(r.kind) filter (where not r.is_new and r.sink = %(sink)s) as pattern,
+                coalesce(array_agg(r.sink) filter (where not r.is_new), '{}') as old_sinks,
+                coalesce(array_agg(r.sink) filter (where r.is_new), '{}') as new_sinks
+           from routes r
+          where c.kind like r.kind_like and c.bucket >= r.lo and c.bucket < r.hi) taken
+   where taken.pattern is not null and %(sink)s <> all(taken.new_sinks)
+)
+select pattern, (select min(s) from unnest(new_sinks) s where s <> all(old_sinks)) as to_sink,
+       sum(messages)::bigint, sum(scheduled)::bigint, sum(dead)::bigint, coalesce(bool_or(has_copies), false),
+       array(select distinct s from routed r, unnest(r.old_sinks) s where r.pattern = routed.pattern and r.has_copies)
+  from routed
+ group by 1, 2
+ order by 1, 2
+
 -- name: history
 -- The number of messages in a sink's history, and of those that are older than a retention of `seconds`; null keeps none.
 select coalesce(sum(cardinality(ids)), 0),

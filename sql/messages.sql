@@ -6,25 +6,40 @@
 case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
      when hold is null and destination is null then 'keyed' else 'held' end
 
+-- name: failure_source
+-- If relay.store_failure has written the row `o`, the sink from whose broker its consumer had read it. Otherwise null.
+substring(o.dedupe_key from '^consumed:[0-9]{20}:from:([^:]+):')
+
+-- name: of_sink
+-- The pending messages of `sink`, through two indexes in which those of other sinks are not read.
+select o.ctid as place, o.* from relay.outbox o where o.sink = %(sink)s and o.run_at is null
+ union all
+select o.ctid, o.* from relay.outbox o
+ where o.sink = %(sink)s and (o.run_at is not null) is true and {messages/waiting_state} = any('{later,retrying,keyed,held}')
+
+-- name: matches
+-- The condition that the row `m` of relay.messages fits the filters, and lies behind the id `after`.
+m.id > %(after)s and m.id <= %(last)s
+and (%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
+     or %(ids)s::bigint[] is not null and m.id = any(%(ids)s)
+     or %(message_ids)s::uuid[] is not null and m.message_id = any(%(message_ids)s))
+and (%(sink)s::text is null or m.sink = %(sink)s)
+and relay.matches(m.kind, m.key, m.headers, relay.like_of(%(kind)s), %(key)s, %(header)s,
+                  %(header_values)s::text[]::jsonb[])
+and (%(dedupe_key)s::text is null or m.dedupe_key = %(dedupe_key)s)
+and (%(states)s::text[] is null or m.state = any(%(states)s))
+and (%(error)s::text is null or strpos(m.last_error, %(error)s) > 0)
+and (%(newer_than)s::timestamptz is null or m.created_at >= %(newer_than)s::timestamptz)
+and (%(older_than)s::timestamptz is null or m.created_at < %(older_than)s::timestamptz)
+and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
+
 -- name: find
 -- The ids and ctids of the next page of matching messages in id order; with `count`, also the total and the highest id. No index
 -- has all ids. Ready messages are read shard by shard, at most a page of each; all other messages are scanned.
 with recursive chosen as not materialized (
   select m.place, m.id, m.sink, m.shard, m.run_at
     from relay.messages m
-   where m.id > %(after)s and m.id <= %(last)s
-     and (%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null
-          or %(ids)s::bigint[] is not null and m.id = any(%(ids)s)
-          or %(message_ids)s::uuid[] is not null and m.message_id = any(%(message_ids)s))
-     and (%(sink)s::text is null or m.sink = %(sink)s)
-     and relay.matches(m.kind, m.key, m.headers, relay.like_of(%(kind)s), %(key)s, %(header)s,
-                       %(header_values)s::text[]::jsonb[])
-     and (%(dedupe_key)s::text is null or m.dedupe_key = %(dedupe_key)s)
-     and (%(states)s::text[] is null or m.state = any(%(states)s))
-     and (%(error)s::text is null or strpos(m.last_error, %(error)s) > 0)
-     and (%(newer_than)s::timestamptz is null or m.created_at >= %(newer_than)s::timestamptz)
-     and (%(older_than)s::timestamptz is null or m.created_at < %(older_than)s::timestamptz)
-     and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
+   where {messages/matches}
 ), shards as (
   (select o.sink, o.shard from relay.outbox o where o.run_at is null order by o.sink, o.shard limit 1)
   union all

@@ -1,4 +1,5 @@
 -- Routing of messages that were written before they had a route. Run by `relay apply` and relay/maintenance/rerouting.py.
+-- `relay messages move` uses `reroute` too.
 
 -- name: has_route
 exists (select from relay.routes r
@@ -40,21 +41,26 @@ select o.ctid::text, o.id, o.dedupe_key is not null, {rerouting/has_route},
  limit %(messages)s
 
 -- name: reroute
--- Insert the messages again under their own ids and without a sink, so that the trigger routes them. A message stays unrouted if
--- its new sink has a live message with its dedupe_key. One that a hold had parked becomes ready; a claim in its new sink applies
--- the hold again.
+-- Insert messages of `sink` again under their own ids, for `to_sink`. If that is null, the trigger routes them. A message stays if
+-- its new sink has a live message with its dedupe_key. A parked one becomes ready; a claim in its new sink applies a hold again.
+-- A job that was to reach the broker ahead of its time is scheduled again, as the new broker may not wait. Claim tokens mean nothing
+-- to another sink's fence. Returns the ids of the messages that have a sink now.
 with batch as (
-  select o.ctid as place, o.*
+  select o.ctid as place, o.*,
+         case when jsonb_typeof(o.headers -> 'relay.at') = 'number' and o.headers -> 'relay.at' between '0' and '253402300799'
+              then case when not o.headers @? 'strict $.**{200}' then to_timestamp(round((o.headers -> 'relay.at')::numeric, 6)) end
+         end as broker_run_at
     from relay.outbox o
-   where o.ctid = any(%(ctids)s::tid[]) and o.sink = 'unrouted'
+   where o.ctid = any(%(ctids)s::tid[]) and o.sink = %(sink)s
      for update
 ), moved as (
-  insert into relay.outbox (id, kind, key, payload, body, headers, message_id, run_at, due_at, attempts, max_attempts,
-                            dedupe_key, prior_tokens, last_error, past_errors, created_at, expires_at, on_duplicate, max_wait,
+  insert into relay.outbox (id, sink, kind, key, payload, body, headers, message_id, run_at, due_at, attempts, max_attempts, deaths,
+                            dedupe_key, last_error, past_errors, created_at, expires_at, on_duplicate, max_wait, copies, native,
                             priority)
   overriding system value
-  select id, kind, key, payload, body, headers, message_id, nullif(run_at, 'infinity'), coalesce(due_at, created_at), attempts,
-         max_attempts, dedupe_key, prior_tokens, last_error, past_errors, created_at, expires_at, on_duplicate, max_wait, priority
+  select id, %(to_sink)s::text, kind, key, payload, body, case when broker_run_at is null then headers else headers - 'relay.at' end,
+         message_id, greatest(nullif(run_at, 'infinity'), broker_run_at), coalesce(due_at, created_at), attempts, max_attempts, deaths,
+         dedupe_key, last_error, past_errors, created_at, expires_at, on_duplicate, max_wait, copies, native, priority
     from batch
    order by id
       on conflict do nothing
@@ -62,4 +68,4 @@ with batch as (
 ), gone as (
   delete from relay.outbox where ctid = any(array(select place from batch where id in (select id from moved)))
 )
-select count(*) from moved where sink <> 'unrouted'
+select id from moved where sink <> 'unrouted'

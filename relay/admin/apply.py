@@ -5,6 +5,8 @@ Only the difference is written, so applying the same file again changes nothing 
 
 from __future__ import annotations
 
+import json
+import shlex
 import time
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, LiteralString, NamedTuple
@@ -61,6 +63,42 @@ def history_losses(database: Database, changes: Difference) -> list[HistoryLoss]
             kept = messages = None
         losses.append(HistoryLoss(old.name, old.history or 0.0, seconds, new is None, kept, messages))
     return losses
+
+
+class LeftBehind(NamedTuple):
+    """The messages that stay in `sink`, although its route for the pattern `kind` no longer takes them.
+
+    The numbers and `kind` are None if counting timed out.
+    """
+
+    sink: str
+    kind: str | None = None
+    to_sink: str | None = None
+    """The sink that such messages go to from now on. None if the routes name no new one."""
+    messages: int | None = None
+    """The number of pending messages."""
+    scheduled: int | None = None
+    """The number of them that wait for their time."""
+    dead: int | None = None
+    command: str | None = None
+    """The command line that moves the pending ones."""
+
+
+def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]:
+    """Count the messages that the new routes of `changes` leave in their old sinks. Only those sinks are read."""
+    old, new = ([route._asdict() for route in routes] for routes in (changes.replaced, changes.wanted))
+    params = {"old": json.dumps(old, ensure_ascii=False), "new": json.dumps(new, ensure_ascii=False)}
+    for sink in changes.narrowed:
+        try:
+            rows = database.query(statement("apply/left_behind"), {**params, "sink": sink})
+        except DatabaseTooSlow:
+            yield LeftBehind(sink)
+            continue
+        for kind, to_sink, messages, scheduled, dead, has_copies, copied_to in rows:
+            words = ["relay", "messages", "move", "--sink", sink, "--kind", kind, "--to-sink", to_sink, "--as-routed"]
+            words += ["--copies"] if has_copies and to_sink not in copied_to else []
+            command = shlex.join(words) if to_sink and messages else None
+            yield LeftBehind(sink, kind, to_sink, messages, scheduled, dead, command)
 
 
 def apply(
@@ -189,7 +227,7 @@ def check_no_stranded_messages(query: Query, changes: Difference) -> None:
             problems.append(
                 f'sink "{old.name}" is not in the file any more, but has '
                 f"{counted(live, 'pending message')} and {counted(dead, 'dead message')}: put it back "
-                "and remove only its routes, wait until it is drained (relay status), "
+                "and remove only its routes, wait until it is drained (relay status) or use relay messages move, "
                 f"and settle what is dead (relay dead requeue or discard --sink {old.name})"
             )
         if new is not None and live and not new.shards:

@@ -102,6 +102,17 @@ class Difference:
         """The old and new row of each sink whose history gets shorter, ends, or goes with the sink."""
         return [(old, new) for old, new in self.sinks if old and (old.history or 0) > ((new and new.history) or 0)]
 
+    @property
+    def replaced(self) -> list[RouteRow]:
+        """The routes that the database had before."""
+        written = {new for _, new in self.routes}
+        return [route for route in self.wanted if route not in written] + [old for old, _ in self.routes if old]
+
+    @property
+    def narrowed(self) -> list[str]:
+        """The sinks that lose a route, or a part of its share."""
+        return sorted({sink for (sink, _), lost in _only_in(self.replaced, self.wanted).items() if lost})
+
     def __bool__(self) -> bool:
         return bool(self.sinks or self.routes)
 

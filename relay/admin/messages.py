@@ -43,11 +43,12 @@ TRIES = 4
 RETRY_S = 0.1
 LAST_ID = 2**63 - 1
 
-ChangeResult = Literal["changed", "too_late", "in_doubt", "in_order"]
+ChangeResult = Literal["changed", "too_late", "in_doubt", "in_order", "fanned_out", "duplicate", "consumed"]
 """The result of an operation for one message: `changed`, or the reason why it was left alone.
 
 `too_late`: it was claimed, gone or locked. `in_doubt`: the broker may have it. `in_order`: its key's order depends on
-it.
+it. A move has three more. `fanned_out`: the new sink may have had a copy. `duplicate`: its dedupe_key is in use there.
+`consumed`: a consumer has read it from the new sink's broker.
 """
 CtidsById = dict[int, bytes]
 """The ctid (PostgreSQL's physical row address) of each message by id, in id order."""

@@ -17,7 +17,7 @@ from relay.errors import ConfigError
 from relay.terminal import counted
 
 if TYPE_CHECKING:
-    from relay.admin.apply import HistoryLoss
+    from relay.admin.apply import HistoryLoss, LeftBehind
     from relay.admin.apply_plan import Difference
     from relay.config.settings import Settings
     from relay.database.connection import Database
@@ -42,7 +42,8 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
     """Write the configured sinks and routes into the database, then route the messages that had no route.
 
     Sinks and routes that are not in the configuration are removed, after a confirmation. So is a history that gets
-    shorter or goes with its sink; the question says how many messages that deletes.
+    shorter or goes with its sink; the question says how many messages that deletes. Pending messages stay in their
+    sink when their route changes. The command counts them, and prints the command that moves them.
     """
     from relay.admin import apply as work
     from relay.admin import restore
@@ -66,7 +67,8 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
             print_notice(_kept_line(loss) if loss.sink in kept else _loss_line(loss))
         losses = [loss for loss in losses if loss.sink not in kept]
         if dry_run:
-            _show(changes, as_json, losses, dry_run=True, repaired=restore.find_problems(database))
+            left = list(work.left_behind(database, changes))
+            _show(changes, as_json, losses, left, dry_run=True, repaired=restore.find_problems(database))
         draining = [old.name for old, new in changes.sinks if old and not new and drain is not None]
         first = difference(database.query, settings, keep_history=kept + draining) if draining else changes
         work.check_no_stranded_messages(database.query, first)
@@ -86,7 +88,8 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
             )
             changes = replace(changes, sinks=changes.sinks + last.sinks)
         unrouted = work.unrouted(database)
-    _show(changes, as_json, losses, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+        left = list(work.left_behind(database, changes))
+    _show(changes, as_json, losses, left, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
 
 
 def _check_expressions(database: Database, settings: Settings) -> None:
@@ -155,10 +158,22 @@ def _kept_line(loss: HistoryLoss) -> str:
     return f'Warning: sink "{loss.sink}" {stays} its history of {format_duration(loss.old_seconds)}: --keep-history'
 
 
+def _left_text(left: LeftBehind) -> str:
+    if left.messages is None:
+        return f"left in sink {left.sink}: too many messages to count in time; see relay messages move --help"
+    counts = [counted(left.messages, "pending message")] if left.messages else []
+    if left.scheduled:
+        counts[0] += f" ({left.scheduled:,} scheduled)"
+    counts += [counted(left.dead, "dead message")] if left.dead else []
+    remedy = f"; to move the pending ones:\n  {left.command}" if left.command else ""
+    return f"left in sink {left.sink}: {' and '.join(counts)} of kind {left.kind}{remedy}"
+
+
 def _show(
     changes: Difference,
     as_json: bool,
     losses: Sequence[HistoryLoss],
+    left: Sequence[LeftBehind],
     *,
     repaired: Sequence[str],
     dry_run: bool = False,
@@ -169,7 +184,8 @@ def _show(
         lines = [{"change": _sign(old, new), **_json_fields(new or old)} for old, new in changes]
         counts = {"rerouted": rerouted, "unrouted": unrouted}
         history = {"history_losses": [loss._asdict() for loss in losses]} if losses else {}
-        print_json({"changes": lines, "dry_run": dry_run, "repaired": repaired, **counts, **history})
+        stay = {"left_behind": [one._asdict() for one in left]} if left else {}
+        print_json({"changes": lines, "dry_run": dry_run, "repaired": repaired, **counts, **history, **stay})
         return
     for old, new in changes:
         was = f"{_fields_text(old)} → " if old and new else ""
@@ -181,6 +197,8 @@ def _show(
             f"hand-over of {counted(len(one.buckets), 'bucket')}: new messages in {one.new_sink} "
             f"wait for the earlier ones in {one.old_sink}"
         )
+    for stays in left:
+        click.echo(_left_text(stays))
     for problem in repaired:
         click.echo(f"{'to repair' if dry_run else 'repaired'}: {problem}")
     if not changes and not repaired:

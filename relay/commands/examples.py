@@ -36,6 +36,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "messages cancel": ["relay messages cancel --kind 'newsletter.*' --dry-run", "relay messages cancel 1234 --yes"],
     "messages delay": ["relay messages delay --kind SendReport --until 2h"],
     "messages hand-over": ["relay messages hand-over --sink tasks --dry-run"],
+    "messages move": ["relay messages move --sink jobs --kind 'order.*' --to-sink orders --dry-run"],
     "messages now": ["relay messages now --sink orders --state retrying"],
     "dead list": ["relay dead list --sink orders --since 2h"],
     "dead show": ["relay dead show 1234 --payload", f"relay dead show {_MESSAGE_ID} --sink orders"],

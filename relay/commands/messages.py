@@ -1,8 +1,9 @@
-"""`relay messages list`, `show`, `cancel`, `delay`, `now`, `hand-over`."""
+"""`relay messages list`, `show`, `cancel`, `delay`, `now`, `move`, `hand-over`."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -14,7 +15,7 @@ import click
 
 from relay.admin import jids
 from relay.commands import Globals
-from relay.commands.connection import SCAN_TIMEOUT_S, database_of, warn_if_unknown_sink
+from relay.commands.connection import SCAN_TIMEOUT_S, check_sink, database_of, warn_if_paused, warn_if_unknown_sink
 from relay.commands.message_ids import any_id, describe_copies, split
 from relay.commands.options import (
     Word,
@@ -52,6 +53,14 @@ SKIP_REASONS: dict[ChangeResult, str] = {
     "in_order": "later messages of their keys would overtake them; --force allows that, relay hold --key does not",
 }
 """The explanation that is printed for each reason why a message was not changed."""
+MOVE_SKIP_REASONS: dict[ChangeResult, str] = {
+    "too_late": SKIP_REASONS["too_late"],
+    "in_doubt": "the old broker may have them, as an earlier send was not confirmed; --force moves them too",
+    "in_order": "a key moves whole, and theirs is blocked, is in a hand-over, or has another message that stays",
+    "fanned_out": "they were written to several sinks; if the new sink was none of them, add --copies",
+    "duplicate": "a pending message of the new sink has their dedupe_key; cancel one of the two",
+    "consumed": "they failed in a consumer of the new sink, whose other consumers would get them again",
+}
 
 STATES = ("due", "claimed", "later", "retrying", "held", "keys")
 STATE_SYNONYMS = {
@@ -114,7 +123,7 @@ def _filters_from_options(
 
 @click.group()
 def messages() -> None:
-    """List, show, cancel or reschedule pending messages."""
+    """List, show, cancel, reschedule or move pending messages."""
 
 
 @messages.command("list")
@@ -205,6 +214,55 @@ def now(options: Globals, /, **given: Any) -> None:
         )
 
 
+@messages.command()
+@filter_options
+@single_option("--to-sink", required=True, metavar="NAME", help="The sink that gets the messages.")
+@click.option("--as-routed", is_flag=True, help="Only messages that today's routes give that sink, and not their own.")
+@click.option("--copies", is_flag=True, help="Also messages that were written to several sinks.")
+@click.option("--force", is_flag=True, help="Also messages that the old broker may have, and those of blocked keys.")
+@change_options
+@click.pass_obj
+def move(
+    options: Globals,
+    /,
+    to_sink: str,
+    as_routed: bool,
+    copies: bool,
+    force: bool,
+    yes: bool,
+    dry_run: bool,
+    as_json: bool,
+    **given: Any,
+) -> None:
+    """Move pending messages from the sink that --sink names to another one. Change the routes first.
+
+    Messages keep their ids, times and attempts. If both sinks are ordered, each key keeps its order, and the old sink
+    is paused meanwhile.
+    """
+    from relay.admin.messages import written_by_now
+    from relay.admin.move import Move
+
+    if given["sink"] in (None, to_sink):
+        raise UsageError(f"expected --sink and --to-sink with two different sinks, got only {to_sink}")
+    with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
+        check_sink(database, to_sink)
+        chosen = written_by_now(database, _chosen(database, **given))
+        missing = _missing(database, chosen)
+        work = Move(database, chosen, to_sink, as_routed=as_routed, copies=copies, force=force, on_notice=print_notice)
+        results = work.preview() if dry_run or not yes else Counter()
+        total = results.total()
+        if dry_run:
+            del results["changed"]
+        else:
+            if total:
+                confirm(f'Move {counted(results["changed"], "message")} to sink "{to_sink}"?')
+            results = _collect(work.run(), "moved", total or None)
+            if results["changed"]:
+                warn_if_paused(database, to_sink)
+    _report(results, total, ("move", "moved"), MOVE_SKIP_REASONS, dry_run=dry_run, as_json=as_json)
+    _check_named(chosen, missing, results, "moved", dry_run=dry_run)
+
+
 @messages.command("hand-over")
 @filter_options
 @change_options
@@ -254,34 +312,54 @@ def _change(
         print_notice(f"{copies}: this applies to all of them; --sink or an id chooses one")
     if total and not dry_run:
         confirm(f"{verb.capitalize()} {counted(total, 'message')}?")
-    results: Counter[ChangeResult] = Counter()
     if dry_run:
         results = preview(database, chosen, what)
         del results["changed"]
     else:
-        with progress(done, total) as advance:
-            for batch in change(database, chosen, what):
-                results += batch
-                advance(batch.total())
-        # Messages that a relay sent between the count and the change.
-        results["too_late"] += max((total or 0) - results.total(), 0)
+        results = _collect(change(database, chosen, what), done, total)
+    _report(results, total, verbs, SKIP_REASONS, dry_run=dry_run, as_json=as_json)
+    _check_named(chosen, missing, results, done, dry_run=dry_run)
+
+
+def _collect(batches: Iterable[Counter[ChangeResult]], done: str, total: int | None) -> Counter[ChangeResult]:
+    """Add up the results of a change, and show its progress. `total` is the number of messages that were counted."""
+    results: Counter[ChangeResult] = Counter()
+    with progress(done, total) as advance:
+        for batch in batches:
+            results += batch
+            advance(batch.total())
+    # Messages that a relay sent between the count and the change.
+    results["too_late"] += max((total or 0) - results.total(), 0)
+    return results
+
+
+def _report(
+    results: Counter[ChangeResult],
+    total: int | None,
+    verbs: tuple[str, str],
+    reasons: Mapping[ChangeResult, str],
+    *,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
+    """Print the number of changed messages, and of the others by their reason."""
+    verb, done = verbs
     matched = max(total or 0, results.total())
     if as_json:
         print_json(
-            {
-                "matched": matched,
-                done: results["changed"],
-                **{why: results[why] for why in SKIP_REASONS},
-                "dry_run": dry_run,
-            }
+            {"matched": matched, done: results["changed"], **{why: results[why] for why in reasons}, "dry_run": dry_run}
         )
-    else:
-        summary, number = (f"would {verb}", matched - results.total()) if dry_run else (done, results["changed"])
-        click.echo(f"{summary} {counted(number, 'message')}")
-        for why in filter(results.__getitem__, SKIP_REASONS):
-            click.echo(
-                f"{counted(results[why], 'message')} {'would not be' if dry_run else 'not'} {done}: {SKIP_REASONS[why]}"
-            )
+        return
+    summary, number = (f"would {verb}", matched - results.total()) if dry_run else (done, results["changed"])
+    click.echo(f"{summary} {counted(number, 'message')}")
+    for why in filter(results.__getitem__, reasons):
+        click.echo(f"{counted(results[why], 'message')} {'would not be' if dry_run else 'not'} {done}: {reasons[why]}")
+
+
+def _check_named(
+    chosen: Filters, missing: list[str], results: Counter[ChangeResult], done: str, *, dry_run: bool
+) -> None:
+    """Raise `RelayError` if messages were named by id or dedupe_key, and not all of them were found and changed."""
     if missing:
         raise RelayError(
             f"expected messages that wait, got others: {cut(', '.join(missing), LONGEST_ERROR)}: too late (delivered "

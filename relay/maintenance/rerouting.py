@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import structlog
 from psycopg import Connection
 
+from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.locks import in_pieces
 from relay.maintenance.job import Job, Result
@@ -90,5 +91,5 @@ def _route(database: Database, rows: Sequence[tuple[Any, ...]], seconds: float) 
 
 
 def _write_anew(conn: Connection[Any], ctids: list[str]) -> tuple[int, int]:
-    row = conn.execute(statement("rerouting/reroute"), {"ctids": ctids}).fetchone()
-    return int(row[0]) if row else 0, len(ctids)
+    routed = conn.execute(statement("rerouting/reroute"), {"ctids": ctids, "sink": UNROUTED, "to_sink": None})
+    return routed.rowcount, len(ctids)

@@ -191,13 +191,9 @@ def test_a_sink_that_only_messages_name_is_flagged(relay: Command, conn: Connect
     # Where the sink was removed by hand, it may wait for an earlier one.
     conn.execute("update relay.outbox set run_at = 'infinity' where sink = 'emials'")
     page = (Path(__file__).parents[2] / "docs/guides/routing.md").read_text()
-    recipe, _, delete = (
-        page.partition("not configured\n\n")[2].partition("```sql\n")[2].partition("```")[0].rpartition("--")
-    )
-    conn.execute(recipe.encode())
+    relay(*page.rpartition("```console\n$ relay ")[2].splitlines()[0].split(), "--yes")
     moved = "select kind, key, payload::text, run_at, dedupe_key from relay.outbox where sink = 'emails'"
     assert conn.execute(moved).fetchall() == [("x", "k", "7", None, "d")]
-    conn.execute(f"--{delete}".encode())
     conn.execute("delete from relay.outbox where sink = 'emails'")
     assert "relay messages cancel --sink elsewhere" in checked
     relay("messages", "cancel", "--sink", "elsewhere", "--yes")

@@ -178,7 +178,8 @@ def test_a_sub_command_without_its_group(word, hint, capsys):
 @pytest.mark.parametrize("name", [name for name in LEAVES if name.startswith(("dead", "messages", "trace"))])
 @pytest.mark.parametrize("message", ["12", MESSAGE_ID, MESSAGE_ID.upper(), MESSAGE_ID.replace("-", ""), " 12\r"])
 def test_a_message_is_named_by_either_id(name, message):
-    context = parsed([*name.split(), message, *["--until", "1h"] * (name == "messages delay")])
+    required = {"messages delay": ["--until", "1h"], "messages move": ["--to-sink", "orders"]}
+    context = parsed([*name.split(), message, *required.get(name, [])])
     (value,) = (context.params[one.name] for one in context.command.params if isinstance(one, click.Argument))
     assert str(value[0] if isinstance(value, tuple) else value) == ("12" if "12" in message[:3] else MESSAGE_ID)
 

@@ -1,0 +1,238 @@
+"""Moves pending messages to another sink, batch by batch, beside running relays and writers.
+
+Messages keep their ids. In an ordered sink, they therefore go ahead of the later messages of their keys, which a sink
+switch holds back. Two rules keep a key in order between two ordered sinks. The key moves whole, or not at all. And the
+old sink is paused, so that it cannot send the end of a key whose beginning has moved.
+"""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict, replace
+from functools import partial
+from typing import Any, NamedTuple
+
+from psycopg import Connection
+
+from relay.admin import audit
+from relay.admin.messages import BATCH_MESSAGES, PAGE_MESSAGES, RETRY_S, TRIES, ChangeResult, Filters
+from relay.claims.ctid import Ctids, Ids
+from relay.database.connection import Database
+from relay.database.locks import NoticeCallback, in_pieces
+from relay.database.schema import set_identities
+from relay.errors import ActionRequired
+from relay.statements import statement
+from relay.terminal import counted
+
+BATCH_BYTES = 32 << 20
+"""The most stored bytes that one transaction copies, unless a single message has more."""
+CLAIM_WAIT_S = 5.0
+"""Seconds to wait for the claims of the paused sink. The key of a longer job stays."""
+ISOLATE_TIMEOUT_S = 5.0
+"""Seconds that a batch may spend on finding the messages whose dedupe_key an open transaction is writing."""
+NAMED_DUPLICATES = 10
+PAUSE_REASON = "relay messages move is running, or was interrupted: run it again"
+
+
+class Found(NamedTuple):
+    """A message that the filters have chosen."""
+
+    id: int
+    ctid: bytes
+    key_hash: int | None
+    """None if the message has no order to keep."""
+    size_bytes: int
+
+
+class Move:
+    """One move of the messages that match `filters`, from `filters.sink` to `to_sink`.
+
+    Args:
+        as_routed: only the messages that the routes give `to_sink`, and not their own sink.
+        copies: also the messages that were written to several sinks.
+        force: also the messages that the old broker may have, and those that wait for a message outside the sink.
+        on_notice: called with a line for the operator.
+    """
+
+    def __init__(
+        self,
+        database: Database,
+        filters: Filters,
+        to_sink: str,
+        *,
+        as_routed: bool = False,
+        copies: bool = False,
+        force: bool = False,
+        on_notice: NoticeCallback = lambda text: None,
+    ) -> None:
+        self._database = database
+        self._filters = filters
+        self._on_notice = on_notice
+        self._params: dict[str, Any] = {"sink": filters.sink, "to_sink": to_sink}
+        from_ordered, to_ordered, _ = database.query(statement("move/sinks"), self._params)[0]
+        self._params |= {"as_routed": as_routed, "copies": copies, "force": force}
+        self._params["keeps_order"] = from_ordered and to_ordered
+        self._staying_keys: set[int | None] = set()
+        self._moved_keys: set[int | None] = set()
+        self._duplicates: list[int] = []
+        if from_ordered and not to_ordered:
+            on_notice(f'Warning: sink "{to_sink}" is not ordered, so the messages lose the order of their keys')
+
+    @property
+    def _keeps_order(self) -> bool:
+        return bool(self._params["keeps_order"])
+
+    def preview(self) -> Counter[ChangeResult]:
+        """Return the number of messages by the result that `run` would have now. It locks nothing."""
+        self._find_staying_keys()
+        return Counter(self._result(message, verdict) for message, verdict in self._verdicts())
+
+    def run(self) -> Iterator[Counter[ChangeResult]]:
+        """Move the messages. Yields the number of messages by result, for each committed batch.
+
+        After an error, the old sink stays paused until the move is run again.
+
+        Raises:
+            ActionRequired: only a part of a key could be moved.
+        """
+        set_identities(self._database)
+        if self._keeps_order and not any(map(_keys, self._pages(self._filters))):
+            self._params["keeps_order"] = False  # Scheduled messages alone are no reason to pause the sink.
+        if self._keeps_order:
+            self._pause()
+        self._find_staying_keys()
+        for page in self._pages(self._filters):
+            yield from self._move_page(page)
+        if self._duplicates:
+            self._on_notice(f"ids of messages whose dedupe_key is in use: {', '.join(map(str, self._duplicates))}")
+        if split := self._staying_keys & self._moved_keys:
+            raise ActionRequired(
+                f"only a part of {counted(len(split), 'key')} was moved, because a writer locked or duplicated a "
+                f'message. Sink "{self._filters.sink}" stays paused to keep the order: run the command again'
+            )
+        if self._pause_reason() == PAUSE_REASON:
+            self._database.query(statement("pause/resume"), self._params)
+
+    def _pause(self) -> None:
+        """Pause the old sink, unless an operator has, and wait a little for its claims."""
+        if self._pause_reason() is None:
+            self._database.query(statement("pause/pause"), {**self._params, "reason": PAUSE_REASON})
+            self._on_notice(f'sink "{self._filters.sink}" is paused until this command has run to its end')
+        deadline = time.monotonic() + CLAIM_WAIT_S
+        while self._has_claims() and time.monotonic() < deadline:
+            time.sleep(RETRY_S)
+
+    def _pause_reason(self) -> str | None:
+        reason: str | None = self._database.query(statement("move/sinks"), self._params)[0][2]
+        return reason
+
+    def _has_claims(self) -> bool:
+        claimers = self._database.query(statement("reshard/shard_claimers"), self._params)
+        return bool(claimers or self._database.query(statement("reshard/sink_claims"), self._params)[0][0])
+
+    def _find_staying_keys(self) -> None:
+        verdicts = self._verdicts() if self._keeps_order else ()
+        self._staying_keys = _keys(message for message, verdict in verdicts if verdict != "changed")
+
+    def _verdicts(self) -> Iterator[tuple[Found, ChangeResult]]:
+        """Yield each message with its result, regardless of the others of its key."""
+        for page in self._pages(self._filters):
+            for batch in _batches(page):
+                rows = self._database.query(statement("move/verdicts"), self._at(batch))
+                verdicts = {id: verdict for id, _, verdict in rows}
+                # A row that a relay has just updated is judged when it is moved.
+                yield from ((message, verdicts.get(message.id, "changed")) for message in batch)
+
+    def _result(self, message: Found, verdict: ChangeResult) -> ChangeResult:
+        return "in_order" if verdict == "changed" and message.key_hash in self._staying_keys else verdict
+
+    def _move_page(self, page: list[Found]) -> Iterator[Counter[ChangeResult]]:
+        """Move a page. A message that is locked or updated meanwhile is tried again, and its key waits for it."""
+        idle_tries = 0
+        while page and idle_tries < TRIES:
+            missed: list[int] = []
+            waiting_keys: set[int | None] = set()
+            for batch in _batches(page):
+                results: dict[int, ChangeResult] = {}
+                work = partial(self._move_piece, batch, waiting_keys, results)
+                in_pieces(self._database, work, batch, seconds=ISOLATE_TIMEOUT_S)
+                missed += [message.id for message in batch if message.id not in results]
+                waiting_keys |= _keys(message for message in batch if message.id not in results)
+                yield Counter(results.values())
+            if not missed:
+                return
+            idle_tries = idle_tries + 1 if len(missed) == len(page) else 1
+            time.sleep(RETRY_S * idle_tries)
+            page = next(self._pages(replace(self._filters, ids=missed, message_ids=None)), [])
+            yield Counter({"too_late": len(missed) - len(page)})
+        self._staying_keys |= _keys(page)
+        yield Counter({"too_late": len(page)})
+
+    def _move_piece(
+        self,
+        batch: list[Found],
+        waiting_keys: set[int | None],
+        results: dict[int, ChangeResult],
+        conn: Connection[Any],
+        piece: list[Found],
+    ) -> None:
+        """Move consecutive messages of `batch` in one transaction. Add those that need no further try to `results`."""
+        rows = conn.execute(statement("move/lock"), self._at(piece), binary=True)
+        locked = {(id, ctid): verdict for id, ctid, verdict in rows}
+        asked = {"ctids": Ctids(ctid for _, ctid in locked), "wait": False}
+        free = {ctid for (ctid,) in conn.execute(statement("messages/unclaimed"), asked, binary=True)}
+        waiting = waiting_keys | _keys(one for one in batch if one.id < piece[0].id and one.id not in results)
+        decided: dict[int, ChangeResult] = {}
+        for message in piece:
+            verdict = locked.get((message.id, message.ctid))
+            if verdict is None or message.key_hash in waiting or (verdict == "changed" and message.ctid not in free):
+                waiting |= _keys([message])
+                continue
+            decided[message.id] = self._result(message, verdict)
+            if verdict != "changed":
+                self._staying_keys |= _keys([message])
+        moving = [message for message in piece if decided.get(message.id) == "changed"]
+        if moving:
+            conn.execute(statement("messages/withdraw"), self._at(moving))
+            moved = {id for (id,) in conn.execute(statement("rerouting/reroute"), self._at(moving))}
+            audit.record(conn, len(moved))
+            refused = [message for message in moving if message.id not in moved]
+            decided |= {message.id: "duplicate" for message in refused}
+            self._staying_keys |= _keys(refused)
+            self._moved_keys |= _keys(message for message in moving if message.id in moved)
+        self._duplicates += [id for id, result in decided.items() if result == "duplicate"]
+        del self._duplicates[NAMED_DUPLICATES:]
+        results |= decided
+
+    def _pages(self, filters: Filters) -> Iterator[list[Found]]:
+        asked = {**asdict(filters), **self._params, "after": 0, "messages": PAGE_MESSAGES}
+        while True:
+            with self._database.transaction() as conn:
+                # Not prepared: only a plan for these values leaves out the filters that are not given.
+                page = [*map(Found._make, conn.execute(statement("move/page"), asked, binary=True, prepare=False))]
+            yield page
+            if len(page) < PAGE_MESSAGES:
+                return
+            asked["after"] = page[-1].id
+
+    def _at(self, messages: list[Found]) -> dict[str, Any]:
+        return {**self._params, "ids": Ids(one.id for one in messages), "ctids": Ctids(one.ctid for one in messages)}
+
+
+def _keys(messages: Iterable[Found]) -> set[int | None]:
+    return {message.key_hash for message in messages} - {None}
+
+
+def _batches(page: list[Found]) -> Iterator[list[Found]]:
+    batch: list[Found] = []
+    size_bytes = 0
+    for message in page:
+        if len(batch) == BATCH_MESSAGES or (batch and size_bytes + message.size_bytes > BATCH_BYTES):
+            yield batch
+            batch, size_bytes = [], 0
+        batch.append(message)
+        size_bytes += message.size_bytes
+    if batch:
+        yield batch
