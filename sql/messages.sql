@@ -10,6 +10,19 @@ case when run_at < 'infinity' then case when last_error is null then 'later' els
 -- If relay.store_failure has written the row `o`, the sink from whose broker its consumer had read it. Otherwise null.
 substring(o.dedupe_key from '^consumed:[0-9]{20}:from:([^:]+):')
 
+-- name: stored_failures
+-- The pending and dead messages of these kinds that consumers of the broker of `sink` have stored, each with the sink that has it
+-- and its error. One without an error waits behind a failure of its key. Their dedupe keys are one range of outbox_dedupe.
+select o.message_id, o.kind, o.sink, left(o.last_error, 100) as error
+  from relay.sinks s
+ cross join lateral (select * from relay.outbox f
+                      where f.sink = s.name and f.dedupe_key between 'consumed:0' and 'consumed:1' offset 0) o
+ where {messages/failure_source} = %(sink)s and o.kind = any(%(kinds)s::text[])
+ union all
+select o.message_id, o.kind, o.sink, left(o.error, 100)
+  from relay.dead o
+ where not o.expired and {messages/failure_source} = %(sink)s and o.kind = any(%(kinds)s::text[])
+
 -- name: of_sink
 -- The pending messages of `sink`, through two indexes in which those of other sinks are not read.
 select o.ctid as place, o.* from relay.outbox o where o.sink = %(sink)s and o.run_at is null

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from relay.adopt.cutover.ramp.jobs import MovedJob
@@ -89,8 +89,11 @@ class Queues:
         found = f"messages in the broker: {depth:,} (limit {self._max_depth:,}); {since} {self._plan.age_text(age)}"
         return Check.of("consumers", depth <= self._max_depth and age <= self._plan.max_age, found)
 
-    def failures(self, progress: Progress, kinds: Collection[str]) -> Check:
-        if not isinstance(self._broker, KeepsFailures):
+    def failures(self, progress: Progress, kinds: Collection[str], stored: Iterable[tuple[str, str]]) -> Check:
+        """Return the check `failures`. `stored` has the kind and the error of the failures that are in the outbox."""
+        failed = Counter(stored)
+        if isinstance(self._broker, KeepsFailures):
+            failed.update((kind, error) for kind, error in self._broker.failed_jobs(progress.step_at) if kind in kinds)
+        elif not failed:
             return Check(name="failures", result="off", found="the broker has no list of failed jobs")
-        failed = Counter((kind, error) for kind, error in self._broker.failed_jobs(progress.step_at) if kind in kinds)
         return _failures(failed, progress.tallies[-1].moved, progress.share, self._plan)

@@ -139,9 +139,10 @@ class Health:
             unknown = Check(name="consumers", result="unknown", found=found)
             return {"consumers": lambda: unknown}
         if tracker is None:
+            stored = self._query("failed_since", kinds=list(jobs.kinds), since=progress.step_at)
             return {
                 "consumers": lambda: self._queues.consumers(progress, now),
-                "failures": lambda: self._queues.failures(progress, jobs.kinds),
+                "failures": lambda: self._queues.failures(progress, jobs.kinds, stored),
             }
         judged = [job for job in jobs.unfinished.values() if job.at > progress.judged_since]
         return {

@@ -31,6 +31,8 @@ class MovedJob:
     position: str | None
     step: int
     result: JobResult
+    has_left_broker: bool = False
+    """True once the tracker has reported it as finished. A consumer may have stored it as a failure before that."""
 
     def document(self) -> dict[str, Any]:
         names = {"id": self.id, "message_id": str(self.message_id), "kind": self.kind}
@@ -97,10 +99,28 @@ class MovedJobs:
         """Update the results of the unfinished jobs."""
         for destination, jobs, sent in by_destination(self.unfinished.values(), now):
             for job, result in zip(jobs, tracker.results(destination, sent), strict=True):
-                job.result = result
-                if result.state == "finished":
-                    self.finished[job.step] += 1
-                    del self.unfinished[job.message_id]
+                job.result, job.has_left_broker = result, result.state == "finished"
+        # After the broker, because a consumer stores a failure before it acknowledges the job.
+        stored = self._stored_failures() if self.unfinished else {}
+        for job in list(self.unfinished.values()):
+            if job.message_id in stored:
+                job.result = stored[job.message_id]
+            elif job.has_left_broker:
+                self.finished[job.step] += 1
+                del self.unfinished[job.message_id]
+            elif not job.position:
+                job.result = NO_RECEIPT
+
+    def _stored_failures(self) -> dict[UUID, JobResult]:
+        """Return the results of the jobs that consumers have put back into this database's outbox."""
+        results: dict[UUID, JobResult] = {}
+        rows = self._database.query(statement("messages/stored_failures"), {**self._asked, "kinds": list(self.kinds)})
+        for message_id, _, sink, error in rows:
+            if error is None:
+                results.setdefault(message_id, JobResult("unknown", f'it waits for its key in sink "{sink}"'))
+            else:
+                results[message_id] = JobResult("failed", f'{error} in sink "{sink}"')
+        return results
 
     def gone(self, tracker: Tracker, now: float) -> set[int]:
         """Return the ids of the unfinished jobs that the broker will not give to a consumer again."""
@@ -109,10 +129,10 @@ class MovedJobs:
 
 
 def by_destination(jobs: Iterable[MovedJob], now: float) -> Iterator[tuple[str, list[MovedJob], list[SentJob]]]:
-    """Yield each destination with its jobs that have a receipt, also in the form that a `Tracker` takes."""
+    """Yield each destination with its jobs that the broker may still have, also in the form that a `Tracker` takes."""
     groups = defaultdict(list)
     for job in jobs:
-        if job.position:
+        if job.position and not job.has_left_broker:
             groups[job.destination or ""].append(job)
     for destination, members in groups.items():
         yield destination, members, [SentJob(job.id, job.position or "", now - job.at) for job in members]
