@@ -20,7 +20,7 @@ import psycopg
 from benchmarks.deployed import deployed, server, sql
 from benchmarks.peers.contestants import NODE, conda_program
 from benchmarks.report import Report, arguments
-from tests.compat.releases import install
+from tests.compat.releases import TREE, install
 from tests.servers.base import LOCALHOST, run_server, wait_until
 from tests.servers.nginx import run_nginx
 from tests.servers.node import npm_package
@@ -28,6 +28,8 @@ from tests.servers.postgres import new_database
 from tests.servers.profile import LOCAL, add_option
 from tests.servers.sqs_stub import run_stub
 
+MARKED = ("the bare loop", "PgQueuer")
+"""The contestants, besides our releases, that have a pass mark."""
 JOBS = Path(__file__).with_name("handlers") / "quick_jobs.py"
 RELEASES = {"1.2.1": 36, "1.5.0": 38}
 """The fastest earlier releases, with their schema versions."""
@@ -82,7 +84,7 @@ def main():
     parser.add_argument("--beside", default="", help="a pattern for the names of the other contestants")
     asked = parser.parse_args()
     profile, report = asked.profile, Report("calls", check=asked.check)
-    payload = f'"{secrets.token_hex(max(300, profile.payload_bytes) // 2)}"'
+    payload = json.dumps({"text": secrets.token_hex((max(300, profile.payload_bytes) - 12) // 2)})
     with ExitStack() as stack:
         postgres, sqs = stack.enter_context(server(profile)), stack.enter_context(run_stub())
         nginx = stack.enter_context(run_nginx("keepalive_requests 1000000; location / { return 204; }"))
@@ -112,6 +114,8 @@ def compare(report, asked, postgres, row, payload, sqs):
         others["the bare loop"] = partial(in_bare_loop, row.bare_loop)
     else:
         job = [row.sink["handlers"]["*"].partition(":")[2], str(row.sink["concurrency"])]
+        others["our plain handlers"] = partial(in_release, postgres, sinks, profile, None)
+        sinks = {"main": row.sink | {"handlers": {"*": f"decorated_jobs:{job[0]}"}}}
         others["PgQueuer"] = partial(
             in_library, postgres, profile, PGQUEUER, lambda: [sys.executable, JOBS, "pgqueuer", *job]
         )
@@ -143,14 +147,14 @@ def compare(report, asked, postgres, row, payload, sqs):
     report.add(f"{title}: threads", max(threads), "threads", at_most=29 if row.limit else None)
     for name, theirs in rates.items():
         ratios = sorted(one / other for one, other in zip(ours, theirs[1:], strict=True))
-        least = 1 if name in RELEASES else row.at_least if is_local and name != "Graphile Worker" else None
+        least = 1 if name in RELEASES else row.at_least if is_local and name in MARKED else None
         versus = f"{statistics.median(theirs[1:]):.0f} a second; {ratios[0]:.2f} to {ratios[-1]:.2f}"
         report.add(f"{title}: to {name}", statistics.median(ratios), "times", versus=versus, at_least=least)
 
 
 @contextmanager
 def in_release(postgres, sinks, profile, schema):
-    with deployed(postgres, sinks, profile, install(schema)) as url:
+    with deployed(postgres, sinks, profile, TREE if schema is None else install(schema)) as url:
         yield partial(drain, url, OUTBOX, lambda: None)
 
 

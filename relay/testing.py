@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from inspect import iscoroutine
+from os import PathLike
 from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -23,6 +24,9 @@ try:
 except ImportError:  # An application needs no extra.
     from json import loads as read_headers  # type: ignore[assignment]
 
+_BySink = Callable[[Message, str], Any]
+"""A function of a message and its sink's name."""
+
 
 class Outbox:
     """The outbox as one connection sees it. In a `kind` argument, * matches any characters and ? matches one.
@@ -31,7 +35,7 @@ class Outbox:
         conn: a synchronous connection that `publish` takes. Its role needs `relay_worker`.
 
     Raises:
-        UsageError: from `published` and `drain`, if `conn` is not such a connection.
+        UsageError: from `published`, `drain` and `run_jobs`, if `conn` is not such a connection.
     """
 
     def __init__(self, conn: Any) -> None:
@@ -62,25 +66,43 @@ class Outbox:
             handler: a function or coroutine function of one message. Its exception is passed on, and the message stays.
             scheduled: also deliver messages before their time.
         """
+        return self._drain(lambda message, _: handler and handler(message), lambda *_: True, scheduled=scheduled)
+
+    def run_jobs(self, config: str | PathLike[str] | None = None, *, scheduled: bool = False) -> list[Message]:
+        """Like `drain`, but run each message with the job or handler that the application's configuration gives it.
+        Messages that no local sink runs stay. `on_start` is called first, and `on_stop` last.
+
+        Args:
+            config: the file. Default: `RELAY_CONFIG`, or else `./relay.toml`. Its routes need not have been applied.
+
+        Raises:
+            UsageError: a message has no route or no handler, or a module cannot be imported.
+        """
+        from relay.testing_jobs import local_sinks
+
+        with local_sinks(config) as sinks:
+            return self._drain(sinks.run, sinks.takers, scheduled=scheduled)
+
+    def _drain(self, handler: _BySink, takes: _BySink, *, scheduled: bool) -> list[Message]:
         delivered: list[Message] = []
         seen: set[int] = set()
         stuck: set[tuple[str, str | None]] = set()
         while new := [(one, sink) for one, sink, due in self._messages() if one.id not in seen and (due or scheduled)]:
             for message, sink in new:
                 seen.add(message.id)
-                if message.key is not None and (sink, message.key) in stuck:
+                if (message.key is not None and (sink, message.key) in stuck) or not takes(message, sink):
                     continue
-                if self._deliver(message, handler):
+                if self._deliver(message, sink, handler):
                     delivered.append(message)
                 else:
                     stuck.add((sink, message.key))
         return delivered
 
-    def _deliver(self, message: Message, handler: Callable[[Message], Any] | None) -> bool:
+    def _deliver(self, message: Message, sink: str, handler: _BySink) -> bool:
         failure = next((kind for kind in self._failures if matches(kind, message.kind)), None)
         if failure is not None:
             self._failures.remove(failure)
-        elif handler is not None and iscoroutine(result := handler(message)):
+        elif iscoroutine(result := handler(message, sink)):
             asyncio.run(result)
         outcome = "delivered" if failure is None else "failed"
         self._run(Call(statement(f"testing/{outcome}"), {"id": message.id}, returns_rows=False))

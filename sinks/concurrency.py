@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -77,6 +77,10 @@ class Origin:
     """The context that has their trace span."""
     start_by: float
     """The `time.monotonic()` after which none of them may start."""
+    max_attempts: int = field(default=sys.maxsize, kw_only=True)
+    """The sink's limit of attempts."""
+    own_max_attempts: Mapping[int, int] = field(default_factory=dict, kw_only=True)
+    """The limits of the messages that have their own, by id."""
     unstarted: int = field(default=0, init=False)
 
 
@@ -102,6 +106,9 @@ class Call:
 
 class Concurrent(ABC):
     """A sink without a fence that makes single calls. The scheduler decides which call starts when."""
+
+    has_broker: bool = True
+    """False if the destinations have nothing in common, so that a fault of one says nothing about the sink."""
 
     @property
     def takes_calls(self) -> bool:

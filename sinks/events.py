@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import MutableMapping
-from typing import Any
+from typing import Any, ClassVar
 
 
 class Events(logging.LoggerAdapter[logging.Logger]):
-    """A logger whose events have a stable `code` beside their text: `log.info("…", code="queue_gone")`."""
+    """A logger whose events have a stable `code`, and any further fields, beside their text:
+    `log.info("…", code="queue_gone")`.
+    """
+
+    relay_logger: ClassVar[logging.Logger | None] = None
+    """The logger of a running relay, which then gets all events. An application's logging set-up cannot reach it."""
 
     def __init__(self, name: str) -> None:
         super().__init__(logging.getLogger(name))
 
-    def process(self, msg: Any, kwargs: MutableMapping[str, Any]) -> tuple[Any, MutableMapping[str, Any]]:
-        code = kwargs.pop("code", None)
-        return msg, kwargs if code is None else {**kwargs, "extra": {"code": code}}
+    def isEnabledFor(self, level: int) -> bool:
+        return (self.relay_logger or self.logger).isEnabledFor(level)
+
+    def log(self, level: int, msg: object, *args: object, **fields: Any) -> None:
+        (self.relay_logger or self.logger).log(level, msg, *args, exc_info=fields.pop("exc_info", None), extra=fields)

@@ -26,6 +26,8 @@ class Retry:
     counted: bool = True
     """False if no attempt is used up: the message was not sent, or the broker failed briefly while its destination
     works."""
+    max_attempts: int | None = field(default=None, compare=False, repr=False)
+    """The limit of attempts in place of the sink's, for a message that has none of its own."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,40 +10,33 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Annotated, Final
 
-from pydantic import BeforeValidator, PlainSerializer, TypeAdapter
+from pydantic import BeforeValidator, PlainSerializer
 
-LONGEST: Final = 3_650 * 86_400
-"""The longest duration that an option may have, in seconds: ten years.
+from sinks.durations import DAY, LONGEST, NUMBER, SECONDS, parse_duration, parse_number, trimmed
 
-A longer one is probably a typo, and a much longer one overflows PostgreSQL's timestamps.
-"""
+__all__ = [
+    "LARGEST",
+    "LONGEST",
+    "NUMBER",
+    "Seconds",
+    "Size",
+    "about_duration",
+    "about_size",
+    "ambiguity",
+    "format_duration",
+    "format_size",
+    "parse_duration",
+    "parse_number",
+    "parse_size",
+]
 
 LARGEST: Final = 2**31 - 1
 """The largest count or size, so that every number fits PostgreSQL's `integer`."""
 
-NUMBER: Final = r"(?:[1-9][0-9]{0,2}(?:[,_][0-9]{3})+|[0-9]+)(?:\.[0-9]+)?|\.[0-9]+"
-"""A regular expression for a number without a sign. A comma separates thousands: `1,500`, but never `1,5`."""
-
-_MAX_CHARACTERS: Final = 1_000
-_MINUTE, _HOUR, _DAY, _YEAR = 60, 3_600, 86_400, 365 * 86_400
-_SECONDS: Final = {
-    name: Decimal(seconds)
-    for seconds, names in {
-        "0.000001": "us µs μs usec microsecond microseconds",
-        "0.001": "ms msec msecs millis millisecond milliseconds",
-        "1": "s sec secs second seconds",
-        f"{_MINUTE}": "m min mins minute minutes",
-        f"{_HOUR}": "h hr hrs hour hours",
-        f"{_DAY}": "d day days",
-        f"{7 * _DAY}": "w wk wks week weeks",
-        f"{_YEAR}": "y yr yrs year years",
-    }.items()
-    for name in names.split()
-}
 _BYTES: Final = {
     **dict.fromkeys(("", "b", "byte", "bytes"), Decimal(1)),
     **{
@@ -56,45 +49,18 @@ _BYTES: Final = {
         for name in names
     },
 }
-_PLAIN: Final = re.compile(NUMBER)
 _SIZE: Final = re.compile(rf"({NUMBER})[ .]?([a-z]*)")
-# The point before a unit is Ruby's: `7.days`.
-_TERM: Final = re.compile(rf"({NUMBER})[ .]?([^\W\d_]+),? ?(?:and )?")
-_CLOCK: Final = re.compile(r"([0-9]+):([0-5][0-9]):([0-5][0-9](?:\.[0-9]+)?)")
-_MONTHS: Final = re.compile(r"[0-9][ .]?mo(?:s|ns?|nths?)?(?![a-z])|y(?:rs?|ears?)? ?[0-9]+ ?m(?![a-z])|^p[0-9y]+m")
 _DATE_FORMATS: Final = {4: ("%Y",), 6: ("%Y%m", "%y%m%d"), 8: ("%Y%m%d", "%d%m%Y", "%m%d%Y")}
 """The ways to write a date with digits alone, by their number."""
 
 
-def parse_number(text: str) -> Decimal:
-    """Parse a text that matches `NUMBER`."""
-    return Decimal(text.replace(",", ""))
-
-
-def parse_duration(value: object) -> float:
-    """Parse seconds from `"500ms"`, `"90 min"`, `"1h30m"`, `"7 days"`, `"PT1H"`, `"1:30:00"` or a number of seconds.
-
-    Raises:
-        ValueError: not a duration, negative, or longer than ten years; the text says what was expected.
-    """
-    text = _text(value).lower()
-    if _MONTHS.search(text):
-        raise ValueError('a duration without months, whose length varies: write days, such as "30d"')
-    seconds = parse_number(text) if _PLAIN.fullmatch(text) else _iso_8601(text) if text[:1] == "p" else _sum(text)
-    if seconds is None:
-        raise ValueError('a duration such as "500ms", "30s", "10m", "1h", "7d" or a number of seconds')
-    if seconds > LONGEST:
-        raise ValueError("a duration of at most 10 years")
-    return float(seconds)
-
-
-def ambiguity(value: object, *, max_days: int = LONGEST // _DAY) -> str | None:
+def ambiguity(value: object, *, max_days: int = LONGEST // DAY) -> str | None:
     """Return a sentence with both readings of a duration that people often mean differently, or None for any other.
 
     `"6M"` gives `"6M" means 6 minutes (write 6m), not 6 months (write 180d)`. A number without a unit is seconds, but
     may be meant as a date (`20260701`) or, if it is at most `max_days`, as days.
     """
-    text = _text(value)
+    text = trimmed(value)
     found = re.fullmatch(rf"({NUMBER}) ?(M?)", text)
     if found is None or not (number := parse_number(found[1])):
         return None
@@ -119,7 +85,7 @@ def parse_size(value: object) -> int:
     Raises:
         ValueError: not a whole number of bytes between 1 and `LARGEST`; the text says what was expected.
     """
-    found = _SIZE.fullmatch(_text(value).lower())
+    found = _SIZE.fullmatch(trimmed(value).lower())
     if found is None or found[2] not in _BYTES:
         raise ValueError('a size such as "256KiB", "4MiB", "1MB" or a number of bytes')
     unit = _BYTES[found[2]]
@@ -134,7 +100,7 @@ def format_duration(seconds: float) -> str:
 
     `parse_duration` reads it back.
     """
-    return _spell(Decimal(repr(seconds)), ("d", "h", "m", "s", "ms"), _SECONDS, smallest="s")
+    return _spell(Decimal(repr(seconds)), ("d", "h", "m", "s", "ms"), SECONDS, smallest="s")
 
 
 def format_size(size: int) -> str:
@@ -159,34 +125,6 @@ def about_size(size: int) -> str:
         if size >= _BYTES[name.lower()]:
             return f"{size / _BYTES[name.lower()]:.1f} {name}"
     return f"{size} bytes"
-
-
-def _text(value: object) -> str:
-    """Return a number or a string as trimmed text, with each run of whitespace as one space. Anything else is empty."""
-    if isinstance(value, str):
-        return " ".join(value.split()) if len(value) <= _MAX_CHARACTERS else ""
-    return format(Decimal(repr(value)), "f") if isinstance(value, (int, float)) and not isinstance(value, bool) else ""
-
-
-def _sum(text: str) -> Decimal | None:
-    """Return the seconds of terms with falling units, such as `1h 30m` or `2 days, 1:30:00`. None if malformed."""
-    seconds, previous, at = Decimal(0), Decimal("Infinity"), 0
-    while at < len(text):
-        if previous >= _DAY and (clock := _CLOCK.fullmatch(text, at)):
-            return seconds + Decimal(clock[1]) * _HOUR + Decimal(clock[2]) * _MINUTE + Decimal(clock[3])
-        term = _TERM.match(text, at)
-        unit = _SECONDS.get(term[2]) if term else None
-        if term is None or unit is None or unit >= previous:
-            return None
-        seconds, previous, at = seconds + parse_number(term[1]) * unit, unit, term.end()
-    return seconds if text else None
-
-
-def _iso_8601(text: str) -> Decimal | None:
-    try:
-        return Decimal(repr(TypeAdapter(timedelta).validate_python(text.upper()).total_seconds()))
-    except ValueError:
-        return None
 
 
 def _date(text: str) -> datetime | None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import json
 import os
 import subprocess
@@ -62,8 +61,6 @@ def work(message: Message) -> None:
         match step:
             case ("sleep", seconds):
                 _sleep(seconds)
-            case ("block", seconds):  # in C, with the interpreter's lock released
-                ctypes.CDLL(None).usleep(int(seconds * 1_000_000))
             case ("exit", code):
                 os._exit(code)
             case ("signal", number):

@@ -46,7 +46,7 @@ CORE = (
     *_files("faults", "bad_message database_crash dead_claims deaths fence_evidence last_attempt_fenced"),
     *_files("faults", "lease_runs_out order_last_attempt redis_unavailable shutdown"),
     *_files("security", "attacks inventory"),
-    *_files("e2e", "cli_adopt cli_cutover cli_keys cli_status readme"),
+    *_files("e2e", "cli_adopt cli_cutover cli_keys cli_status python_jobs readme"),
 )
 """The tests of `make test`, without those that are marked `system` or `long`. Any user can run them."""
 JAVA_FIXTURES = {"kafka", "elasticmq"}

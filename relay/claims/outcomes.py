@@ -48,9 +48,9 @@ def _validate(outcome: Any) -> Outcome:
     match outcome:
         case Delivered(before):
             return ARRIVED if before else DELIVERED
-        case Retry(reason, after, counted):
+        case Retry(reason, after, counted, max_attempts):
             # With 0.0 as the first argument of `max`, a NaN becomes 0.
-            return Retry(sanitize(reason), min(max(0.0, float(after)), LONGEST_WAIT_S), bool(counted))
+            return Retry(sanitize(reason), min(max(0.0, float(after)), LONGEST_WAIT_S), bool(counted), max_attempts)
         case Reject(reason):
             return Reject(sanitize(reason))
         case Defer(reason, destination):

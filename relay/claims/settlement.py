@@ -154,7 +154,7 @@ class _Decision:
                 self._uncounted(row, reason, after)
             else:
                 self._stuck(row, key, reason, after=after, counted=False)
-        elif row.attempts >= (row.max_attempts or self._settings.max_attempts):
+        elif row.attempts >= (row.max_attempts or outcome.max_attempts or self._settings.max_attempts):
             self._dead(row, key, reason)
         elif key is None:
             self.settlement.retry.append(Failed(row, reason, after))

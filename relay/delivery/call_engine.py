@@ -184,6 +184,8 @@ class CallEngine(Engine):
         claim, cancellation = active.claim, Cancellation(active.lease.lost, self._shutdown.is_set)
         start_by = time.monotonic() + LONGEST_WAIT_S
         origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active)
+        origin.max_attempts = self._settings.max_attempts
+        origin.own_max_attempts = {row.id: row.max_attempts for row in claim.rows if row.max_attempts}
         jobs = jobs_of(self._sender.sink, claim.messages, origin)
         for position, outcome in decided.items():
             jobs[position].outcome = outcome

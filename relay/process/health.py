@@ -12,6 +12,7 @@ from relay.process.context import Context
 from relay.process.processes import Child
 from relay.process.supervisor import STARTING, SinkState, Supervisor
 from relay.telemetry.http import HealthResult
+from sinks.hosting.watcher import WATCHER
 
 READY_STATES: Final = ("ok", "paused", "waiting")
 """Sink states that count as ready. If waiting for another relay did not, a rolling update would never end."""
@@ -40,8 +41,8 @@ class Health:
         context.metrics.ready.set_function(lambda: self.ready().good)
 
     def live(self) -> HealthResult:
-        """Fail if a restart would help: a thread is stuck, or has ended unexpectedly."""
-        stuck = stuck_threads(self._after)
+        """Fail if a restart would help: a thread is stuck or has ended unexpectedly, or too many jobs are stuck."""
+        stuck = stuck_threads(self._after) + WATCHER.stuck(self._after)
         whole = all(thread.is_alive() for thread in self.threads) and self._supervisor.healthy()
         ended = not whole and not self._context.shutdown.is_set()
         for child in self._running_children():

@@ -5,17 +5,22 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections import UserString
+from collections import UserString, defaultdict
+from collections.abc import Sequence
+from typing import Final
 
 import structlog
 
 from relay.claims.claim import Row
 from relay.claims.outages.destinations import Destinations
-from relay.claims.settlement import Settlement
+from relay.claims.settlement import Failed, Settlement
 from relay.config.settings import LogSettings
+from relay.log import log
 from relay.terminal import shown
+from sinks.events import Events
 
-log = structlog.get_logger("relay")
+MOST_FAILURE_LINES: Final = 10
+"""The most lines for the failures of one settle. A broker's reasons may differ for each message."""
 
 
 def _on_one_line(_logger: object, _name: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
@@ -46,24 +51,32 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     else:
         shared.append(_on_one_line)
         renderer = structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
+
+    def new_handler(fields: Sequence[str] | None) -> logging.Handler:
+        handler = logging.StreamHandler(sys.stderr)
+        foreign: list[structlog.typing.Processor] = [structlog.stdlib.ExtraAdder(fields), *shared]
+        handler.setFormatter(structlog.stdlib.ProcessorFormatter(processor=renderer, foreign_pre_chain=foreign))
+        return handler
+
+    # Not `getLogger`: `dictConfig` disables the loggers that `logging` knows, and takes their handlers.
+    own = Events.relay_logger = logging.Logger("relay", settings.level.upper())
+    own.addHandler(new_handler(None))
+    processors = [structlog.stdlib.filter_by_level, *shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter]
+    log.target = structlog.stdlib.BoundLogger(own, processors, {})
     structlog.configure(
-        processors=[structlog.stdlib.filter_by_level, *shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
-        logger_factory=structlog.stdlib.LoggerFactory(),
-        cache_logger_on_first_use=True,
+        processors=processors, logger_factory=structlog.stdlib.LoggerFactory(), cache_logger_on_first_use=True
     )
-    handler = logging.StreamHandler(sys.stderr)
-    foreign: list[structlog.typing.Processor] = [structlog.stdlib.ExtraAdder(["code"]), *shared]
-    handler.setFormatter(structlog.stdlib.ProcessorFormatter(processor=renderer, foreign_pre_chain=foreign))
     root = logging.getLogger()
-    root.handlers[:] = [handler]
+    root.handlers[:] = [new_handler(["code"])]
     root.setLevel(logging.WARNING)
     for ours in ("relay", "sinks"):
         logging.getLogger(ours).setLevel(settings.level.upper())
 
 
 def log_settlement(sink: str, settlement: Settlement, destinations: Destinations) -> None:
-    """Log a settled batch: each dead message, each destination that changed state, and one summary line each for
-    expired, already delivered and failed messages. At level debug, also log each delivered message."""
+    """Log a settled batch: each dead message, each destination that changed state, one summary line each for
+    expired and already delivered messages, and one for each kind and reason of failure. At level debug, also
+    log each delivered message."""
     if logging.getLogger("relay").isEnabledFor(logging.DEBUG):
         for row in settlement.delivered:
             log.debug("message delivered", code="message_delivered", sink=sink, **_identity(row), attempts=row.attempts)
@@ -92,16 +105,19 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
             count=len(settlement.arrived),
             first_id=row.id,
         )
-    failed = settlement.failed()
-    for one in failed[:1]:
-        log.info(
-            "messages failed",
-            code="messages_failed",
-            sink=sink,
-            count=len(failed),
-            first_id=one.row.id,
-            reason=one.reason,
-        )
+    _log_failed(sink, settlement.failed())
+
+
+def _log_failed(sink: str, failed: Sequence[Failed]) -> None:
+    groups: defaultdict[tuple[str | None, str], list[int]] = defaultdict(list)
+    for one in failed:
+        group: tuple[str | None, str] = (one.row.kind, one.reason)
+        if group not in groups and len(groups) >= MOST_FAILURE_LINES - 1:
+            group = (None, "other kinds or reasons")
+        groups[group].append(one.row.id)
+    for (kind, reason), ids in groups.items():
+        fields = {"sink": sink, "kind": kind, "count": len(ids), "first_id": ids[0], "reason": reason}
+        log.info("messages failed", code="messages_failed", **fields)
 
 
 def log_expired(sink: str, messages: int) -> None:

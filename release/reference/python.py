@@ -23,11 +23,12 @@ lists all public modules, and Python's `help` describes the names that are left 
 NAMES: Final = {
     "relay": "publish enqueue publish_many enqueue_many Event Job cancel reschedule apublish aenqueue apublish_many "
     "aenqueue_many acancel areschedule RawJson set_json_default first_delivery migrate",
+    "relay.jobs": "job JobFunction",
     "relay.errors": "RelayError InvalidMessage NoTransaction UsageError ActionRequired SchemaMismatch",
     "relay.testing": "Outbox",
     "relay.celery": "Celery bind asend",
     "relay.django": "task_backend.OutboxBackend local.run_task testing.OutboxAssertions testing.run_task",
-    "sinks.local": "Message Retry Reject Defer",
+    "sinks.local": "Message current_message should_stop Retry Snooze Reject Defer JobFailure TimedOut ProcessDied",
     "sinks.large_payloads": "resolve BadReference",
     "sinks.base": "Sink SinkConfig SinkOptions Batch Message Delivered Retry Reject Defer SinkUnavailable ClaimRevoked "
     "BadOption",

@@ -5,11 +5,24 @@ Applications import a handler's `Message` and exceptions from here.
 from typing import TYPE_CHECKING
 
 from sinks.deprecation import moved
-from sinks.local.message import Defer, Hold, Message, Reject, Retry
+from sinks.local.message import Defer, Hold, JobFailure, Message, ProcessDied, Reject, Retry, Snooze, TimedOut
+from sinks.local.running import current_message, should_stop
 
-__all__ = ["Defer", "Hold", "Message", "Reject", "Retry"]
+__all__ = [
+    "Defer",
+    "Hold",
+    "JobFailure",
+    "Message",
+    "ProcessDied",
+    "Reject",
+    "Retry",
+    "Snooze",
+    "TimedOut",
+    "current_message",
+    "should_stop",
+]
 
 if not TYPE_CHECKING:
     __getattr__ = moved(
-        __name__, {"LocalSink": "sinks.local.sink:LocalSink", "LocalOptions": "sinks.local.handlers:LocalOptions"}
+        __name__, {"LocalSink": "sinks.local.sink:LocalSink", "LocalOptions": "sinks.local.options:LocalOptions"}
     )

@@ -1,16 +1,19 @@
 """The API for an application's handlers: the message, and the exceptions that choose an outcome.
 
-A handler that returns has done its work, whatever it returns. It may raise `Retry`, `Reject` or `Defer`; any other
-exception is a `Retry`. The local sink turns each into the outcome of the same name in `sinks.base`, which is a value
-that a sink returns.
+A handler that returns has done its work, whatever it returns. It may raise `Retry`, `Snooze`, `Reject` or `Defer`; any
+other exception is a `Retry`. The local sink turns each into an outcome of `sinks.base`, which is a value that a sink
+returns.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, Self
+from uuid import UUID, uuid4
 
 if TYPE_CHECKING:
     # An application may import its handlers where only the standard library is installed with them.
@@ -28,7 +31,22 @@ class Retry(Exception):
     def __init__(self, reason: str = "the handler asked for another attempt", after: float | timedelta = 0.0) -> None:
         super().__init__(reason)
         self.reason = reason
-        self.after = after.total_seconds() if isinstance(after, timedelta) else float(after)
+        self.after = _seconds(after)
+
+
+class Snooze(Exception):
+    """Raised by a handler to run again later, without using an attempt. Only this message waits, and in an ordered sink
+    the later ones of its key.
+
+    Args:
+        after: the delay, at least a second; a number is seconds.
+        reason: shown by `relay messages show`: keep the message's data out of it.
+    """
+
+    def __init__(self, after: float | timedelta = 0.0, reason: str = "the job asked to run again later") -> None:
+        super().__init__(after, reason)
+        self.reason = reason
+        self.after = _seconds(after)
 
 
 class Reject(Exception):
@@ -54,13 +72,25 @@ Hold = Defer
 """The former name of `Defer`."""
 
 
+class JobFailure(Exception):
+    """A failure that the relay has found, such as arguments that do not fit. Its text never quotes the payload."""
+
+
+class TimedOut(JobFailure):
+    """The error that hooks get for a job that has exceeded its `timeout`. Its traceback shows where the job was."""
+
+
+class ProcessDied(JobFailure):
+    """The error that hooks get for a job whose child process has ended, as by a crash or a lack of memory."""
+
+
 class Message:
     """A message as a handler gets it. JSON is parsed when it is first asked for.
 
     It has the `kind`, `key` and `headers` that the application wrote.
     """
 
-    def __init__(self, row: base.Message) -> None:
+    def __init__(self, row: base.Message, is_last_attempt: bool = False) -> None:
         self.id = row.id
         self.kind = row.kind
         self.key = row.key
@@ -69,11 +99,40 @@ class Message:
         """The idempotency key: the same at every attempt, and in every copy."""
         self.attempts = row.attempts
         """The number of this attempt, from 1."""
+        self.is_last_attempt = is_last_attempt
+        """True if a failure of this attempt makes the message dead."""
         self.body = row.body
         """The raw bytes of a message that is not JSON; else None."""
         self.data = row.data
         """The message's content as bytes, exactly as written: the JSON text of its payload, or else its `body`."""
         self._created_us = row.created_us
+
+    @classmethod
+    def build(
+        cls,
+        kind: str,
+        payload: Any,
+        *,
+        key: str | None = None,
+        headers: Mapping[str, Any] | None = None,
+        message_id: UUID | None = None,
+        attempts: int = 1,
+        is_last_attempt: bool = False,
+    ) -> Self:
+        """Return a message for a test. `payload` is a JSON value, or `bytes` for a body."""
+        body = payload if isinstance(payload, bytes) else None
+        row: Any = SimpleNamespace(
+            id=1,
+            kind=kind,
+            key=key,
+            headers=dict(headers or {}),
+            message_id=message_id or uuid4(),
+            attempts=attempts,
+            body=body,
+            data=json.dumps(payload, allow_nan=False).encode() if body is None else body,
+            created_us=int(datetime.now(UTC).timestamp() * 1e6),
+        )
+        return cls(row, is_last_attempt)
 
     @cached_property
     def payload(self) -> Any:
@@ -98,3 +157,7 @@ class Message:
 
     def __repr__(self) -> str:
         return f"<Message id={self.id} kind={self.kind!r} message_id={self.message_id}>"
+
+
+def _seconds(duration: float | timedelta) -> float:
+    return duration.total_seconds() if isinstance(duration, timedelta) else float(duration)

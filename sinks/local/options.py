@@ -5,56 +5,97 @@ from __future__ import annotations
 import re
 from typing import Annotated, Final, Literal
 
-from pydantic import Field, field_validator
+from pydantic import BeforeValidator, Field, ValidationInfo, field_validator
 
 from sinks import base
 from sinks.quantities import Seconds
 from sinks.sources import Consume
 
-REFERENCE: Final = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*:[^\W\d]\w*(\.[^\W\d]\w*)*")
+MODULE: Final = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*")
+REFERENCE: Final = re.compile(f"{MODULE.pattern}:{MODULE.pattern}")
 MAX_TIMEOUT_S: Final = 30 * 86_400.0
+HOOKS: Final = {"on_start": 0, "on_stop": 0, "on_error": 2, "on_dead": 2}
+"""The number of arguments of each hook, by its key."""
+
+Modules = Annotated[list[str], BeforeValidator(lambda value: [value] if isinstance(value, str) else value)]
 
 
 class LocalOptions(base.SinkOptions):
     """The keys of a sink that calls Python functions. See docs/sinks/local.md."""
 
-    handlers: Annotated[dict[str, str], Field(min_length=1, description='a table such as { "Kind" = "module:name" }')]
-    """The handler of each kind, as `module:function`.
+    jobs: Modules = Field(default_factory=list)
+    """The modules that have functions with `@job`, such as `["shop.jobs"]`."""
+    handlers: dict[str, str] = Field(default_factory=dict, validate_default=True)
+    """The handler of each kind, as `module:function`. A sink needs `jobs` or `handlers`, and may have both.
 
-    A kind may be a pattern: `*` matches any characters, `?` one. An exact kind wins, then the first matching pattern
-    in the order of the file.
+    A kind may be a pattern: `*` matches any characters, `?` one. An exact kind wins, then a job of that kind, then the
+    first matching pattern in the order of the file.
     """
+    consume: Consume | None = None
+    """A broker from which this sink also takes messages, such as `{ sink = "orders", group = "billing" }`."""
     executor: Literal["thread", "process"] = "thread"
     """Where handlers run: in threads of the relay, or in child processes.
 
-    "process" suits CPU-bound handlers, and those that may crash.
+    "process" suits CPU-bound handlers, and those that may crash or hang.
     """
     concurrency: Annotated[int, Field(ge=1, le=1000)] = 1
     """The most messages that one worker runs at the same time. `batch_messages` is by default 1,000 more."""
+    jobs_per_process: Annotated[int, Field(ge=1)] | None = None
+    """The number of jobs after which a child process is replaced, to free the memory that they have leaked. It needs
+    `executor = "process"`."""
     timeout: Seconds = 600.0
-    """The time limit of one job, up to 30 days. The handler is then interrupted, and the attempt counts as failed."""
+    """The time limit of one job, up to 30 days, unless the job has its own. The job is then stopped, and the attempt
+    counts as failed."""
+    cleanup_timeout: Seconds = 5.0
+    """The time that a job has to end once it is stopped. Its processes are then killed. `on_stop` has as long."""
+    log_error_text: bool = False
+    """Whether the log of a failed job has the exception's text, which may quote the payload."""
+    on_start: str | None = None
+    """A `module:function` that each process calls before its first job."""
+    on_stop: str | None = None
+    """A `module:function` that each process calls before it exits."""
     on_error: str | None = None
-    """A `module:function` that is called with the exception and the message when a handler raises anything but `Retry`,
-    `Reject` or `Defer`."""
-    consume: Consume | None = None
-    """A broker from which this sink also takes messages, such as `{ sink = "orders", group = "billing" }`."""
+    """A `module:function` that is called with the exception and the message when a job times out, kills its child
+    process, or raises anything but `Retry`, `Snooze`, `Reject` or `Defer`."""
+    on_dead: str | None = None
+    """A `module:function` that is called with the exception and the message at a job's last failure."""
 
-    @field_validator("on_error")
+    def hooks(self) -> dict[str, str]:
+        """Return the `module:function` of each hook that is set, by its key."""
+        return {key: name for key in HOOKS if (name := getattr(self, key)) is not None}
+
+    @field_validator(*HOOKS)
     @classmethod
     def _reference(cls, name: str | None) -> str | None:
         if name is not None and not REFERENCE.fullmatch(name):
             raise ValueError('"module:function", such as "shop.jobs:report_error"')
         return name
 
+    @field_validator("jobs")
+    @classmethod
+    def _modules(cls, modules: list[str]) -> list[str]:
+        if not all(MODULE.fullmatch(name) and not name.endswith(".py") for name in modules):
+            raise ValueError('a list of modules as Python imports them, such as ["shop.jobs"] for shop/jobs.py')
+        return modules
+
     @field_validator("handlers")
     @classmethod
-    def _references(cls, handlers: dict[str, str]) -> dict[str, str]:
+    def _references(cls, handlers: dict[str, str], known: ValidationInfo) -> dict[str, str]:
+        if not handlers and known.data.get("jobs") == []:
+            raise ValueError('a table such as { "Kind" = "module:name" }, or else the key jobs = ["module"]')
         for kind, name in handlers.items():
             if not kind or not REFERENCE.fullmatch(name):
                 raise ValueError('"module:function" for each kind, such as "shop.jobs:send_receipt"')
         return handlers
 
-    @field_validator("timeout")
+    @field_validator("jobs_per_process")
+    @classmethod
+    def _needs_processes(cls, jobs: int | None, known: ValidationInfo) -> int | None:
+        if jobs is not None and known.data.get("executor") == "thread":
+            raise ValueError('this key only beside executor = "process"')
+        return jobs
+
+    @field_validator("timeout", "cleanup_timeout")
     @classmethod
     def _in_bounds(cls, seconds: float) -> float:
         if not 0 < seconds <= MAX_TIMEOUT_S:

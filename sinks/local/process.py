@@ -8,14 +8,19 @@ import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
 from multiprocessing.connection import Connection
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
-from sinks.base import Defer, Delivered, Message, Outcome, Reject, Retry, SinkUnavailable
-from sinks.local.handlers import LocalOptions, OnTraceback
+from sinks.base import Defer, Delivered, Outcome, Reject, Retry, SinkUnavailable
+from sinks.local.definition import Limits
+from sinks.local.endings import DONE, Ending
+from sinks.local.handlers import HandlerMap
+from sinks.local.message import JobFailure, Message, ProcessDied
+from sinks.local.options import LocalOptions
 
 START_TIMEOUT_S: Final = 60.0
 """Seconds for a child to import the handlers; an application's imports may be slow."""
@@ -28,22 +33,35 @@ import runpy; runpy.run_module("sinks.local.child", run_name="__main__")"""
 POLL_INTERVAL_S: Final = 0.5
 """Seconds between checks that the child is alive. A process that it forked may keep the socket open after its death."""
 
-_OUTCOMES: Final[dict[str, type[Outcome]]] = {kind.__name__: kind for kind in (Delivered, Retry, Reject, Defer)}
+_OUTCOMES: Final[dict[str, type[Outcome]]] = {kind.__name__: kind for kind in (Retry, Reject, Defer)}
 
 
-def dump_outcome(outcome: Outcome, traceback: str | None) -> bytes:
-    """Encode an outcome as JSON for the way from the child to the relay, so that no object of the application leaves
+class Work(NamedTuple):
+    """A message for a child."""
+
+    message: Message
+    failure: JobFailure | None = None
+    """If set, the job has already failed in a process that is gone, and only the hooks are called."""
+
+
+class Stop(NamedTuple):
+    """The arguments of `Execution.stop`, for the job that a child runs."""
+
+    outcome: Outcome | None
+    by_force: bool
+
+
+def dump_ending(ending: Ending) -> bytes:
+    """Encode an ending as JSON for the way from the child to the relay, so that no object of the application leaves
     the child."""
-    facts = {"outcome": type(outcome).__name__, "fields": asdict(outcome), "traceback": traceback}
-    return json.dumps(facts).encode()
+    return json.dumps([type(ending.outcome).__name__, asdict(ending.outcome), ending.traceback]).encode()
 
 
-def load_outcome(answer: bytes) -> tuple[Outcome, str | None]:
-    """Decode the outcome and the handler's traceback from `dump_outcome`'s JSON. Raises `ValueError` if it is
-    invalid."""
+def load_ending(answer: bytes) -> Ending:
+    """Decode `dump_ending`'s JSON. Raises `ValueError` if it is invalid."""
     try:
-        facts = json.loads(answer)
-        return _OUTCOMES[facts["outcome"]](**facts["fields"]), facts["traceback"]
+        name, fields, traceback = json.loads(answer)
+        return DONE if name == Delivered.__name__ else Ending(_OUTCOMES[name](**fields), traceback)
     except (KeyError, TypeError) as error:
         raise ValueError("no outcome") from error
 
@@ -71,14 +89,20 @@ class _Child(NamedTuple):
 class InProcess:
     """Runs one handler at a time in a child process. The child is reused for later messages, and replaced if it dies.
 
-    The child gets pickles over a socket: the handler names, then `(name, message)` for each message, then None. It
-    replies in JSON.
+    The child gets pickles over a socket: the sink's options, then `Work` and `Stop`, and last None. It replies in JSON.
     """
 
-    def __init__(self, options: LocalOptions, on_traceback: OnTraceback) -> None:
-        self._functions = list(options.handlers.values()), options.on_error
-        self._on_traceback = on_traceback
+    def __init__(self, options: LocalOptions) -> None:
+        self._options = options
         self._child: _Child | None = None
+        self._jobs = 0
+        """The number of jobs that the child has run."""
+        self.limits = HandlerMap[Limits]({})
+        """The kinds that the child can run."""
+
+    @property
+    def is_used_up(self) -> bool:
+        return self._jobs == self._options.jobs_per_process
 
     def prepare(self) -> _Child:
         """Return a live child that has imported the handlers, starting one if needed. Raises `SinkUnavailable` if that
@@ -86,38 +110,46 @@ class InProcess:
         if self._child is not None and self._child.process.poll() is not None:
             self._discard(self._child)
         if self._child is None:
-            self._child = self._start()
+            self._child, self._jobs = self._start(), 0
         return self._child
 
-    def run(self, name: str, message: Message) -> Outcome:
-        child = self.prepare()
+    def run(self, work: Work, on_sent: Callable[[], None]) -> Ending:
+        """Run a job in the prepared child. From the call of `on_sent` on, `stop` reaches that job.
+
+        Raises:
+            ProcessDied: the child has ended, or has given an invalid answer.
+        """
+        child = cast(_Child, self._child)
+        self._jobs += 1
         try:
-            child.connection.send((name, message))
+            child.connection.send(work)
+            on_sent()
             if not child.wait_for_reply(float("inf")):
                 raise EOFError
-            outcome, traceback = load_outcome(child.connection.recv_bytes())
+            return load_ending(child.connection.recv_bytes())
         except (EOFError, OSError):
-            return Retry(f"its process {self._discard(child)}")
+            raise ProcessDied(f"its process {self._discard(child)}") from None
         except ValueError:
             self._discard(child)
-            return Retry("its process gave an invalid answer")
-        if traceback is not None and self._on_traceback is not None:
-            self._on_traceback(message.kind, traceback)
-        return outcome
+            raise ProcessDied("its process gave an invalid answer") from None
 
-    def interrupt(self) -> None:
-        """Kill the child process, with the running handler and the programs that it started.
+    def stop(self, stop: Stop) -> None:
+        """Pass a stop to the running job. Another thread calls this."""
+        if (child := self._child) is not None:
+            with suppress(OSError):  # It may be gone already.
+                child.connection.send(stop)
 
-        Called from another thread.
-        """
-        if self._child is not None:
-            self._child.kill()
+    def kill(self) -> None:
+        """Kill the child, with the running handler and the programs that it started. Another thread calls this."""
+        if (child := self._child) is not None:
+            child.kill()
 
     def close(self) -> None:
-        if self._child is not None:
+        """Let the child run `on_stop` and exit. Then kill what it has left behind."""
+        if (child := self._child) is not None:
             with suppress(OSError):  # It may be gone already.
-                self._child.connection.send(None)
-            self._discard(self._child)
+                child.connection.send(None)
+            self._discard(child, exit_timeout_s(self._options))
 
     def _start(self) -> _Child:
         ours, theirs = socket.socketpair()
@@ -134,27 +166,34 @@ class InProcess:
                 ) from error
         child = _Child(process, Connection(ours.detach()))
         problem = ""
-        with suppress(EOFError, OSError):
-            child.connection.send((*self._functions, self._on_traceback is not None))
+        with suppress(EOFError, OSError, ValueError):
+            child.connection.send(self._options)
             if child.wait_for_reply(START_TIMEOUT_S):
-                problem = child.connection.recv_bytes().decode()
-                if not problem:
+                reply = json.loads(child.connection.recv_bytes())
+                if isinstance(reply, dict):
+                    self.limits = HandlerMap({kind: Limits(*limits) for kind, limits in reply.items()})
                     return child
+                problem = str(reply)
             elif process.poll() is None:
                 problem = f"no answer within {START_TIMEOUT_S:g} s"
         ended = self._discard(child)
         raise SinkUnavailable(problem or f"the process for handlers {ended}", unknown=False)
 
-    def _discard(self, child: _Child) -> str:
+    def _discard(self, child: _Child, wait_s: float = EXIT_TIMEOUT_S) -> str:
         """End the child and every process that its jobs started. Return a phrase that describes its exit."""
         self._child = None
         # The child exits by itself when its connection closes.
         child.connection.close()
         with suppress(subprocess.TimeoutExpired):
-            child.process.wait(EXIT_TIMEOUT_S)
+            child.process.wait(wait_s)
         child.kill()
         code = child.process.wait()
         return describe_exit(code)
+
+
+def exit_timeout_s(options: LocalOptions) -> float:
+    """Return the seconds that a child has for its exit."""
+    return EXIT_TIMEOUT_S + (options.cleanup_timeout if options.on_stop else 0.0)
 
 
 def describe_exit(code: int) -> str:

@@ -1,250 +1,137 @@
 """One run of a handler: as a task of the shared event loop, in a thread, or in a thread's child process.
 
-Whoever takes a run from the watchdog reports its end. That is the run itself, unless its time is up. So an interrupt
-never reaches a thread while that is inside the scheduler.
+A run reports its own end, and only when the handler has ended. Until then its message stays claimed, so neither it nor
+a later message of its key can start anywhere. The watcher's thread stops a run in steps:
+
+1. At once, `should_stop` returns True. A job that never asks that is interrupted.
+2. After half of `cleanup_timeout`, any job is interrupted.
+3. After `cleanup_timeout`, its processes are killed. A job that still runs is *stuck*, and gives up its slot.
 """
 
 from __future__ import annotations
 
-import asyncio
-import ctypes
-import threading
+import math
 import time
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
-from contextlib import suppress
-from contextvars import Context
-from functools import partial
-from typing import Any, Final, TypeVar, cast
+from abc import abstractmethod
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
 
-from sinks.base import DELIVERED, Defer, Outcome, Retry, SinkUnavailable
+from sinks import base
 from sinks.concurrency import Call
-from sinks.executors import EventLoop, ThreadPool, Watchdog
-from sinks.local.handlers import Handler, OnTraceback, call, describe_error, log, outcome_of, run_async
-from sinks.local.process import InProcess
+from sinks.events import Events
+from sinks.executors import ThreadPool
+from sinks.hosting.watcher import WATCHER, Phase, Watched
+from sinks.local.definition import Limits
+from sinks.local.endings import DONE, Ending, Failures
+from sinks.local.message import Message
+from sinks.local.options import LocalOptions
+from sinks.scheduling.jobs import CANCELLED
 
-INTERRUPT_GRACE_S: Final = 2.0
-"""Seconds that a handler gets to end after it was interrupted."""
+log = Events("sinks.local")
 
-T = TypeVar("T")
+LOST: Final = base.Retry("stopped: its lease was lost", counted=False)
+SHUT_DOWN: Final = base.Retry("stopped: the relay's grace period was over", counted=False)
+
+Report = Callable[[], None]
+"""A function that reports a run's end."""
 
 
-class TimeIsUp(BaseException):
-    """Raised inside a handler that has run for too long. A `finally` block runs; `except Exception` does not see it."""
+@dataclass(slots=True)
+class Runner:
+    """What the runs of one instance of a sink share."""
+
+    sink: str
+    options: LocalOptions
+    threads: ThreadPool
+    failures: Failures
+    stuck: set[Run] = field(default_factory=set)
 
 
-class Run(ABC):
+class Run(Watched):
     """The run of a call's one message.
 
     Args:
-        threads: the pool of the sink's handlers.
+        identity: its place in `WATCHER.runs`.
     """
 
-    __slots__ = ("_call", "_interrupted_at", "_outcome", "_threads", "_watchdog")
+    __slots__ = ("_deadline", "_identity", "_limits", "_runner", "_stop_outcome", "_stopped_at", "call")
 
-    def __init__(self, job: Call, threads: ThreadPool, watchdog: Watchdog[Run]) -> None:
-        self._call = job
-        self._threads = threads
-        self._watchdog = watchdog
-        self._outcome: Outcome | None = None
-        self._interrupted_at: float | None = None
+    def __init__(self, call: Call, runner: Runner, identity: Hashable) -> None:
+        self.call = call
+        self._runner = runner
+        self._identity = identity
+        self._limits = Limits()
+        self._deadline = self._stopped_at = math.inf
+        self._stop_outcome: base.Outcome | None = None
 
     @abstractmethod
     def start(self) -> None:
         """Raises `RuntimeError` if no thread can be started."""
 
     @abstractmethod
-    def _interrupt(self) -> None:
-        """Make the handler end soon. Another thread calls this."""
+    def _stop(self, outcome: base.Outcome | None, *, by_force: bool) -> None:
+        """Call `Execution.stop`, wherever the handler runs. This is repeated at each check."""
 
-    def expire(self, timed_out: Retry) -> bool:
-        """Interrupt a run whose time is up. Return True, and end its call, once it has ended or has to be abandoned."""
-        if self._outcome is None:
-            if self._interrupted_at is None:
-                self._interrupted_at = time.monotonic()
-                self._interrupt()
-            if time.monotonic() < self._interrupted_at + INTERRUPT_GRACE_S:
-                return False
-            text = "handler for kind %s does not end: its thread is left behind"
-            log.warning(text, self._call.messages[0].kind, code="handler_stuck")
-        self._call.end([DELIVERED if self._outcome == DELIVERED else timed_out])
-        return True
+    def cancel(self) -> None:
+        self._stop_outcome = CANCELLED
 
-    def _ended(self, outcome: Outcome) -> Callable[[], None] | None:
-        """Return the function that reports the run's end, or None if the watchdog does that."""
-        self._outcome = outcome
-        return partial(self._call.end, [outcome]) if self._watchdog.release(self) else None
+    def check(self, now: float, phase: Phase) -> None:
+        if self._stop_outcome is None and (due := self._due_stop(now, phase)) is not None:
+            self._stop_outcome = due
+        if self._stop_outcome is None:
+            if phase is Phase.GRACE:
+                self._stop(None, by_force=False)
+            return
+        self._stopped_at = min(self._stopped_at, now)
+        share = (now - self._stopped_at) / self._runner.options.cleanup_timeout
+        self._stop(self._stop_outcome, by_force=share >= 0.5 or phase is Phase.CLEANUP)
+        if share >= 1:
+            self._overrun()
 
+    def _due_stop(self, now: float, phase: Phase) -> base.Outcome | None:
+        if now >= self._deadline:
+            return base.Retry(f"timed out after {self._timeout_s():g} s")
+        if self.call.origin.cancellation.lost():
+            return LOST
+        return SHUT_DOWN if phase is Phase.CLEANUP else None
 
-class InThread(Run):
-    """A plain function. It gets `TimeIsUp` as soon as it is back in Python code."""
+    def _overrun(self) -> None:
+        """Act on a job whose time to clean up is over."""
+        self.kill()
 
-    __slots__ = ("_awaited", "_handler", "_on_traceback", "_thread")
+    def is_cleaning_up(self) -> bool:
+        return self._stopped_at <= time.monotonic() < self._cleanup_deadline()
 
-    def __init__(
-        self, job: Call, threads: ThreadPool, watchdog: Watchdog[Run], handler: Handler, on_traceback: OnTraceback
-    ) -> None:
-        super().__init__(job, threads, watchdog)
-        self._handler = handler
-        self._on_traceback = on_traceback
-        self._awaited: Any = None
+    def stuck(self, after: float) -> tuple[str, int] | None:
+        runner = self._runner
+        return (f"jobs of sink {runner.sink}", runner.options.concurrency) if self in runner.stuck else None
 
-    def start(self) -> None:
-        self._threads.run(self._run)
+    def _timeout_s(self) -> float:
+        return self._limits.timeout_s or self._runner.options.timeout
 
-    def _run(self) -> Callable[[], None] | None:
-        self._thread = threading.current_thread()
-        try:
-            self._watchdog.watch(self)
-        except RuntimeError as error:
-            return partial(self._call.end, [not_started(error)])
-        with suppress(TimeIsUp):  # It may arrive after the handler has ended. The thread then ends too.
-            return self._ended(call(self._handler, self._call.messages[0], self._wait, self._on_traceback))
-        self._outcome = self._outcome or Retry("interrupted")
-        return None
+    def _cleanup_deadline(self) -> float:
+        return self._stopped_at + self._runner.options.cleanup_timeout
 
-    def _wait(self, coroutine: Coroutine[Any, Any, BaseException | None]) -> BaseException | None:
-        self._awaited = asyncio.run_coroutine_threadsafe(coroutine, shared_loop().loop)
-        try:
-            return self._awaited.result()  # type: ignore[no-any-return]
-        finally:
-            self._awaited = None
+    def _begin(self, limits: Limits) -> Message:
+        """Start the job's clock, and return the message for its handler."""
+        self._limits, row, origin = limits, self.call.messages[0], self.call.origin
+        self._deadline = time.monotonic() + self._timeout_s()
+        most = origin.own_max_attempts.get(row.id) or limits.max_attempts or origin.max_attempts
+        return Message(row, row.attempts >= most)
 
-    def _interrupt(self) -> None:
-        if (awaited := self._awaited) is not None:
-            awaited.cancel()
-        elif self._thread.is_alive():
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(
-                ctypes.c_ulong(self._thread.ident or 0), ctypes.py_object(TimeIsUp)
-            )
+    def end(self, ending: Ending) -> None:
+        outcome, runner = ending.outcome, self._runner
+        del WATCHER.runs[self._identity]
+        if ending is not DONE:
+            if isinstance(outcome, base.Retry):
+                outcome = replace(outcome, max_attempts=self._limits.max_attempts)
+            if ending.traceback is not None:
+                fields = {**self._log_fields(), "attempt": self.call.messages[0].attempts}
+                log.warning("job failed", code="handler_failed", **fields, exception=ending.traceback)
+        runner.stuck.discard(self)
+        self.call.end([outcome])
 
-
-class InTask(Run):
-    """An async function. It needs a thread only for `on_error`, which may block."""
-
-    __slots__ = ("_handler", "_on_traceback", "_task")
-
-    def __init__(
-        self, job: Call, threads: ThreadPool, watchdog: Watchdog[Run], handler: Handler, on_traceback: OnTraceback
-    ) -> None:
-        super().__init__(job, threads, watchdog)
-        self._handler = handler
-        self._on_traceback = on_traceback
-        self._task: asyncio.Task[None] | None = None
-
-    def start(self) -> None:
-        loop = shared_loop()
-        self._watchdog.watch(self)
-        loop.call(self._begin)
-
-    def _begin(self) -> None:
-        if self._interrupted_at is None:
-            # A new context, or the job would see the variables of the one whose end has started it.
-            self._task = asyncio.get_running_loop().create_task(self._run(), context=Context())
-            self._task.add_done_callback(self._cancelled_early)
-
-    async def _run(self) -> None:
-        cast("asyncio.Task[None]", self._task).remove_done_callback(self._cancelled_early)
-        self._done(await run_async(self._handler, self._call.messages[0]))
-
-    def _cancelled_early(self, _task: asyncio.Task[None]) -> None:
-        self._done(asyncio.CancelledError())
-
-    def _done(self, error: BaseException | None) -> None:
-        self._task = None
-        if error is not None and self._handler.on_error is not None:
-            with suppress(RuntimeError):  # Without a thread, the hook is left out.
-                self._threads.run(partial(self._conclude, self._handler, error))
-                return
-        if report := self._conclude(self._handler._replace(on_error=None) if error else self._handler, error):
-            report()
-
-    def _conclude(self, handler: Handler, error: BaseException | None) -> Callable[[], None] | None:
-        return self._ended(outcome_of(error, handler, self._call.messages[0], _wait_on_loop, self._on_traceback))
-
-    def _interrupt(self) -> None:
-        if (task := self._task) is not None:
-            shared_loop().call(task.cancel)
-
-
-class InChild(Run):
-    """Any function, in the child process of a pool's thread. An interrupt kills that process."""
-
-    __slots__ = ("_child", "_child_of_thread", "_name")
-
-    def __init__(
-        self,
-        job: Call,
-        threads: ThreadPool,
-        watchdog: Watchdog[Run],
-        name: str,
-        child_of_thread: Callable[[], InProcess],
-    ) -> None:
-        super().__init__(job, threads, watchdog)
-        self._name = name
-        self._child_of_thread = child_of_thread
-
-    def start(self) -> None:
-        self._threads.run(self._run)
-
-    def _run(self) -> Callable[[], None] | None:
-        try:
-            self._child = self._child_of_thread()
-            self._child.prepare()  # Its imports do not count against the time limit.
-            self._watchdog.watch(self)
-        except (SinkUnavailable, RuntimeError, OSError) as error:
-            return partial(self._call.end, [not_started(error)])
-        try:
-            outcome = self._child.run(self._name, self._call.messages[0])
-        except SinkUnavailable as error:
-            outcome = not_started(error)
-        except Exception as error:  # noqa: BLE001 - such as a lack of memory for the message
-            outcome = Retry(describe_error(error))
-        return self._ended(outcome)
-
-    def _interrupt(self) -> None:
-        self._child.interrupt()
-
-
-def not_started(error: Exception) -> Defer:
-    """Return the outcome of a job for which there is no thread or process."""
-    return Defer(error.reason if isinstance(error, SinkUnavailable) else f"not started: {error}")
-
-
-def run_to_completion(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
-    """Run `work` on `loop` in this thread, and return its result.
-
-    If another task stops the loop, as by `sys.exit()`, log that and run the loop again.
-    """
-    task = loop.create_task(work)
-    while not task.done():
-        try:
-            loop.run_until_complete(task)
-        except BaseException as error:
-            if task.done():
-                raise
-            _log_loop_restart(error)
-    return task.result()
-
-
-_loop: EventLoop | None = None
-_loop_lock = threading.Lock()
-
-
-def shared_loop() -> EventLoop:
-    """Return the process's one event loop for async handlers, so that the connections they share belong to one loop."""
-    global _loop  # noqa: PLW0603
-    if _loop is None or _loop.loop.is_closed():
-        with _loop_lock:
-            if _loop is None or _loop.loop.is_closed():
-                _loop = EventLoop("async handlers", _log_loop_restart)
-    return _loop
-
-
-def _wait_on_loop(coroutine: Coroutine[Any, Any, T]) -> T:
-    return asyncio.run_coroutine_threadsafe(coroutine, shared_loop().loop).result()
-
-
-def _log_loop_restart(error: BaseException) -> None:
-    text = "a task of a handler ended the event loop with %s: it runs again"
-    log.warning(text, type(error).__name__, code="event_loop_restarted")
+    def _log_fields(self) -> dict[str, Any]:
+        row = self.call.messages[0]
+        return {"sink": self._runner.sink, "kind": row.kind, "id": row.id, "message_id": str(row.message_id)}

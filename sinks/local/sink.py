@@ -8,32 +8,44 @@ Nothing is fenced: after a crash a function may be called again for a message th
 from __future__ import annotations
 
 import logging
+import math
 import threading
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import Future
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from concurrent.futures import CancelledError, Future
 from functools import partial
-from inspect import iscoroutinefunction
 from typing import Any, Final
 
 from sinks import base
 from sinks.concurrency import Call, Capacity
 from sinks.doctor import Backlog, Examined, Finding
-from sinks.executors import ThreadPool, Watchdog
-from sinks.local.handlers import Handler, HandlerMap, LocalOptions, NotImportable, load, log
-from sinks.local.process import EXIT_TIMEOUT_S, START_TIMEOUT_S, InProcess
-from sinks.local.runs import INTERRUPT_GRACE_S, InChild, InTask, InThread, Run, not_started
+from sinks.events import Events
+from sinks.executors import ThreadPool
+from sinks.hosting.main_thread import MAIN_THREAD
+from sinks.hosting.watcher import WATCHER
+from sinks.local.doctor import examine
+from sinks.local.endings import Failures, no_handler, not_started
+from sinks.local.event_loop import wait_on_shared_loop
+from sinks.local.handlers import Handler, HandlerMap, NotImportable
+from sinks.local.in_child import InChild
+from sinks.local.in_relay import InTask, InThread
+from sinks.local.lifecycle import start_application
+from sinks.local.options import LocalOptions
+from sinks.local.process import InProcess, exit_timeout_s
+from sinks.local.runs import Run, Runner
 from sinks.scheduling.batches import ScheduledSink
+
+log = Events("sinks.local")
 
 PREFETCHED: Final = 1000
 """The most quick jobs that a worker fetches ahead by default."""
-MAX_LOGGED_KINDS: Final = 100
-"""The most kinds without a handler that are logged. Writers choose kinds, so their number has no bound."""
+STILL_RUNNING: Final = base.Retry("not started: an earlier run in this process has not ended", counted=False)
 
 
 class LocalSink(ScheduledSink[LocalOptions], Examined):
     """A sink that delivers a message by calling the application's handler for its kind."""
 
     Options = LocalOptions
+    has_broker = False
 
     def __init__(self, config: base.SinkConfig[LocalOptions]) -> None:
         """Raises `ValueError` if there are options for a client library."""
@@ -42,14 +54,10 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             raise ValueError("nothing: a local sink has no client library")
         self._options = options = config.options
         self._capacity = Capacity(options.concurrency, options.concurrency)
-        self._kinds = HandlerMap(options.handlers)
-        self._handlers: Mapping[str, tuple[type[InThread | InTask], Handler]] = {}
-        self._missing: set[str] = set()
+        self._handlers: HandlerMap[Handler] | None = None
         self._children = threading.local()
-        self._threads = ThreadPool("handler", self._end_child)
-        expire = partial(Run.expire, timed_out=base.Retry(f"timed out after {options.timeout:g} s"))
-        self._watchdog = Watchdog[Run]("handler timeouts", lambda: options.timeout, expire)
-        self._on_traceback = _log_traceback if log.isEnabledFor(logging.DEBUG) else None
+        failures = Failures({}, wait_on_shared_loop, options.log_error_text)
+        self._runner = Runner(config.name, options, ThreadPool("handler", self._end_child), failures)
         self._is_open = False
 
     @classmethod
@@ -57,65 +65,81 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         return {"batch_messages": options.concurrency + PREFETCHED}
 
     def capacity(self, destination: str | None = None) -> Capacity:
-        return self._capacity
+        if not self._runner.stuck:
+            return self._capacity
+        # Stuck jobs get as many slots again. Further ones take the slots of others, so their threads have a bound.
+        calls = self._options.concurrency + min(len(self._runner.stuck), self._options.concurrency)
+        return Capacity(calls, calls)
 
     def fingerprint(self) -> str:
+        # Without `jobs`, so that a relay with a new module of jobs starts beside the old relays.
         return "local " + ",".join(f"{kind}={name}" for kind, name in sorted(self._options.handlers.items()))
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
-        return iter(())  # There is no broker, and importing the handlers would run the application's code.
+        return examine(self._options)
 
     def open(self) -> None:
         if self._is_open:
             return
-        self._on_traceback = _log_traceback if log.isEnabledFor(logging.DEBUG) else None
-        if self._options.executor == "process":
+        runner = self._runner
+        if log.isEnabledFor(logging.DEBUG):
+            runner.options = runner.options.model_copy(update={"log_error_text": True})
+        WATCHER.start(runner.options.cleanup_timeout)
+        if runner.options.executor == "process":
             prepared: Future[object] = Future()
-            self._threads.run(partial(self._prepare_child, prepared))
+            runner.threads.run(partial(self._prepare_child, prepared))
             prepared.result()
         else:
             try:
-                handlers = load(self._options.handlers.values(), self._options.on_error)
-            except NotImportable as error:
-                raise base.SinkUnavailable(str(error), unknown=False) from error
-            self._handlers = {
-                name: (InTask if iscoroutinefunction(one.run) else InThread, one) for name, one in handlers.items()
-            }
+                application = MAIN_THREAD.call(partial(start_application, runner.options, wait_on_shared_loop))
+            except (NotImportable, CancelledError) as error:
+                raise base.SinkUnavailable(str(error) or "the relay is stopping", unknown=False) from error
+            self._handlers = application.handlers
+            runner.failures = Failures(application.hooks, wait_on_shared_loop, runner.options.log_error_text)
         self._is_open = True
 
     def start(self, call: Call) -> None:
-        kind = call.messages[0].kind
-        if (name := self._kinds.handler(kind)) is None:
-            if kind not in self._missing and len(self._missing) < MAX_LOGGED_KINDS:
-                self._missing.add(kind)
-                log.warning("no handler for kind %s", kind, code="handler_missing")
-            call.end([base.Defer("no handler for this kind", kind)])
-            return
+        kind, identity = call.messages[0].kind, self._identity(call)
         if self._options.executor == "process":
-            run: Run = InChild(call, self._threads, self._watchdog, name, self._child)
-        elif name in self._handlers:
-            place, handler = self._handlers[name]
-            run = place(call, self._threads, self._watchdog, handler, self._on_traceback)
-        else:
+            run: Run = InChild(call, self._runner, identity, self._child)
+        elif self._handlers is None:
             raise base.SinkUnavailable("not started: the handlers are not imported yet", unknown=False)
+        elif (handler := self._handlers.handler(kind)) is not None:
+            run = (InTask if handler.is_async else InThread)(call, self._runner, identity, handler)
+        else:
+            call.end([no_handler(kind).outcome])
+            return
+        # After a lost lease, this process may claim a message again whose first run does not stop.
+        if WATCHER.runs.setdefault(identity, run) is not run:
+            call.end([STILL_RUNNING])
+            return
         try:
             run.start()
-        except RuntimeError as error:  # "can't start new thread"
-            call.end([not_started(error)])
+        except (RuntimeError, OSError) as error:  # "can't start new thread"
+            run.end(not_started(error))
+
+    def stop(self, call: Call) -> bool:
+        if isinstance(run := WATCHER.runs.get(self._identity(call)), Run) and run.call is call:
+            run.cancel()
+        return True
 
     def longest_send(self, batch: base.Batch) -> float:
-        # Jobs of one key run one after the other.
-        start_s = START_TIMEOUT_S if self._options.executor == "process" else 0.0
-        return len(batch.messages) * (start_s + self._options.timeout + INTERRUPT_GRACE_S)
+        return math.inf  # The watcher reports jobs that do not end.
 
     def close(self) -> None:
         self._is_open = False
-        self._threads.close(EXIT_TIMEOUT_S + 1)
+        self._runner.threads.close(exit_timeout_s(self._options) + 1)
+
+    def _identity(self, call: Call) -> Hashable:
+        """Return what no two running jobs of a process may share: the key in an ordered sink, or else the message."""
+        message = call.messages[0]
+        is_keyed = self.config.ordered and message.key is not None
+        return self.config.name, message.key if is_keyed else message.message_id.int
 
     def _child(self) -> InProcess:
         """Return the calling thread's child process."""
         if not hasattr(self._children, "child"):
-            self._children.child = InProcess(self._options, self._on_traceback)
+            self._children.child = InProcess(self._runner.options)
         child: InProcess = self._children.child
         return child
 
@@ -129,7 +153,3 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
     def _end_child(self) -> None:
         if hasattr(self._children, "child"):
             self._child().close()
-
-
-def _log_traceback(kind: str, traceback: str) -> None:
-    log.debug("handler for kind %s failed\n%s", kind, traceback, code="handler_failed")

@@ -164,6 +164,8 @@ class Scheduler:
                     if job.origin in overdue:
                         self._give_back_followers(job, None)
             for one in list(self._destinations.values()):
+                if not one.capacity.has_rivals and one.capacity != (capacity := self._capacity(one.name)):
+                    one.capacity, self._startable[one] = capacity, None
                 if one.doubted and now >= one.doubted[0].ended + RECENT_S:
                     self._close_doubted(one)
                 if one.is_halted or (overdue and any(job.origin in overdue for job in one.waiting)):

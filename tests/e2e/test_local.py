@@ -196,41 +196,18 @@ def test_a_job_that_kills_its_child_harms_no_other(outbox: Outbox, step: dict[st
     assert sorted(ids(outbox, "done")) == others
 
 
-@pytest.mark.parametrize(
-    ("kind", "keys", "interrupted"),
-    [
-        ("Work", {"executor": "thread"}, True),
-        ("WorkAsync", {"executor": "thread"}, True),
-        ("Work", {"executor": "process"}, False),
-        ("WorkAsync", {"executor": "process"}, False),
-    ],
-    ids=["thread", "async", "process", "async in a process"],
-)
+@both_executors
+@pytest.mark.parametrize("kind", ["Work", "WorkAsync"])
 @pytest.mark.one_case
-def test_time_out(outbox: Outbox, kind: str, keys: dict[str, Any], interrupted: bool) -> None:
-    configure(outbox, timeout="500ms", max_attempts=2, workers=2, **keys)
+def test_time_out(outbox: Outbox, kind: str, executor: str) -> None:
+    configure(outbox, timeout="500ms", max_attempts=2, workers=2, executor=executor)
     long, short = job(outbox, kind, sleep=30), job(outbox, kind, sleep=0.1)
     with outbox.relay() as relay:
         outbox.wait_until_empty()
         assert not relay.events("worker_failed")
     assert dead(outbox) == {long: (2, "timed out after 0.5 s")}
     assert ids(outbox, "done") == [short]
-    assert (outbox.folder / "interrupted").exists() is interrupted
-
-
-def test_a_thread_that_cannot_be_interrupted_is_left_behind(outbox: Outbox) -> None:
-    configure(outbox, timeout="500ms", max_attempts=1)
-    # CPython 3.11: while an exception is pending for one thread, a traced one never gets past a function's start.
-    outbox.environment |= {"COVERAGE_PROCESS_CONFIG": ""}
-    blocked, fine = job(outbox, block=30), job(outbox)
-    with outbox.relay() as relay:
-        outbox.wait_until_empty()
-        (event,) = relay.events("handler_stuck")
-        relay.signal(signal.SIGTERM)
-        assert relay.exit_code() == 0
-    assert event["level"] == "warning"
-    assert dead(outbox) == {blocked: (1, "timed out after 0.5 s")}
-    assert ids(outbox, "done") == [fine]
+    assert (outbox.folder / "interrupted").exists()
 
 
 @both_executors

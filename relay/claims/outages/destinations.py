@@ -21,6 +21,7 @@ from relay.claims.claim import Claim, Row
 from relay.claims.outages.refusals import Refusals
 from relay.timers import Quota
 from sinks.base import DELIVERED, Defer, Message, Outcome, Retry, Sink
+from sinks.concurrency import Concurrent
 
 LOCAL_PRECEDENCE_S = 2.0
 """Seconds for which a worker's own result overrides the database, where it may not be settled yet."""
@@ -100,6 +101,7 @@ class Destinations:
         self._news = Quota(NEWS_PER_MINUTE, 60.0)
         self._are_named_by_key = False
         self._flowing = False
+        self._has_broker = True
         self._learnt_at = -LOCAL_PRECEDENCE_S
         self.sole: str | None = None
         """The sink's only destination; None if it depends on the message, or is unknown."""
@@ -107,6 +109,7 @@ class Destinations:
     def bind(self, sink: Sink) -> None:
         """Remember the sink's function that names a message's destination, and set `sole`."""
         self._name_of, self.sole = sink.destination, sink.sole_destination
+        self._has_broker = not isinstance(sink, Concurrent) or sink.has_broker
         self.check_names(Message(0, "x", None, b"{}", None, _AnyHeaders(), UUID(int=0), 1, 0))
 
     def for_log(self, name: str, reason: str) -> dict[str, str]:
@@ -131,7 +134,7 @@ class Destinations:
     @property
     def blocked(self) -> str | None:
         """The reason why the sink delivers nothing, if every destination that was tried is unavailable. Else None."""
-        if self._flowing:
+        if self._flowing or not self._has_broker:
             return None
         return next((named(name, reason) for name, reason in list(self.unavailable.items()) if name != REFUSED), None)
 

@@ -23,12 +23,16 @@ from relay.errors import ConfigError
 from sinks import base
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.key_order import AFTER_FAILURE
-from sinks.local import Message, Reject, Retry
-from sinks.local.handlers import Handler, HandlerMap, LocalOptions, NotImportable, call, load
+from sinks.local import Message, Reject, Retry, Snooze
+from sinks.local.endings import Failures
+from sinks.local.handlers import HandlerMap, NotImportable, load
+from sinks.local.options import LocalOptions
 from sinks.local.process import describe_exit
 from sinks.local.sink import LocalSink
 from sinks.testing import batch, message
 from tests.servers.base import wait_until
+
+SECRET = "of the payload"
 
 
 def no_loop(work: Coroutine[Any, Any, Any]) -> None:
@@ -62,6 +66,9 @@ def test_handler_of_a_kind(kind: str, expected: str | None) -> None:
         ("tests.local_handlers:not_a_function", "expected a function, got int"),
         ("raising:f", "handler raising:f: RuntimeError at raising.py:1"),
         ("leaving:f", "handler leaving:f: SystemExit at leaving.py:1"),
+        ("tests.hosted_jobs:_generator", "without yield"),
+        ("tests.local_handlers", "jobs tests.local_handlers: expected a module with functions"),
+        ("tests.nowhere", "jobs tests.nowhere: ModuleNotFoundError"),
     ],
 )
 def test_what_cannot_be_imported_is_named(
@@ -72,7 +79,7 @@ def test_what_cannot_be_imported_is_named(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
     with pytest.raises(NotImportable) as caught:
-        load([name])
+        load(LocalOptions(handlers={"*": name}) if ":" in name else LocalOptions(jobs=[name]))
     assert reason in str(caught.value)
     assert "secret" not in str(caught.value)
 
@@ -125,25 +132,23 @@ def test_message_is_parsed_when_asked() -> None:
         (Retry("busy", after=30), base.Retry("busy", 30.0)),
         (Retry("busy", timedelta(minutes=1)), base.Retry("busy", 60.0)),
         (Reject("no such customer"), base.Reject("no such customer")),
+        (Snooze(timedelta(minutes=1), "later"), base.Retry("later", 60.0, counted=False)),
     ],
-    ids=["seconds", "timedelta", "reject"],
+    ids=["seconds", "timedelta", "reject", "snooze"],
 )
 def test_what_a_handler_raises_is_an_outcome(error: Exception, outcome: base.Outcome) -> None:
-    def handler(message: Message) -> None:
-        raise error
-
-    assert call(Handler(handler, None), message(1), no_loop, None) == outcome
+    assert Failures({}, no_loop, False).conclude(error, Message(message(1))) == (outcome, None)
 
 
 def test_reason_says_where_but_not_what() -> None:
-    def handler(message: Message) -> None:
-        int("secret")
-
-    outcome = call(Handler(handler, None), message(1), no_loop, None)
+    with pytest.raises(ExceptionGroup) as caught:
+        raise ExceptionGroup(SECRET, [ValueError(SECRET)])
+    outcome, traceback = Failures({}, no_loop, False).conclude(caught.value, Message(message(1)))
+    assert "In this group (most recent call last):\nValueError" in traceback
     assert isinstance(outcome, base.Retry)
-    assert outcome.reason.startswith("ValueError at ")
+    assert outcome.reason.startswith("ExceptionGroup at ")
     assert "test_local.py:" in outcome.reason
-    assert "secret" not in outcome.reason
+    assert SECRET not in outcome.reason + traceback
 
 
 STEPS: list[tuple[str, int]] = []
@@ -211,6 +216,9 @@ def test_a_worker_may_hold_what_runs_at_once_and_a_thousand_more(tmp_path: Path)
     [
         ("", 'sinks.jobs.handlers: expected a table such as { "Kind" = "module:name" }'),
         ("handlers = {}", "sinks.jobs.handlers: "),
+        ('jobs = ["shop/jobs.py"]', "sinks.jobs.jobs: expected a list of modules"),
+        ('jobs = ["jobs.py"]', "sinks.jobs.jobs: expected a list of modules"),
+        ('jobs = ["jobs"]\njobs_per_process = 5', 'only beside executor = "process"'),
         ('handlers = { "A" = "no function" }', 'expected "module:function" for each kind'),
         ('handlers = { "A" = "a:b" }\nexecutor = "fiber"', "sinks.jobs.executor: expected 'thread' or 'process'"),
         ('handlers = { "A" = "a:b" }\nclient = { x = 1 }', "sinks.jobs.client.x: expected nothing"),
@@ -232,7 +240,7 @@ def test_a_child_whose_relay_is_gone_ends_without_a_word(tmp_path: Path) -> None
         theirs.close()
         ours.shutdown(socket.SHUT_RD)  # from now on nobody hears it, and it still hears us
         connection = Connection(os.dup(ours.fileno()))
-        connection.send((["json:dumps"], None, False))
+        connection.send(LocalOptions(handlers={"*": "json:dumps"}))
         _, said = child.communicate(timeout=60)
         connection.close()
     assert (child.returncode, said) == (-signal.SIGKILL, b"")

@@ -16,6 +16,7 @@ from sinks.kafka.records import to_record
 from sinks.kafka.sink import KafkaSink
 from sinks.kafka.topics import Admin
 from sinks.local import handlers
+from sinks.local.options import LocalOptions
 from sinks.template import Template
 from sinks.testing import batch, message
 
@@ -155,7 +156,7 @@ def decorated(message):
 
 def test_a_handler_that_cannot_take_a_message():
     with pytest.raises(handlers.NotImportable, match="takes the message: missing a required argument: 'customer'"):
-        handlers.load([f"{__name__}:takes_two"])
+        handlers.load(LocalOptions(handlers={"*": f"{__name__}:takes_two"}))
     with pytest.raises(handlers.NotImportable, match="takes the error and the message"):
-        handlers.load([], f"{__name__}:decorated")
-    assert handlers.load([f"{__name__}:decorated"], f"{__name__}:takes_two")
+        handlers.load(LocalOptions(handlers={"*": "builtins:repr"}, on_error=f"{__name__}:decorated"))
+    assert handlers.load(LocalOptions(handlers={"*": f"{__name__}:decorated"}, on_error=f"{__name__}:takes_two"))

@@ -1,4 +1,4 @@
-"""A forgotten `await` is found before the program runs, by mypy and by pyright, in their strict modes."""
+"""A forgotten `await` and a job's wrong arguments are found by mypy and by pyright, in their strict modes."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession
 
 from relay import Event, Job, aenqueue, aenqueue_many, apublish, apublish_many, enqueue, enqueue_many, migrate
 from relay import publish, publish_many
+from relay.jobs import job
 
 
 async def with_psycopg(conn: psycopg.AsyncConnection, cursor: psycopg.AsyncCursor) -> None:
@@ -57,6 +58,30 @@ async def with_asyncpg(url: str) -> None:
         aenqueue(one, "k", 1)  # forgotten
 
 
+@job(max_attempts=5, timeout="30s")
+def receipt(order_id: int, language: str = "en") -> None: ...
+
+
+@job
+async def mail(to: str) -> int:
+    return 1
+
+
+async def with_jobs(conn: psycopg.Connection, other: psycopg.AsyncConnection) -> None:
+    receipt.enqueue(conn, 42, language="de")
+    receipt.using(key="42", require_transaction=False).enqueue(conn, order_id=42)
+    await mail.aenqueue(other, "a")
+    await mail.enqueue(other, "a")
+    enqueue_many(conn, [receipt.prepare(await mail("a"))])
+    mail.aenqueue(other, "a")  # forgotten
+    receipt.enqueue(other, 1)  # forgotten
+    receipt.enqueue(conn, "42")  # wrong
+    receipt.enqueue(conn)  # wrong
+    receipt.using(key="42").enqueue(conn, 42, lang="de")  # wrong
+    receipt.using(kye="42")  # wrong
+    await mail.aenqueue(other, 1)  # wrong
+
+
 def nothing_to_await(conn: psycopg.Connection, other: Connection) -> None:
     print(publish(conn, "k", 1).hex)
     publish(conn.cursor(), "k", 1)
@@ -66,6 +91,7 @@ def nothing_to_await(conn: psycopg.Connection, other: Connection) -> None:
     migrate(conn)
 """
 FORGOTTEN = {number for number, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# forgotten")}
+WRONG = {number for number, line in enumerate(PROGRAM.splitlines(), 1) if line.endswith("# wrong")}
 
 
 @pytest.fixture
@@ -81,8 +107,8 @@ def test_mypy(program: Path) -> None:
     argv = [sys.executable, "-m", "mypy", "--no-pretty", "--hide-error-context", str(program)]
     done = subprocess.run(argv, cwd=ROOT, capture_output=True, text=True, check=False)
     found = [line.split(":", 3) for line in done.stdout.splitlines() if ": error:" in line]
-    assert {int(line[1]) for line in found} == FORGOTTEN, done.stdout
-    assert all(line[3].endswith("[unused-coroutine]") for line in found), done.stdout
+    assert {int(line[1]) for line in found} == FORGOTTEN | WRONG, done.stdout
+    assert {int(line[1]) for line in found if line[3].endswith("[unused-coroutine]")} == FORGOTTEN, done.stdout
 
 
 @pytest.mark.long
@@ -96,4 +122,4 @@ def test_pyright(program: Path) -> None:
     told = {(one["range"]["start"]["line"] + 1, one["rule"]) for one in found}
     assert {line for line, rule in told if rule == "reportUnusedCoroutine"} == FORGOTTEN
     # What it does not know of asyncpg is none of ours.
-    assert {rule for _, rule in told if "Unknown" not in rule} == {"reportUnusedCoroutine"}
+    assert {line for line, rule in told if "Unknown" not in rule and rule != "reportUnusedCoroutine"} == WRONG

@@ -1,0 +1,22 @@
+"""The relay's log. It is apart from the global set-up of `logging` and `structlog`, which a local sink's application
+may replace.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import structlog
+
+
+class Log:
+    """A structlog logger. Until `relay.telemetry.logs.configure` has set `target`, it follows the global set-up."""
+
+    def __init__(self) -> None:
+        self.target: Any = structlog.get_logger("relay")
+
+    def __getattr__(self, method: str) -> Any:
+        return getattr(self.target, method)
+
+
+log: Final = Log()

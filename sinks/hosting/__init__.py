@@ -1,0 +1,1 @@
+"""What a relay process and the application's code in it have to share: the main thread, signals, and the shutdown."""

@@ -1,0 +1,79 @@
+"""Imports an application in the main thread, where Python allows a module to set signal handlers."""
+
+from __future__ import annotations
+
+import gc
+import signal
+import threading
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from contextvars import Context
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
+
+
+class MainThread:
+    """Lends the main thread to the application. Outside `serving`, the application's code runs in the caller's."""
+
+    def __init__(self) -> None:
+        self._wake: Callable[[], None] | None = None
+        self._signals: Collection[int] = ()
+        self._thresholds: tuple[int, int, int] | None = None
+        self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
+        self._lock = threading.Lock()
+        self.is_lent = False
+        """True while the main thread runs the application's code."""
+
+    @contextmanager
+    def serving(self, signals: Collection[int], wake: Callable[[], None]) -> Iterator[None]:
+        """Take the calls of other threads while the block runs. Those that are left at its end are cancelled.
+
+        Args:
+            signals: the signals whose handlers stay the relay's.
+            wake: makes the main thread call `run_pending` soon.
+        """
+        self._wake, self._signals, self._thresholds = wake, signals, gc.get_threshold()
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._wake = None
+                while self._pending:
+                    self._pending.popleft()[1].cancel()
+
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function in the main thread, and return its result."""
+        result: Future[T] = Future()
+        with self._lock:
+            if (wake := self._wake) is not None:
+                self._pending.append((function, result))
+        if wake is None:
+            return Context().run(function)
+        wake()
+        return result.result()
+
+    def run_pending(self) -> None:
+        """Run the calls that wait. Only the main thread may call this."""
+        while self._pending:
+            function, result = self._pending.popleft()
+            if self._thresholds is not None:
+                # The relay's thresholds suit its own objects. An application's garbage may be few and large objects.
+                gc.set_threshold(*self._thresholds)
+                self._thresholds = None
+            handlers = {number: signal.getsignal(number) for number in self._signals}
+            try:
+                self.is_lent = True
+                value = Context().run(function)
+                self.is_lent = False
+                result.set_result(value)
+            except BaseException as error:  # noqa: BLE001 - passed on through the future
+                self.is_lent = False
+                result.set_exception(error)
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+
+
+MAIN_THREAD: Final = MainThread()

@@ -1,0 +1,119 @@
+"""The running jobs of a process, whichever sink and worker started them, and the thread that tells them to stop."""
+
+from __future__ import annotations
+
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Callable, Hashable
+from enum import IntEnum
+from typing import Final
+
+TICK_S: Final = 0.1
+"""Seconds between two checks of each running job."""
+
+
+class Phase(IntEnum):
+    """How far the shutdown of the process has come."""
+
+    RUNNING = 0
+    GRACE = 1
+    """Jobs may finish, but should stop if they can."""
+    CLEANUP = 2
+    """The grace period is over, and jobs are interrupted."""
+
+
+class Watched(ABC):
+    """One running job."""
+
+    __slots__ = ()
+
+    @abstractmethod
+    def check(self, now: float, phase: Phase) -> None:
+        """Take the next step of the job's stop, if one is due. `now` is the `time.monotonic()`."""
+
+    @abstractmethod
+    def kill(self) -> None:
+        """Kill the processes of the job, because the relay exits."""
+
+    @abstractmethod
+    def is_cleaning_up(self) -> bool:
+        """Return whether an interrupt has reached the job, and it still has time to end."""
+
+    @abstractmethod
+    def stuck(self, after: float) -> tuple[str, int] | None:
+        """If the job does not end although its time to clean up is over, return the name of the place that it blocks,
+        and the number of such jobs that this place can bear. Otherwise return None.
+
+        Args:
+            after: the seconds for which an event loop may be blocked.
+        """
+
+
+class Watcher:
+    """The register of running jobs. Its thread runs from the first job on."""
+
+    def __init__(self) -> None:
+        self.runs: dict[Hashable, Watched] = {}
+        """Each job under an identity, which no two jobs may have at the same time. A job removes itself."""
+        self.at_exit: dict[str, Callable[[], None]] = {}
+        """Functions for the end of the process, by name."""
+        self.longest_cleanup_s = 0.0
+        """The most seconds that any sink gives a job, or a function of `at_exit`, to clean up."""
+        self._phase = Phase.RUNNING
+        self._thread: threading.Thread | None = None
+        self._lock = threading.Lock()
+
+    def start(self, cleanup_s: float) -> None:
+        """Start the thread, unless it runs. Raises `RuntimeError` if that fails."""
+        with self._lock:
+            self.longest_cleanup_s = max(self.longest_cleanup_s, cleanup_s)
+            if self._thread is None or not self._thread.is_alive():
+                self._thread = threading.Thread(target=self._serve, name="job watcher", daemon=True)
+                self._thread.start()
+
+    def enter(self, phase: Phase) -> None:
+        """Begin a phase of the shutdown."""
+        self._phase = phase
+        self._check()
+
+    def is_cleaning_up(self) -> bool:
+        """Return whether the grace period is over, and a job still cleans up."""
+        return self._phase is Phase.CLEANUP and any(run.is_cleaning_up() for run in self._all())
+
+    def stuck(self, after: float) -> list[str]:
+        """Return the names of the places that have too many stuck jobs. See `Watched.stuck`."""
+        counts = Counter(filter(None, (run.stuck(after) for run in self._all())))
+        return sorted(name for (name, bearable), count in counts.items() if count > bearable)
+
+    def kill(self) -> None:
+        """Kill the processes of the remaining jobs, before their messages are given back."""
+        for run in self._all():
+            run.kill()
+
+    def finish(self, *, is_hurried: bool) -> None:
+        """End the shutdown. Run the functions of `at_exit`, unless `is_hurried`."""
+        functions, self.at_exit, self._phase = self.at_exit, {}, Phase.RUNNING
+        deadline = time.monotonic() + self.longest_cleanup_s
+        for name, function in () if is_hurried else reversed(functions.items()):
+            thread = threading.Thread(target=function, name=name, daemon=True)
+            thread.start()
+            thread.join(max(0.0, deadline - time.monotonic()))
+
+    def _all(self) -> list[Watched]:
+        return list(self.runs.values())
+
+    def _check(self) -> None:
+        with self._lock:
+            now = time.monotonic()
+            for run in self._all():
+                run.check(now, self._phase)
+
+    def _serve(self) -> None:
+        while True:
+            time.sleep(TICK_S)
+            self._check()
+
+
+WATCHER: Final = Watcher()

@@ -1,0 +1,64 @@
+"""The doctor's check of a local sink. It reads the application's source, and runs none of it: the doctor may have
+the rights of the database's owner.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import decode_source
+from pathlib import Path
+from symtable import symtable
+from typing import Final
+
+from sinks.doctor import BuiltInKind, Finding
+from sinks.local.options import LocalOptions
+
+HANDLER_NOT_FOUND: Final = BuiltInKind.on_page(
+    "messages",
+    "handler_not_found",
+    "problem",
+    "A relay that cannot import one of a sink's functions runs none of its jobs.",
+    "Correct the name in the configuration, or the module.",
+    when="A module or function that the sink names is missing, or the module has a syntax error.",
+    check="Run the doctor in the folder and the Python environment in which the relay runs.",
+)
+
+
+def examine(options: LocalOptions) -> Iterator[Finding]:
+    """Yield a finding for each module or function of the options that cannot be found."""
+    for reference in dict.fromkeys([*options.jobs, *options.handlers.values(), *options.hooks().values()]):
+        module, _, function = reference.partition(":")
+        if fault := _fault(module, function.partition(".")[0]):
+            yield HANDLER_NOT_FOUND.found(f"{reference}: {fault}")
+
+
+def _fault(module: str, name: str) -> str | None:
+    if (spec := _find(module)) is None:
+        return None if module in sys.modules else f"there is no module {module} in {os.getcwd()} or on Python's path"
+    if not (spec.origin or "").endswith(".py"):
+        return None
+    try:
+        source = decode_source(Path(str(spec.origin)).read_bytes())
+        names = symtable(source, str(spec.origin), "exec").get_identifiers()
+    except (SyntaxError, ValueError, OSError) as error:
+        return f"{type(error).__name__}: {error}"
+    has_unknown_names = any(words in source for words in ("import *", "__getattr__", "globals()"))
+    if not name or name in names or has_unknown_names:
+        return None
+    nearest = "".join(f' (the nearest is "{one}")' for one in get_close_matches(name, list(names), 1))
+    return f"{spec.origin} defines no {name}{nearest}"
+
+
+def _find(module: str) -> ModuleSpec | None:
+    """Find a module as `importlib.util.find_spec` does, but without importing its packages."""
+    top, *inner = module.split(".")
+    found = (PathFinder.find_spec(top, [os.getcwd(), *sys.path]), *(one.find_spec(top, None) for one in sys.meta_path))
+    spec = next(filter(None, found), None)
+    for name in inner:
+        folders: Sequence[str] = list((spec and spec.submodule_search_locations) or ())
+        spec = PathFinder.find_spec(name, folders) if folders else None
+    return spec

@@ -1,0 +1,75 @@
+"""The event loop of an application's async functions."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable, Coroutine
+from inspect import isawaitable
+from typing import Any
+
+from sinks.events import Events
+from sinks.executors import EventLoop
+from sinks.local.programs import record_programs
+
+log = Events("sinks.local")
+
+Wait = Callable[[Coroutine[Any, Any, BaseException | None]], BaseException | None]
+"""A function that runs a coroutine on an event loop, blocks until it has ended, and returns its result."""
+
+_loop: EventLoop | None = None
+_loop_lock = threading.Lock()
+
+
+def shared_loop() -> EventLoop:
+    """Return the process's one event loop for async handlers, so that the connections they share belong to one loop."""
+    global _loop  # noqa: PLW0603
+    if _loop is None or _loop.loop.is_closed():
+        with _loop_lock:
+            if _loop is None or _loop.loop.is_closed():
+                _loop = EventLoop("async handlers", _log_loop_restart)
+                record_programs(_loop.loop)
+    return _loop
+
+
+def wait_on_shared_loop(work: Coroutine[Any, Any, BaseException | None]) -> BaseException | None:
+    return asyncio.run_coroutine_threadsafe(work, shared_loop().loop).result()
+
+
+def wait_in_this_thread(
+    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, BaseException | None]
+) -> BaseException | None:
+    """Run `work` on `loop`, and return its result. If another task stops the loop, as by `sys.exit()`, log that and
+    run the loop again.
+    """
+    task = loop.create_task(work)
+    while not task.done():
+        try:
+            loop.run_until_complete(task)
+        except BaseException as error:
+            if task.done():
+                raise
+            _log_loop_restart(error)
+    return task.result()
+
+
+def call_hook(hook: Callable[..., Any], wait: Wait, *arguments: object) -> BaseException | None:
+    """Call a plain or async function, and return its exception or None."""
+    try:
+        result = hook(*arguments)
+        return wait(_raised_by(result)) if isawaitable(result) else None
+    except BaseException as error:  # noqa: BLE001 - sys.exit() in a hook must not end the relay
+        return error
+
+
+async def _raised_by(work: Awaitable[Any]) -> BaseException | None:
+    try:
+        await work
+    except BaseException as error:  # noqa: BLE001 - some exceptions would end the event loop
+        return error
+    return None
+
+
+def _log_loop_restart(error: BaseException) -> None:
+    text = "a task of a handler ended the event loop with %s: it runs again"
+    log.warning(text, type(error).__name__, code="event_loop_restarted")

@@ -1,0 +1,96 @@
+"""The run of a handler in a child process, as the relay sees it."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable, Hashable
+from contextlib import suppress
+from functools import partial
+
+from sinks import base
+from sinks.concurrency import Call
+from sinks.local.endings import Ending, no_handler, not_started
+from sinks.local.message import JobFailure, Message, ProcessDied, TimedOut
+from sinks.local.process import InProcess, Stop, Work
+from sinks.local.runs import Report, Run, Runner
+from sinks.local.tracebacks import describe_error
+
+
+class InChild(Run):
+    """Any function, in the child process of a pool's thread. After a stop, the child is replaced."""
+
+    __slots__ = ("_child", "_child_of_thread", "_is_sent", "_last_stop", "_lock")
+
+    def __init__(
+        self, call: Call, runner: Runner, identity: Hashable, child_of_thread: Callable[[], InProcess]
+    ) -> None:
+        super().__init__(call, runner, identity)
+        self._child_of_thread = child_of_thread
+        self._child: InProcess | None = None
+        """The child while it works for this run. The lock keeps a late stop from reaching its next job."""
+        self._is_sent = False
+        self._lock = threading.Lock()
+        self._last_stop: Stop | None = None
+
+    def start(self) -> None:
+        self._runner.threads.run(self._run)
+
+    def _run(self) -> Report:
+        child = self._child_of_thread()
+        try:
+            child.prepare()  # Its imports do not count against the time limit.
+        except (base.SinkUnavailable, OSError) as error:
+            return partial(self.end, not_started(error))
+        kind = self.call.messages[0].kind
+        if (limits := child.limits.handler(kind)) is None:
+            return partial(self.end, no_handler(kind))
+        if self._stop_outcome is not None:
+            return partial(self.end, Ending(self._stop_outcome))
+        message = self._begin(limits)
+        try:
+            ending = self._send(child, Work(message))
+        except ProcessDied as error:
+            ending = self._after_death(child, message, str(error))
+        except Exception as error:  # noqa: BLE001 - such as a lack of memory for the message
+            ending = Ending(base.Retry(describe_error(error)))
+        if (self._last_stop is not None and self._last_stop.outcome is not None) or child.is_used_up:
+            child.close()
+        return partial(self.end, ending)
+
+    def _send(self, child: InProcess, work: Work) -> Ending:
+        self._child = child
+        try:
+            return child.run(work, partial(setattr, self, "_is_sent", work.failure is None))
+        finally:
+            with self._lock:
+                self._child, self._is_sent = None, False
+
+    def _after_death(self, child: InProcess, message: Message, reason: str) -> Ending:
+        """Return the ending of a job whose child is gone. A new child calls the hooks."""
+        options, stop_outcome = self._runner.options, self._stop_outcome
+        if isinstance(stop_outcome, base.Retry) and stop_outcome.counted:
+            failure: JobFailure = TimedOut(stop_outcome.reason)
+        elif stop_outcome is None:
+            failure = ProcessDied(reason)
+        else:
+            return Ending(stop_outcome)
+        if options.on_error or (options.on_dead and message.is_last_attempt):
+            with suppress(base.SinkUnavailable, ProcessDied, OSError):
+                child.prepare()
+                self._stopped_at = math.inf if stop_outcome is None else time.monotonic()
+                return self._send(child, Work(message, failure))
+        return self._runner.failures.conclude(failure, message)
+
+    def _stop(self, outcome: base.Outcome | None, *, by_force: bool) -> None:
+        stop = Stop(outcome, by_force)
+        with self._lock:
+            if self._child is not None and self._is_sent and stop != self._last_stop:
+                self._last_stop = stop
+                self._child.stop(stop)
+
+    def kill(self) -> None:
+        with self._lock:
+            if self._child is not None:
+                self._child.kill()

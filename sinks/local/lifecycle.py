@@ -1,0 +1,40 @@
+"""The start and the stop of an application in a process: its imports, and the hooks `on_start` and `on_stop`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from sinks.events import Events
+from sinks.hosting.watcher import WATCHER
+from sinks.local.event_loop import Wait, call_hook
+from sinks.local.handlers import Application, NotImportable, load
+from sinks.local.options import LocalOptions
+from sinks.local.tracebacks import describe_error, format_error
+
+log = Events("sinks.local")
+
+_started: set[str] = set()
+"""The hooks that have run. Workers, sinks and reloads in one process share them."""
+
+
+def start_application(options: LocalOptions, wait: Wait) -> Application:
+    """Import the application, call `on_start`, and leave `on_stop` with the watcher.
+
+    Raises:
+        NotImportable: an import or `on_start` has failed.
+    """
+    application = load(options)
+    if options.on_start is not None and options.on_start not in _started:
+        if (error := call_hook(application.hooks["on_start"], wait)) is not None:
+            raise NotImportable(f"on_start {options.on_start}: {describe_error(error)}") from error
+        _started.add(options.on_start)
+    if options.on_stop is not None:
+        WATCHER.at_exit[options.on_stop] = partial(_stop, application.hooks["on_stop"], wait, options.log_error_text)
+    return application
+
+
+def _stop(hook: Callable[[], Any], wait: Wait, with_text: bool) -> None:
+    if (error := call_hook(hook, wait)) is not None:
+        log.warning("on_stop failed: %s", format_error(error, with_text=with_text), code="hook_failed")

@@ -1,0 +1,58 @@
+"""What a running job can ask about itself. Like `message.py`, it needs only the standard library."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Final
+
+from sinks.local.message import Message
+
+
+class Running:
+    """The state of the job that runs in the current context."""
+
+    __slots__ = ("is_asked_to_stop", "is_interrupted", "message", "polls")
+
+    def __init__(self, message: Message) -> None:
+        self.message = message
+        self.is_asked_to_stop = False
+        self.polls = False
+        """True once the job has called `should_stop`."""
+        self.is_interrupted = False
+        """True once an interrupt has reached the job's code."""
+
+
+RUNNING: Final[ContextVar[Running | None]] = ContextVar("running job", default=None)
+
+
+class Interrupted(BaseException):
+    """Raised inside a plain function that has to stop. A `finally` block runs; `except Exception` does not see it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        # Python builds the exception in the job's own thread, once that is back from a blocking call.
+        if (running := RUNNING.get()) is not None:
+            running.is_interrupted = True
+
+
+def current_message() -> Message:
+    """Return the message of the running job.
+
+    Raises:
+        LookupError: no job runs in this thread or task.
+    """
+    if (running := RUNNING.get()) is None:
+        raise LookupError("no job runs in this thread or task: in a test, call JOB.handle(Message.build(…))")
+    return running.message
+
+
+def should_stop() -> bool:
+    """Return True if the running job should end soon: the relay is stopping, the job's `timeout` is over, its lease is
+    lost, or an operator has cancelled it. Outside a job, return False.
+
+    To be run again, raise `Snooze`. A job that returns counts as done.
+    """
+    if (running := RUNNING.get()) is None:
+        return False
+    running.polls = True
+    return running.is_asked_to_stop

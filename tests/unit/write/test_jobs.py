@@ -1,0 +1,119 @@
+"""The decorator `job`: what it writes, what it refuses, and how a test calls a job."""
+
+import asyncio
+import runpy
+import subprocess
+import sys
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from relay import InvalidMessage, Job, UsageError
+from relay.jobs import JobFailure, Message, Reject, current_message, job, should_stop
+
+ROOT = Path(__file__).parents[3]
+
+
+@job(max_attempts=5, timeout="30s")
+def mail_receipt(order_id, language="en", *, conn=None):
+    """Mails it."""
+    return order_id, language, conn
+
+
+def test_a_job_is_still_its_function():
+    assert mail_receipt(42) == (42, "en", None)
+    assert (mail_receipt.__name__, mail_receipt.__doc__, mail_receipt.kind) == (
+        "mail_receipt",
+        "Mails it.",
+        "mail_receipt",
+    )
+
+
+def test_the_payload_has_the_given_arguments_by_name():
+    assert mail_receipt.prepare(42) == Job(kind="mail_receipt", args={"order_id": 42}, max_attempts=5)
+    assert mail_receipt.prepare(42, "de", conn=1).args == {"order_id": 42, "language": "de", "conn": 1}
+
+
+def test_options_are_added_to_a_copy():
+    later = mail_receipt.using(run_at=timedelta(hours=1), require_transaction=False).using(max_attempts=2).prepare(1)
+    assert (later.run_at, later.max_attempts, mail_receipt.prepare(1).run_at) == (timedelta(hours=1), 2, None)
+
+
+@pytest.mark.parametrize(
+    ("args", "kwargs"), [((), {}), ((1, 2, 3), {}), ((1,), {"lang": "de"}), ((1,), {"order_id": 1})]
+)
+@pytest.mark.parametrize("method", ["enqueue", "aenqueue"])
+def test_wrong_arguments_fail_before_the_connection_is_used(method, args, kwargs):
+    with pytest.raises(TypeError, match=r"^mail_receipt\(\): "):
+        getattr(mail_receipt, method)(None, *args, **kwargs)
+
+
+def test_an_argument_that_is_not_json_is_named():
+    with pytest.raises(InvalidMessage, match="order_id"):
+        mail_receipt.enqueue(None, object())
+
+
+@pytest.mark.parametrize("written", ["90s", "1m 30s", "1.5 min", "PT90S", 90, 90.0, timedelta(seconds=90)])
+def test_a_timeout_as_people_write_it(written):
+    assert job(timeout=written)(lambda: None).limits.timeout_s == 90
+
+
+def generator():
+    yield
+
+
+@pytest.mark.parametrize(
+    ("decorate", "error", "words"),
+    [
+        (lambda: job(timeout="soon")(lambda: None), UsageError, "timeout"),
+        (lambda: job(timeout=0)(lambda: None), UsageError, "timeout"),
+        (lambda: job(max_attempts=0)(lambda: None), InvalidMessage, "max_attempts"),
+        (lambda: job(retries=3)(lambda: None), TypeError, "retries"),
+        (lambda: job("name"), UsageError, "kind="),
+        (lambda: job(generator), UsageError, "yield"),
+        (lambda: job(lambda *ids: None), UsageError, r"\*ids"),
+    ],
+)
+def test_a_mistake_fails_at_the_import(decorate, error, words):
+    with pytest.raises(error, match=words):
+        decorate()
+
+
+def test_one_kind_has_one_function_however_its_module_is_run(tmp_path):
+    for name in ("billing", "reports"):
+        (tmp_path / f"{name}.py").write_text("from relay.jobs import job\n@job\ndef tidy_up(): ...")
+    kinds = [runpy.run_path(tmp_path / "billing.py", run_name=name)["tidy_up"].kind for name in ("__main__", "billing")]
+    assert kinds == ["tidy_up"] * 2
+    with pytest.raises(UsageError, match=r'reports\.tidy_up both have the kind "tidy_up"'):
+        runpy.run_path(tmp_path / "reports.py", run_name="reports")
+
+
+def test_a_test_can_run_a_job_for_a_message():
+    @job
+    def plain(number):
+        return number, current_message().attempts, should_stop()
+
+    @job
+    async def awaited(number):
+        return plain(number)
+
+    message = Message.build("any", {"number": 7}, attempts=3)
+    assert plain.handle(message) == asyncio.run(awaited.handle(message)) == (7, 3, False)
+    with pytest.raises(LookupError, match="handle"):
+        plain(7)
+    with pytest.raises(JobFailure, match=r"\(number\): number missing; 1 unknown$"):
+        plain.handle(Message.build("any", {"secret": 1}))
+    with pytest.raises(Reject):
+        plain.handle(Message.build("any", b"bytes"))
+
+
+def test_a_type_error_of_the_job_itself_is_passed_on():
+    with pytest.raises(TypeError):
+        job(lambda number: number + "").handle(Message.build("any", [1]))
+
+
+def test_a_module_of_jobs_needs_only_the_standard_library():
+    program = "from relay.jobs import job; print(job(timeout='30s')(lambda a: 0).prepare(1).args)"
+    done = subprocess.run([sys.executable, "-S", "-c", program], cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.stdout == "{'a': 1}\n", done.stderr
