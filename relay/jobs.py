@@ -186,5 +186,3 @@ def _check_kind(defined: JobDefinition) -> None:
             f'{first_module}.{first_name} and {module}.{name} both have the kind "{defined.kind}": '
             'give one of them another, with @job(kind="…")'
         )
-
-
