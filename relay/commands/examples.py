@@ -7,7 +7,11 @@ from typing import Final
 _MESSAGE_ID: Final = "6f1d0c3e-8a52-4b7e-9c41-2d5e7a90b3f8"
 
 EXAMPLES: Final[dict[str, list[str]]] = {
-    "init": ["relay init", "relay init --config /etc/relay.toml"],
+    "init": [
+        "relay init",
+        "relay init --jobs shop.jobs --url postgresql:///shop --apply",
+        "relay init --config /etc/relay.toml",
+    ],
     "config check": ["relay config check"],
     "config show": ["relay config show"],
     "config schema": ["relay config schema > relay.schema.json"],

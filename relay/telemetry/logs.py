@@ -50,7 +50,10 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         renderer = structlog.processors.JSONRenderer()
     else:
         shared.append(_on_one_line)
-        renderer = structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty())
+        # The default tracebacks show local variables, and so payloads.
+        renderer = structlog.dev.ConsoleRenderer(
+            colors=sys.stderr.isatty(), exception_formatter=structlog.dev.plain_traceback
+        )
 
     def new_handler(fields: Sequence[str] | None) -> logging.Handler:
         handler = logging.StreamHandler(sys.stderr)

@@ -57,8 +57,8 @@ class Watcher:
     def __init__(self) -> None:
         self.runs: dict[Hashable, Watched] = {}
         """Each job under an identity, which no two jobs may have at the same time. A job removes itself."""
-        self.at_exit: dict[str, Callable[[], None]] = {}
-        """Functions for the end of the process, by name."""
+        self.at_exit: dict[Hashable, Callable[[], None]] = {}
+        """Functions for the end of the process, each under its owner or its name."""
         self.longest_cleanup_s = 0.0
         """The most seconds that any sink gives a job, or a function of `at_exit`, to clean up."""
         self._phase = Phase.RUNNING
@@ -96,8 +96,8 @@ class Watcher:
         """End the shutdown. Run the functions of `at_exit`, unless `is_hurried`."""
         functions, self.at_exit, self._phase = self.at_exit, {}, Phase.RUNNING
         deadline = time.monotonic() + self.longest_cleanup_s
-        for name, function in () if is_hurried else reversed(functions.items()):
-            thread = threading.Thread(target=function, name=name, daemon=True)
+        for function in () if is_hurried else reversed(list(functions.values())):
+            thread = threading.Thread(target=function, name="at exit", daemon=True)
             thread.start()
             thread.join(max(0.0, deadline - time.monotonic()))
 

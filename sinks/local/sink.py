@@ -89,6 +89,8 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             prepared: Future[object] = Future()
             runner.threads.run(partial(self._prepare_child, prepared))
             prepared.result()
+            # A shutdown may not wait for the worker, and the idle children must still call `on_stop`.
+            WATCHER.at_exit[self] = self.close
         else:
             try:
                 application = MAIN_THREAD.call(partial(start_application, runner.options, wait_on_shared_loop))
@@ -128,6 +130,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
 
     def close(self) -> None:
         self._is_open = False
+        WATCHER.at_exit.pop(self, None)
         self._runner.threads.close(exit_timeout_s(self._options) + 1)
 
     def _identity(self, call: Call) -> Hashable:
