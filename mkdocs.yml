@@ -67,6 +67,7 @@ nav:
       - Custom sinks: sinks/custom-sinks.md
   - Guides:
       - Routing: guides/routing.md
+      - Schedules (cron): guides/schedules.md
       - Ordering: guides/ordering.md
       - Rate limits: guides/rate-limits.md
       - Priority and fairness: guides/priority-and-fairness.md

@@ -24,7 +24,7 @@ select c.relname
   from pg_catalog.pg_class c
   join pg_catalog.pg_namespace n on n.oid operator(pg_catalog.=) c.relnamespace
  where n.nspname operator(pg_catalog.=) 'relay'
-   and c.relname operator(pg_catalog.=) any ('{migrations,outbox,routes,sinks,replays,live_relays}')
+   and c.relname operator(pg_catalog.=) any ('{migrations,outbox,routes,sinks,schedules,replays,live_relays}')
    and not (pg_catalog.has_schema_privilege(n.oid, 'usage') and pg_catalog.has_table_privilege(c.oid, 'select'))
 
 -- name: unrouted_kinds

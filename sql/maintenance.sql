@@ -54,12 +54,13 @@ update relay.outbox
                    for update skip locked) due))
 
 -- name: next_due
--- Seconds until the next scheduled message, stuck key or probe is due; and the rows of relay.destinations, as JSON. Relays keep far
--- fewer than 1,000 rows for a sink, but earlier releases had no limit.
+-- Seconds until the next scheduled message, tick, stuck key or probe is due; and the rows of relay.destinations, as JSON. Relays keep
+-- far fewer than 1,000 rows for a sink, but earlier releases had no limit.
 select extract(epoch from least(
          (select min(run_at) from relay.outbox
            where run_at is not null and run_at < 'infinity'
              and sink <> all(array(select name from relay.sinks where resharding))),
+         ({schedules/next_due}),
          (select min(retry_at) from relay.stuck_keys
            where retry_at is not null and sink <> all(array(select name from relay.sinks where resharding))),
          (select min(retry_at) from relay.destinations

@@ -99,10 +99,11 @@ select pg_notification_queue_usage(), pg_notify(%(channel)s, ''), current_settin
 
 -- name: is_drained
 -- True if no message of these sinks is due, claimed, or parked for a destination. An unrouted message whose time has come may
--- be theirs: that shows once it is ready.
+-- be theirs: that shows once it is ready. So may a tick that is due.
 select not exists (select from relay.outbox o where o.sink = any(%(sinks)s) and o.run_at is null)
    and not exists (select from relay.outbox o
                     where o.run_at <= now() and o.run_at < 'infinity' and (o.sink = any(%(sinks)s) or o.sink = 'unrouted'))
+   and (({schedules/next_due}) <= now()) is not true
    and not exists (select from relay.stuck_keys k where k.retry_at <= now() and k.sink = any(%(sinks)s))
    and not exists (select from relay.withdrawn w where w.nth > 0 and w.sink = any(%(sinks)s))
    and not exists (select from relay.claims c where c.sink = any(%(sinks)s))

@@ -40,6 +40,16 @@ select format('adoption "%s" moves no jobs: %s', a.name, string_agg(distinct a.s
  group by a.name
  order by a.name
 
+-- name: late_schedules
+-- Schedules whose tick could not be written, or is a minute late.
+select format('schedule "%s" has not written its tick of %s UTC: %s', s.name,
+              to_char(s.next_tick at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'),
+              coalesce(s.error, 'start a relay of release 1.7 or later'))
+  from relay.schedules s
+ where s.error is not null or s.next_tick < now() - interval '1 minute'
+ order by s.name
+ limit 20
+
 -- name: old_holds
 -- Holds without an end that are older than a day, and so probably forgotten.
 select format('hold %s has no end, and has stopped messages since %s UTC (%s)',

@@ -1,4 +1,4 @@
-"""Writes the configured sinks and routes to the database, and routes the messages that had no route.
+"""Writes the configured sinks, routes and schedules to the database, and routes the messages that had no route.
 
 Only the difference is written, so applying the same file again changes nothing and wakes no relay.
 """
@@ -13,7 +13,7 @@ from typing import Any, LiteralString, NamedTuple
 
 from psycopg import Connection
 
-from relay.admin import audit
+from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
@@ -109,7 +109,7 @@ def apply(
     may_remove: Collection[tuple[str, ...]] | None = None,
     keep_history: Collection[str] = (),
 ) -> Difference:
-    """Make the database's sinks and routes match `settings`, in one transaction. Return the changes.
+    """Make the database's sinks, routes and schedules match `settings`, in one transaction. Return the changes.
 
     It also begins the sink switches that the new routes need, and writes to the audit log.
 
@@ -196,12 +196,13 @@ def _apply(
         conn.execute(statement("apply/lock_configuration"))
         changes = difference(conn.execute, settings, keep_history=keep_history)
         if may_remove is not None and not changes.removed <= set(may_remove):
-            raise RelayError("sinks or routes were changed meanwhile; nothing was applied: run it again")
+            raise RelayError("the database was changed meanwhile; nothing was applied: run it again")
         if changes.switches or any(_leaves_messages(change.old, change.new) for change in changes.sinks):
             conn.execute(statement("apply/lock_writers"))
             check_no_stranded_messages(lambda sql, params: conn.execute(sql, params).fetchall(), changes)
         _write(conn, changes)
-        audit.record(conn, len(changes.sinks) + len(changes.routes))
+        schedules.store(conn, changes.schedules)
+        audit.record(conn, len(changes.sinks) + len(changes.routes) + len(changes.schedules))
     return changes
 
 

@@ -1,20 +1,21 @@
-"""The plan of `relay apply`: the difference between the configured sinks and routes and those in the database."""
+"""The plan of `relay apply`: the difference between the configuration and what the database has of it."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import product
 from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
 
+from relay.admin.schedules import ScheduleRow
 from relay.config.settings import Settings
 from relay.errors import UsageError
 from relay.statements import statement
 
 Query = Callable[[LiteralString], Iterable[tuple[Any, ...]]]
-T = TypeVar("T", bound="SinkRow | RouteRow")
+T = TypeVar("T", bound="SinkRow | RouteRow | ScheduleRow")
 
 
 class SinkRow(NamedTuple):
@@ -80,6 +81,7 @@ class Difference:
     wanted: list[RouteRow]
     """The routes that the database will have: all configured ones, except those to a sink that is being seeded."""
     switches: list[PlannedSwitch]
+    schedules: list[RowChange[ScheduleRow]] = field(default_factory=list)
 
     def __iter__(self) -> Iterator[RowChange[SinkRow] | RowChange[RouteRow]]:
         yield from self.sinks
@@ -91,11 +93,13 @@ class Difference:
 
         `(sink,)` is a removed sink, `("SINK: its history",)` a sink whose history ends or gets shorter, and
         `(kind, sink)` a pair that has no route left. A route whose share only changes is not included.
+        `("schedule NAME",)` is a removed schedule.
         """
         kept = {(route.kind, route.sink) for route in self.wanted}
         routes = {(old.kind, old.sink) for old, _ in self.routes if old} - kept
         ended = {(f"{old.name}: its history",) for old, new in self.shortened if new}
-        return {(old.name,) for old, new in self.sinks if old and not new} | ended | routes
+        schedules = {(f"schedule {old.name}",) for old, new in self.schedules if old and not new}
+        return {(old.name,) for old, new in self.sinks if old and not new} | ended | routes | schedules
 
     @property
     def shortened(self) -> list[tuple[SinkRow, SinkRow | None]]:
@@ -114,11 +118,11 @@ class Difference:
         return sorted({sink for (sink, _), lost in _only_in(self.replaced, self.wanted).items() if lost})
 
     def __bool__(self) -> bool:
-        return bool(self.sinks or self.routes)
+        return bool(self.sinks or self.routes or self.schedules)
 
 
 def difference(query: Query, settings: Settings, *, keep_history: Collection[str] = ()) -> Difference:
-    """Return the changes that would make the database's sinks and routes match `settings`. Nothing is written.
+    """Return the changes that would make the database match `settings`. Nothing is written.
 
     Routes to a sink that `relay replay` is seeding are left out.
 
@@ -156,7 +160,11 @@ def difference(query: Query, settings: Settings, *, keep_history: Collection[str
     old = list(map(RouteRow._make, query(statement("apply/configured_routes"))))
     # Removed sinks count too: such a sink is empty, but its buckets may still wait for a third sink.
     ordered = {name for (name,), sink in _by_key([*there, *sinks]).items() if sink.shards}
-    return Difference(_changes(there, sinks), _changes(old, routes), routes, _switches(old, routes, ordered))
+    schedules = _changes(
+        map(ScheduleRow._make, query(statement("schedules/configured"))),
+        (ScheduleRow.of(name, schedule) for name, schedule in settings.schedules.items()),
+    )
+    return Difference(_changes(there, sinks), _changes(old, routes), routes, _switches(old, routes, ordered), schedules)
 
 
 def _with_history_kept(wanted: list[SinkRow], kept: list[SinkRow]) -> list[SinkRow]:

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from relay.admin import holds
 from relay.admin.holds import ActiveHold
+from relay.admin.schedules import ScheduleStatus, read_schedules
 from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
@@ -65,7 +66,7 @@ class SinkStatus(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """A snapshot of all sinks, relays and holds."""
+    """A snapshot of all sinks, relays, holds and schedules."""
 
     sinks: list[SinkStatus]
     unrouted: int
@@ -86,6 +87,7 @@ class Status:
     unrouted_dead: int = 0
     """The number of messages that expired or died without a route. They are stored in `relay.dead`."""
     version_warnings: list[VersionWarning] = field(default_factory=list)
+    schedules: list[ScheduleStatus] = field(default_factory=list)
 
     def remarks(self) -> list[str]:
         """Return a line for each group of messages or destinations that the lists of this snapshot leave out."""
@@ -187,7 +189,7 @@ class Traffic(NamedTuple):
 
 
 def read_status(database: Database) -> Status:
-    """Read a snapshot of each sink's backlog, the running relays and the holds.
+    """Read a snapshot of each sink's backlog, the running relays, the holds and the schedules.
 
     Counting takes about a second for a few million pending messages.
     """
@@ -210,6 +212,7 @@ def read_status(database: Database) -> Status:
         unlisted_destinations=max(sum(row[-2] for row in found) - len(unavailable), 0),
         unrouted_dead=unrouted.dead + unrouted.expired,
         version_warnings=read_version_warnings(database),
+        schedules=read_schedules(database),
     )
 
 

@@ -19,6 +19,7 @@ from relay.terminal import counted
 if TYPE_CHECKING:
     from relay.admin.apply import HistoryLoss, LeftBehind
     from relay.admin.apply_plan import Difference
+    from relay.admin.schedules import ScheduleRow
     from relay.config.settings import Settings
     from relay.database.connection import Database
 
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 @click.command()
 @reason()
 @click.option("--dry-run", is_flag=True, help="Show the difference and change nothing.")
-@click.option("--yes", is_flag=True, help="Remove sinks and routes, and shorten histories, without asking.")
+@click.option("--yes", is_flag=True, help="Remove what the file lacks, and shorten histories, without asking.")
 @click.option("--keep-history", is_flag=True, help="Apply all but what would delete delivered messages earlier.")
 @click.option(
     "--drain",
@@ -39,11 +40,11 @@ if TYPE_CHECKING:
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
 def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain: float | None, as_json: bool) -> None:
-    """Write the configured sinks and routes into the database, then route the messages that had no route.
+    """Write the configured sinks, routes and schedules into the database, then route the messages that had no route.
 
-    Sinks and routes that are not in the configuration are removed, after a confirmation. So is a history that gets
-    shorter or goes with its sink; the question says how many messages that deletes. Pending messages stay in their
-    sink when their route changes. The command counts them, and prints the command that moves them.
+    Those that are not in the configuration are removed, after a confirmation. So is a history that gets shorter or goes
+    with its sink; the question says how many messages that deletes. Pending messages stay in their sink when their
+    route changes. The command counts them, and prints the command that moves them.
     """
     from relay.admin import apply as work
     from relay.admin import restore
@@ -119,7 +120,8 @@ def _ask(changes: Difference, losses: Sequence[HistoryLoss], dbname: str) -> Non
     shorter = {(f"{loss.sink}: its history",) for loss in losses if loss.new_seconds}
     removed = sorted(changes.removed - shorter)
     for names in removed:
-        print_notice(f"- sink {names[0]}" if len(names) == 1 else f"- route {names[0]} → {names[1]}")
+        noun = "route " if len(names) == 2 else "" if names[0].startswith("schedule ") else "sink "
+        print_notice(f"- {noun}{' → '.join(names)}")
     questions = ["remove these, which the file does not have"] if removed else []
     if any(loss.kept is None for loss in losses):
         questions.append("delete delivered messages from the history")
@@ -182,6 +184,7 @@ def _show(
 ) -> None:
     if as_json:
         lines = [{"change": _sign(old, new), **_json_fields(new or old)} for old, new in changes]
+        lines += [{"change": _sign(*change), **_schedule_fields(*change)} for change in changes.schedules]
         counts = {"rerouted": rerouted, "unrouted": unrouted}
         history = {"history_losses": [loss._asdict() for loss in losses]} if losses else {}
         stay = {"left_behind": [one._asdict() for one in left]} if left else {}
@@ -192,6 +195,10 @@ def _show(
         row: Any = new or old
         title = f"route {row.kind} → {row.sink}" if "kind" in row._fields else f"sink {row.name}"
         click.echo(f"{_sign(old, new)} {title}: {was}{_fields_text(row)}")
+    for change in changes.schedules:
+        fields = _schedule_fields(*change)
+        title = f"{_sign(*change)} schedule {fields.pop('name')}"
+        click.echo(f"{title}: {', '.join(f'{name} {json.dumps(value)}' for name, value in fields.items())}")
     for one in changes.switches:
         click.echo(
             f"hand-over of {counted(len(one.buckets), 'bucket')}: new messages in {one.new_sink} "
@@ -239,6 +246,16 @@ def _json_fields(row: Any) -> dict[str, Any]:
         "max_attempts": row.max_attempts,
         "schedule": schedule,
     }
+
+
+def _schedule_fields(old: ScheduleRow | None, new: ScheduleRow | None) -> dict[str, Any]:
+    """Return a schedule's fields for output. Of its message, which may hold secrets, it only names the changed keys."""
+    row: Any = new or old
+    fields = {name: getattr(row, name) for name in ("name", "cron", "timezone", "kind")}
+    if old and new:
+        changed = [name for name, was, now in zip(row._fields, old, new, strict=True) if was != now]
+        fields["changed"] = [name.removeprefix("ordering_") for name in changed]
+    return fields
 
 
 def _fields_text(row: Any) -> str:

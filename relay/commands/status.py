@@ -24,6 +24,7 @@ from relay.terminal import counted, new_table, one_line, print_table, timestamp
 if TYPE_CHECKING:
     from rich.console import Group
 
+    from relay.admin.schedules import ScheduleStatus
     from relay.admin.status import RelayStatus, SinkStatus, Status, Traffic
     from relay.database.connection import Database
 
@@ -55,13 +56,13 @@ def status(
     max_age: float,
     max_dead: int,
 ) -> None:
-    """Show the backlog of each sink.
+    """Show the backlog of each sink, and the next tick of each schedule.
 
     --check finds: messages without a route or for a sink that is not configured; an open circuit; an unavailable
     destination; more dead messages than --max-dead; a message due for longer than --max-age; messages due while no
-    relay runs; blocked keys; shares that leave buckets out; sinks that no relay serves; publications, row security or
-    a restore that stop or slow delivery. The backlog of a paused sink is not a problem. With --sink, neither are
-    messages without a route and the problems of other sinks.
+    relay runs; blocked keys; shares that leave buckets out; sinks that no relay serves; ticks that are not
+    written; publications, row security or a restore that stop or slow delivery. The backlog of a paused sink is not a
+    problem. With --sink, neither are messages without a route and the problems of other sinks.
     """
     from relay.admin.status import find_problems
 
@@ -146,6 +147,7 @@ def _print(now: Status) -> None:
         _print_lines(
             f"hold {hold.id} on {describe_hold(hold)}, {counted(hold.waiting, 'message')} waiting: {hold.reason}"
         )
+    _print_lines(*map(_schedule_line, now.schedules))
     for relay in now.inventory:
         waits = "".join(f"; not {name}: {reason}" for name, reason in relay.waits.items())
         served = ", ".join(relay.sinks) or "nothing"
@@ -158,6 +160,12 @@ def _print(now: Status) -> None:
     if not any(sink.known for sink in now.sinks):
         _print_lines("no sinks: relay apply writes those of the configuration into the database")
     click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
+
+
+def _schedule_line(one: ScheduleStatus) -> str:
+    when = f"in {age(one.due_in_seconds)}" if one.due_in_seconds >= 0 else f"{age(-one.due_in_seconds)} late"
+    line = f"schedule {one.name} ({one.cron}, {one.timezone}): next tick {timestamp(one.next_tick)}, {when}"
+    return f"{line}: {one.error}" if one.error else line
 
 
 def _adoption_line(report: dict[str, Any]) -> str:
@@ -190,12 +198,14 @@ def _document(now: Status) -> dict[str, Any]:
     relays = [_json_fields(relay) if relay.adoptions else _json_fields(relay, "adoptions") for relay in now.inventory]
     more = {name: getattr(now, name) for name in ("unlisted_sinks", "unlisted_destinations", "unrouted_dead")}
     more["version_warnings"] = [warning._asdict() for warning in now.version_warnings]
+    more["schedules"] = {one.name: _json_fields(one, "name") for one in now.schedules}
     return {"sinks": sinks, "unrouted": now.unrouted, "relays": relays} | {name: n for name, n in more.items() if n}
 
 
-def _json_fields(row: SinkStatus | RelayStatus, *left_out: str) -> dict[str, Any]:
-    """Return the fields of `row` except `left_out`, with seconds rounded to milliseconds."""
+def _json_fields(row: SinkStatus | RelayStatus | ScheduleStatus, *left_out: str) -> dict[str, Any]:
+    """Return the fields of `row` except `left_out`, with seconds rounded to milliseconds, and times as text."""
     facts = {name: value for name, value in row._asdict().items() if name not in left_out}
+    facts |= {name: timestamp(value) for name, value in facts.items() if isinstance(value, datetime)}
     return {name: round(value, 3) if isinstance(value, float) else value for name, value in facts.items()}
 
 

@@ -14,8 +14,11 @@ from relay.config.key_paths import MAX_DEPTH, MISSING, KeyPath, find, nearest, p
 from relay.config.text import BadText, TooDeep, parse_toml
 
 PREFIX: Final = "RELAY_"
-SECTIONS: Final = ("database", "sinks", "routes", "adopt", "cutover", "run", "log", "http", "watchdog", "dashboard")
-NAMED: Final = {"sinks": "sink", "adopt": "adoption", "cutover": "cut-over"}
+SECTIONS: Final = (
+    *("database", "sinks", "routes", "schedules", "adopt", "cutover"),
+    *("run", "log", "http", "watchdog", "dashboard"),
+)
+NAMED: Final = {"sinks": "sink", "schedules": "schedule", "adopt": "adoption", "cutover": "cut-over"}
 """The sections that consist of named tables, each with the noun that errors use for such a table."""
 ROUTES: Final = "RELAY_ROUTES"
 AS_TEXT: Final = "as TOML or JSON"
@@ -24,6 +27,8 @@ ROUTES_FORM: Final = 'a list of tables such as [{ kind = "order.*", sink = "orde
 
 _OTHERS: Final = ("RELAY_CONFIG",)
 _FLAT: Final = ("database", "run", "log", "http", "watchdog", "dashboard")
+_CREATING: Final = ("type", "library", "cron")
+"""The keys whose variable creates a named table."""
 # The variables ("service links") that Kubernetes sets in every pod if a service is called "relay" or "relay-…".
 _SERVICE_LINK: Final = re.compile(r"RELAY_(\w+_)?(SERVICE_(HOST|PORT\w*)|PORT(_\d+_(TCP|UDP|SCTP)(_\w+)?)?)")
 
@@ -139,7 +144,7 @@ def _alike(word: str, other: str) -> bool:
 def _names(env: Mapping[str, str]) -> list[str]:
     """Return the `RELAY_` variables that set keys, in the order to apply them.
 
-    Tables come before their keys, and `type` or `library` before other keys. `RELAY_CONFIG` and the variables that
+    Tables come before their keys, and those of `_CREATING` before other keys. `RELAY_CONFIG` and the variables that
     Kubernetes sets for a service are left out.
     """
     ours = [
@@ -148,7 +153,7 @@ def _names(env: Mapping[str, str]) -> list[str]:
         if name.startswith(PREFIX) and name not in _OTHERS
         if not ("KUBERNETES_SERVICE_HOST" in env and _SERVICE_LINK.fullmatch(name))
     ]
-    return sorted(ours, key=lambda name: (name.count("__"), not name.endswith(("__TYPE", "__LIBRARY")), name))
+    return sorted(ours, key=lambda name: (name.count("__"), name.rpartition("__")[2].lower() not in _CREATING, name))
 
 
 def _path(tree: dict[str, Any], name: str) -> KeyPath:
@@ -185,11 +190,11 @@ def _step(node: Any, rest: str) -> tuple[str | int, str]:
 
 
 def _unknown_table(tree: dict[str, Any], path: KeyPath) -> bool:
-    """Return whether `path` lies in a sink, adoption or cut-over that is not configured.
+    """Return whether `path` lies in a named table, such as a sink, that is not configured.
 
-    `RELAY_SINKS__NAME`, `…__TYPE` and `…__LIBRARY` create such a table, so they never count as unknown.
+    `RELAY_SINKS__NAME` and the keys of `_CREATING` create such a table, so they never count as unknown.
     """
-    if path[0] not in NAMED or len(path) < 3 or path[2] in ("type", "library"):
+    if path[0] not in NAMED or len(path) < 3 or path[2] in _CREATING:
         return False
     return find(tree, path[:2]) is MISSING
 

@@ -23,6 +23,7 @@ from relay.config.http import HttpSettings
 from relay.config.key_paths import nearest
 from relay.config.rate_limits import window_problems
 from relay.config.registry import GROUP, installed, load_sink
+from relay.config.schedules import SCHEDULES_FORM, Schedule, read_schedule
 from relay.config.settings import (
     UNROUTED,
     BaseSettings,
@@ -53,6 +54,7 @@ class _Sections(BaseModel):
     database: dict[str, Any] = Field(default_factory=dict)
     sinks: dict[str, dict[str, Any]] = Field(default_factory=dict)
     routes: list[dict[str, Any]] = Field(default_factory=list, description=ROUTES_FORM)
+    schedules: dict[str, dict[str, Any]] = Field(default_factory=dict, description=SCHEDULES_FORM)
     adopt: dict[str, dict[str, Any]] = Field(default_factory=dict)
     cutover: dict[str, dict[str, Any]] = Field(default_factory=dict)
     http: dict[str, Any] = Field(default_factory=dict)
@@ -78,6 +80,8 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
     parts["sinks"] = {name: _sink(sources, name, brokers=brokers) for name in parts["shards"]}
     sources.resolve(("routes",))
     parts["routes"] = [_route(sources, index) for index in range(len(sources.at("routes") or ()))]
+    routed = [route.kind for route in parts["routes"] if route]
+    parts["schedules"] = {name: read_schedule(sources, name, routed) for name in sources.at("schedules") or ()}
     parts["adopt"] = {name: read_adoption(sources, name) for name in sources.at("adopt") or ()}
     for name in sources.at("cutover") or ():
         if name not in parts["adopt"]:
@@ -91,8 +95,8 @@ def load(config: Path | None, env: Mapping[str, str], *, brokers: bool = True) -
 def load_usable(config: Path | None, env: Mapping[str, str]) -> Settings:
     """Load the configuration for a relay, leaving out the sinks and adoptions that are invalid.
 
-    `Settings.broken` and `broken_adoptions` have their problems. `routes` is empty, as only `relay apply` needs them.
-    `watchdog` and `dashboard` are not read, and have their defaults.
+    `Settings.broken` and `broken_adoptions` have their problems. `routes` and `schedules` are empty, as only
+    `relay apply` needs them. `watchdog` and `dashboard` are not read, and have their defaults.
 
     Raises:
         ConfigError: the file, a `RELAY_` variable, `[database]`, `[run]`, `[log]` or `[http]` is invalid.
@@ -142,6 +146,7 @@ def _read(config: Path | None, env: Mapping[str, str]) -> tuple[Sources, dict[st
     tables: dict[str, type[BaseModel]] = {"sinks": SinkKeys, "adopt": AdoptKeys, "cutover": CutoverSettings}
     known = {section: list(fields_of(model)) for section, model in (sections | tables).items()}
     known["sinks"].append("url")
+    known["schedules"] = list(fields_of(Schedule))
     known["watchdog"] = list(fields_of(WatchdogSettings))
     known["dashboard"] = list(fields_of(DashboardSettings))
     sources = read_sources(config, env, known)

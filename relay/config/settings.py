@@ -18,6 +18,7 @@ from relay.config.dashboard import DashboardSettings
 from relay.config.http import HttpSettings
 from relay.config.rate_limits import Rate, Window
 from relay.config.rds_iam import check_region
+from relay.config.schedules import Schedule
 from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
 from relay.config.watchdog import WatchdogSettings
@@ -337,6 +338,7 @@ class Settings(BaseSettings):
 
     sinks: dict[str, SinkSettings]
     routes: tuple[Route, ...]
+    schedules: dict[str, Schedule] = Field(default_factory=dict)
     broken: dict[str, list[str]] = Field(default_factory=dict)
     """The problems of each sink that `load_usable` left out, by name."""
     broken_adoptions: dict[str, list[str]] = Field(default_factory=dict)

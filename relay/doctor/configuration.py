@@ -65,8 +65,8 @@ def names(database: Database, settings: Settings) -> Iterator[Finding]:
 
 
 def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Finding]:
-    """Yield a finding if `relay apply` would change sinks or routes in the database, or would reject the configuration,
-    or if the configuration has no sinks to compare.
+    """Yield a finding if `relay apply` would change the database, or would reject the configuration, or if the
+    configuration has no sinks to compare.
 
     Args:
         read: returns the configuration as `relay apply` reads it.
@@ -83,7 +83,9 @@ def applied(database: Database, read: Callable[[], Settings]) -> Iterator[Findin
         return
     sinks = {row.name for change in changes.sinks for row in change if row}
     routes = {f"{row.kind} → {row.sink}" for change in changes.routes for row in change if row}
-    if names := [*(f"sink {name}" for name in sorted(sinks)), *(f"route {name}" for name in sorted(routes))]:
+    schedules = {row.name for change in changes.schedules for row in change if row}
+    differing = {"sink": sinks, "route": routes, "schedule": schedules}
+    if names := [f"{noun} {name}" for noun, found in differing.items() for name in sorted(found)]:
         yield KINDS["configuration_differs"].found(f"the file and the database differ in: {', '.join(names)}", DRY_RUN)
 
 

@@ -13,7 +13,7 @@ from relay.statements import statement
 
 
 class NextDue(Job):
-    """Reads when the next scheduled message, retry or probe is due, into `seconds` and `may_be_due`.
+    """Reads when the next scheduled message, tick, retry or probe is due, into `seconds` and `may_be_due`.
 
     It also passes the rows of `relay.destinations` to `probes.refresh`, which saves an idle relay a second statement.
 
@@ -30,8 +30,8 @@ class NextDue(Job):
         self._known = known
         self._probes = probes
         self.seconds: float | None = None
-        """Seconds until the next scheduled message, retry or probe is due; negative if one is overdue. None if nothing
-        is scheduled, or the run failed.
+        """Seconds until the next scheduled message, tick, retry or probe is due; negative if one is overdue. None if
+        nothing is scheduled, or the run failed.
         """
         self.may_be_due = True
         """False if the last run found nothing due, so that the jobs after it can save their statements."""

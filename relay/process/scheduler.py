@@ -28,6 +28,7 @@ from relay.maintenance.rewinds import RewindWatch
 from relay.maintenance.sink_switches import SinkSwitches
 from relay.maintenance.stalled_sessions import StalledSessions
 from relay.maintenance.stuck_keys import StuckKeyRetries
+from relay.maintenance.ticks import Ticks
 from relay.maintenance.withdrawals import Withdrawals
 from relay.outage_retries import Backoff
 from relay.process.context import Context
@@ -115,6 +116,7 @@ class Scheduler:
             Reaper(database, context.metrics, open_claims),
             Rerouting(database),
             self._next_due,
+            Ticks(database, self._next_due),
             StuckKeyRetries(database, self._next_due),
             probes,
             Promoter(database, self._next_due),

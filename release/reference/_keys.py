@@ -20,6 +20,7 @@ from relay.config.adoptions import AdoptKeys, CutoverSettings
 from relay.config.dashboard import DashboardSettings
 from relay.config.http import HttpSettings
 from relay.config.registry import GROUP, LIBRARIES, installed
+from relay.config.schedules import Schedule
 from relay.config.settings import DatabaseSettings, LogSettings, Route, RunSettings, SinkKeys
 from relay.config.watchdog import WatchdogSettings
 from release.reference._docstrings import definition
@@ -33,6 +34,7 @@ SECTIONS: Final[dict[str, Any]] = {
     "database": DatabaseSettings,
     "sinks": dict[str, SinkKeys],
     "routes": tuple[Route, ...],
+    "schedules": dict[str, Schedule],
     "adopt": dict[str, AdoptKeys],
     "cutover": dict[str, CutoverSettings],
     "run": RunSettings,
@@ -135,6 +137,8 @@ def spellings(words: Sequence[str]) -> str:
 def form_of(annotation: Any, metadata: Sequence[Any] = ()) -> Form:
     """Describe a type with its validators and limits."""
     origin, arguments = get_origin(annotation), get_args(annotation)
+    if annotation is Any:
+        return Form("any value", {})
     if origin is Annotated:
         own = [one for item in arguments[1:] for one in (item.metadata if isinstance(item, FieldInfo) else [item])]
         return form_of(arguments[0], [*own, *metadata])

@@ -81,11 +81,11 @@ def test_a_wrong_key_of_a_sink(tmp_path: Path, line: str, problem: str) -> None:
         (DATABASE + "[sink.x]", 'sink: ... nearest is "sinks" ... got "sink"'),
         (
             DATABASE + "zzz = 1",
-            'zzz: ... adopt, cutover, dashboard, database, http, log, routes, run, sinks, watchdog ... got "zzz"',
+            'zzz: ... adopt, cutover, dashboard, database, http, log, routes, run ... watchdog ... got "zzz"',
         ),
         (
             DATABASE + '"a key" = 1',
-            '"a key": ... adopt, cutover, dashboard, database, http, log, routes, run, sinks, watchdog ... got "a key"',
+            '"a key": ... adopt, cutover, dashboard, database, http, log, routes, run ... watchdog ... got "a key"',
         ),
     ],
 )

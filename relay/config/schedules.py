@@ -1,0 +1,112 @@
+"""The section `[schedules.NAME]`: a cron expression, and the message to write at each of its ticks."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from datetime import date, time
+from typing import Annotated, Any, Final, Literal
+
+from pydantic import AfterValidator, Field, ValidationInfo, field_validator
+
+from relay.config.cron import expression, zone_name
+from relay.config.key_paths import nearest
+from relay.config.sources import Sources
+from relay.config.types import NAME, Count, Frozen, Seconds
+from relay.config.validation import build
+from sinks.patterns import matches
+
+SCHEDULES_FORM: Final = "a table [schedules.NAME] for each schedule"
+
+
+def json_text(value: Any) -> str:
+    """Return a value of the configuration as JSON. TOML's dates and times become text in ISO 8601."""
+
+    def iso(moment: date | time) -> str:
+        return moment.isoformat()
+
+    try:
+        return json.dumps(value, ensure_ascii=False, allow_nan=False, default=iso)
+    except ValueError:
+        raise ValueError("numbers that JSON has, so neither inf nor nan") from None
+
+
+class Schedule(Frozen):
+    """A schedule writes a message at each tick of a cron expression. See docs/guides/schedules.md.
+
+    A schedule's name has 1 to 63 characters from `a-z`, `0-9`, `_` and `-`.
+    """
+
+    cron: Annotated[str, AfterValidator(expression), Field(description='a cron expression, such as "30 2 * * *"')]
+    """The times of the ticks, such as `"30 2 * * MON-FRI"` or `"@daily"`."""
+    kind: Annotated[str, Field(min_length=1, max_length=255)]
+    """The message's kind."""
+    timezone: Annotated[str, AfterValidator(zone_name)] = "UTC"
+    """The time zone of `cron`, such as `"Europe/Berlin"`."""
+    payload: Any = Field(default_factory=dict)
+    """The message's payload; by default `{}`. A string that begins with `{` or `[` is read as JSON."""
+    key: str | None = None
+    """The message's ordering key."""
+    headers: dict[str, Any] = Field(default_factory=dict)
+    """The message's headers. The relay adds `relay.schedule` and `relay.tick`."""
+    sink: str | None = None
+    """The name of the message's sink. By default, the routes decide."""
+    priority: Literal["urgent", "high", "normal", "low"] = "normal"
+    """The message's priority."""
+    max_attempts: Count | None = None
+    """The number of attempts after which the message becomes dead. The default is that of its sink."""
+    dedupe_key: str | None = None
+    """If set, a tick is dropped while a message with this key waits or runs."""
+    on_duplicate: Literal["keep", "replace"] | None = None
+    """With `dedupe_key`, the tick that stays if two wait: the earlier one with `"keep"`, else the later one."""
+    expires_after: Seconds | None = None
+    """The time after its tick at which the message expires. By default, it is sent however late."""
+
+    @field_validator("payload")
+    @classmethod
+    def _parsed(cls, payload: Any) -> Any:
+        if not (isinstance(payload, str) and payload.lstrip().startswith(("{", "["))):
+            return payload
+        try:
+            return json.loads(payload)
+        except (ValueError, RecursionError):
+            raise ValueError("valid JSON in a string that begins with { or [") from None
+
+    @field_validator("kind", "payload", "key", "headers", "dedupe_key")
+    @classmethod
+    def _storable(cls, value: Any) -> Any:
+        text = json_text(value).replace("\\\\", "")
+        if "\\u0000" in text or text != text.encode(errors="replace").decode():
+            raise ValueError("text without NUL characters and lone surrogates")
+        return value
+
+    @field_validator("dedupe_key")
+    @classmethod
+    def _fits_the_index(cls, key: str | None) -> str | None:
+        if key is not None and len(key.encode()) > 1024:
+            raise ValueError("at most 1024 bytes")
+        return key
+
+    @field_validator("on_duplicate")
+    @classmethod
+    def _only_with_dedupe_key(cls, rule: str | None, info: ValidationInfo) -> str | None:
+        if rule is not None and info.data.get("dedupe_key", "") is None:
+            raise ValueError("this key only with dedupe_key: add that, or remove this")
+        return rule
+
+
+def read_schedule(sources: Sources, name: str, routed: Iterable[str]) -> Schedule | None:
+    """Build the schedule `name`, and record its problems in `sources`. `routed` has the kind patterns of the routes."""
+    path = ("schedules", name)
+    sources.resolve(path)
+    if not NAME.fullmatch(name):
+        expected = 'a schedule name of 1 to 63 characters from a-z, 0-9, "_" and "-"'
+        sources.problem(path, expected, json.dumps(name, ensure_ascii=False))
+    schedule, sinks = build(sources, Schedule, path), sources.at("sinks") or ()
+    if schedule is None:
+        return None
+    if schedule.sink is not None and schedule.sink not in sinks:
+        sources.problem((*path, "sink"), f"a configured sink ({nearest(schedule.sink, sinks)})")
+    if sources.at(*path, "sink") is None and not any(matches(pattern, schedule.kind) for pattern in routed):
+        sources.warn((*path, "kind"), "no route matches it, so no tick is written: add a route")
+    return schedule

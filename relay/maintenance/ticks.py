@@ -1,0 +1,113 @@
+"""Writes the messages of schedules whose time has come.
+
+Relays take the schedules from `relay.schedules`, never from their files, and any relay may write any tick. The
+statement that writes a tick also advances the schedule's row, so there is no leader, and a crash repeats nothing.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+import psycopg
+import structlog
+
+from relay.config.cron import SECOND, Timetable
+from relay.database.connection import Database
+from relay.database.failures import is_row_error
+from relay.errors import DatabaseUnavailable, RelayError
+from relay.maintenance.job import Job, Result
+from relay.maintenance.next_due import NextDue
+from relay.statements import statement
+
+log = structlog.get_logger("relay")
+
+MAX_SCHEDULES: Final = 20
+"""The most schedules that one run works on."""
+MISSED_AFTER: Final = timedelta(minutes=1)
+"""The age at which a tick counts as missed. A restart or a busy relay takes less, and so loses no tick."""
+RETRY_S: Final = 5.0
+"""Seconds until a schedule that could not be written is tried again."""
+
+
+class DueSchedule(NamedTuple):
+    """A schedule whose next tick has come. `now` is the database's time."""
+
+    name: str
+    cron: str
+    timezone: str
+    tick: datetime
+    now: datetime
+    error: str | None
+    has_route: bool
+
+
+def due_ticks(timetable: Timetable, first: datetime, now: datetime) -> list[datetime]:
+    """Return the ticks to write from `first` on: those that are not missed, or else the latest one."""
+    since = max(first - SECOND, now - MISSED_AFTER)
+    return list(takewhile(lambda tick: tick <= now, timetable.after(since))) or [timetable.latest(first, now)]
+
+
+class Ticks(Job):
+    """Writes the due ticks of one batch of schedules, each in its own transaction."""
+
+    name = "ticks"
+
+    def __init__(self, database: Database, next_due: NextDue) -> None:
+        super().__init__(database)
+        self._next_due = next_due
+
+    def run(self) -> Result:
+        if not self._next_due.may_be_due:
+            return Result()
+        rows = self.database.query(statement("schedules/due"), {"schedules": MAX_SCHEDULES})
+        written = 0
+        for name, cron, timezone, tick_s, now_s, *rest in rows:
+            tick, now = datetime.fromtimestamp(tick_s, UTC), datetime.fromtimestamp(now_s, UTC)
+            schedule = DueSchedule(name, cron, timezone, tick, now, *rest)
+            if not schedule.has_route:
+                self._postpone(schedule, "no route matches its kind: add one, then: relay apply")
+                continue
+            try:
+                written += self._write(schedule)
+            except ValueError as error:
+                self._postpone(schedule, f"a relay cannot read its cron or timezone: expected {error}")
+            except RelayError as error:
+                self._postpone(schedule, _reason(error))
+        return Result(written)
+
+    def _write(self, schedule: DueSchedule) -> int:
+        """Write the schedule's due ticks, unless another relay does. Return the number of messages."""
+        timetable = Timetable(schedule.cron, schedule.timezone)
+        ticks = due_ticks(timetable, schedule.tick, schedule.now)
+        local = [tick.astimezone(timetable.zone).isoformat() for tick in ticks]
+        position = {"last_tick": ticks[-1], "next_tick": next(timetable.after(schedule.now))}
+        rows = self.database.query(statement("schedules/write_ticks"), schedule._asdict() | position | {"ticks": local})
+        if not rows:
+            return 0
+        if ticks[0] > schedule.tick:
+            since = schedule.tick.astimezone(timetable.zone).isoformat()
+            log.warning("ticks were missed", code="ticks_missed", schedule=schedule.name, since=since, before=local[0])
+        written: int = rows[0][0]
+        log.info("schedule ticked", code="schedule_ticked", schedule=schedule.name, tick=local[-1], written=written)
+        return written
+
+    def _postpone(self, schedule: DueSchedule, reason: str) -> None:
+        """Store the reason for `relay status`, and keep all relays from trying again at once."""
+        params = schedule._asdict() | {"error": reason, "seconds": RETRY_S}
+        if self.database.run(statement("schedules/postpone"), params) and reason != schedule.error:
+            log.warning("tick was not written", code="schedule_failed", schedule=schedule.name, reason=reason)
+
+
+def _reason(error: RelayError) -> str:
+    """Return why the database refused a tick. Raises `error` if it is an outage, which is no schedule's fault."""
+    cause = error.__cause__
+    if isinstance(cause, psycopg.errors.LockNotAvailable):
+        return "an open transaction has written a message with its key or dedupe_key"
+    if isinstance(error, DatabaseUnavailable):
+        raise error
+    if isinstance(cause, psycopg.Error) and is_row_error(cause):
+        # The database's own text may quote the payload.
+        return f"the database refuses its message: {type(cause).__name__} ({cause.sqlstate}); see PostgreSQL's log"
+    return str(error)
