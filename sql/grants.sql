@@ -83,7 +83,8 @@ begin
       grant usage on schema relay to %1$I;
       grant select on relay.migrations, relay.sinks, relay.routes, relay.handovers, relay.claims, relay.stuck_keys,
                       relay.destinations, relay.holds, relay.paces, relay.live_relays, relay.figures, relay.figures_minutes,
-                      relay.cutovers, relay.cutover_log, relay.cutover_samples, relay.native_sessions, relay.audit, relay.actions
+                      relay.cutovers, relay.cutover_log, relay.cutover_samples, relay.native_sessions, relay.audit, relay.actions,
+                      relay.running_jobs
          to %1$I;
       grant select (place, id, sink, shard, kind, key, message_id, dedupe_key, state, run_at, expires_at, attempts, last_error,
                     created_at)
@@ -111,6 +112,7 @@ begin
     grant update (shard) on relay.dead to relay_operator;
     grant insert, update on relay.stuck_keys to relay_operator;
     grant insert on relay.withdrawn to relay_operator;
+    grant update (cancelled_at) on relay.running_jobs to relay_operator;
     grant insert (sink, kind, key, header, header_values, reason, until), update (until), delete on relay.holds to relay_operator;
     grant update (paused_at, paused_reason) on relay.sinks to relay_operator;
     grant update (share, changed_at) on relay.cutovers to relay_operator;

@@ -3509,6 +3509,33 @@ COMMENT ON COLUMN relay.rewinds.kept_until IS 'Commits up to this time are there
 
 COMMENT ON COLUMN relay.rewinds.known_until IS 'The time of the latest commit that the relay knows to be lost.';
 
+CREATE TABLE relay.running_jobs (
+    relay text NOT NULL,
+    number bigint NOT NULL,
+    sink text NOT NULL,
+    id bigint,
+    message_id uuid NOT NULL,
+    kind text NOT NULL,
+    key text,
+    attempt integer NOT NULL,
+    started_at timestamp with time zone NOT NULL,
+    valid_until timestamp with time zone NOT NULL,
+    cancelled_at timestamp with time zone
+)
+WITH (fillfactor='50', autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='500', vacuum_truncate=off);
+
+COMMENT ON TABLE relay.running_jobs IS 'Python jobs that have run for over a second, as their relays report them.';
+
+COMMENT ON COLUMN relay.running_jobs.relay IS 'As the column worker of relay.relays.';
+
+COMMENT ON COLUMN relay.running_jobs.number IS 'Identifies the run within its relay.';
+
+COMMENT ON COLUMN relay.running_jobs.id IS 'Of the message in relay.outbox; null if the message was read from a broker.';
+
+COMMENT ON COLUMN relay.running_jobs.valid_until IS 'After this time the row is left over from a relay that has ended.';
+
+COMMENT ON COLUMN relay.running_jobs.cancelled_at IS 'When an operator cancelled the job. Its relay then stops it.';
+
 CREATE TABLE relay.schedules (
     name text NOT NULL,
     cron text NOT NULL,
@@ -3696,6 +3723,9 @@ ALTER TABLE ONLY relay.rewinds
 
 ALTER TABLE ONLY relay.routes
     ADD CONSTRAINT routes_pkey PRIMARY KEY (kind, sink, lo);
+
+ALTER TABLE ONLY relay.running_jobs
+    ADD CONSTRAINT running_jobs_pkey PRIMARY KEY (relay, number);
 
 ALTER TABLE ONLY relay.schedules
     ADD CONSTRAINT schedules_pkey PRIMARY KEY (name);

@@ -127,3 +127,25 @@ comment on function relay.store_failure is
 
 -- relay.store_failure looks here for an earlier copy of a message.
 create index concurrently if not exists dead_by_dedupe_key on relay.dead (sink, dedupe_key) where dedupe_key is not null;
+
+-- The jobs that relays report as running, and an operator's request to stop one.
+create table relay.running_jobs (
+  relay        text,
+  number       bigint,
+  sink         text not null,
+  id           bigint,
+  message_id   uuid not null,
+  kind         text not null,
+  key          text,
+  attempt      integer not null,
+  started_at   timestamptz not null,
+  valid_until  timestamptz not null,
+  cancelled_at timestamptz,
+  primary key (relay, number)
+) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 500, vacuum_truncate = off);
+comment on table relay.running_jobs is 'Python jobs that have run for over a second, as their relays report them.';
+comment on column relay.running_jobs.relay is 'As the column worker of relay.relays.';
+comment on column relay.running_jobs.number is 'Identifies the run within its relay.';
+comment on column relay.running_jobs.id is 'Of the message in relay.outbox; null if the message was read from a broker.';
+comment on column relay.running_jobs.valid_until is 'After this time the row is left over from a relay that has ended.';
+comment on column relay.running_jobs.cancelled_at is 'When an operator cancelled the job. Its relay then stops it.';
