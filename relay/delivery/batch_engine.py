@@ -13,7 +13,7 @@ class BatchEngine(Engine):
         active = self._claim(self._settings.batch_messages)
         if not isinstance(active, ActiveClaim):
             return active
-        self._work_on(active, self._send_whole)
+        self._work_on(active, self._check_and_start)
         return 0.0
 
     def _room(self) -> int:

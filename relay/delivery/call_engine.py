@@ -64,7 +64,7 @@ class CallEngine(Engine):
         if not isinstance(active, ActiveClaim):
             return active
         if not active.claim.is_suspect or active is self._suspects.current:
-            self._work_on(active, self._start)
+            self._work_on(active, self._check_and_start)
         elif not self._suspects.admit(active):
             self._work_on(active, self._postpone)
         return 0.0
@@ -156,11 +156,8 @@ class CallEngine(Engine):
 
     # Start.
 
-    def _start(self, active: ActiveClaim) -> None:
+    def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
         claim = active.claim
-        if claim.unread_bytes is not None and not self._read(active):
-            return
-        decided = self._decided(active)
         if len(decided) == len(claim.rows):
             self._send_admitted(active, decided)
             return

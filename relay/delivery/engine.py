@@ -108,8 +108,15 @@ class Engine(ABC):
                 self._claimer.end(active)
         self._sender.export_counts(self._metrics)
 
-    def _send_whole(self, active: ActiveClaim) -> None:
-        if (decided := self._admit(active)) is not None:
+    def _check_and_start(self, active: ActiveClaim) -> None:
+        if active.claim.unread_bytes is None or self._read(active):
+            self._start(active, self._decided(active))
+
+    def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
+        self._send_whole(active, decided)
+
+    def _send_whole(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
+        if self._take_allowance(active, len(active.claim.messages) - len(decided)):
             self._send_admitted(active, decided)
 
     def _send_admitted(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
@@ -120,16 +127,8 @@ class Engine(ABC):
         sent.outcomes = self._recovery.pooled(sent)
         self._settler.settle(sent, self._room)
 
-    def _admit(self, active: ActiveClaim) -> Mapping[int, Outcome] | None:
-        """Prepare a claim for its send. Return the outcomes, by position, of the messages that the sink does not get,
-        or None if the claim had to be ended.
-        """
-        if active.claim.unread_bytes is not None and not self._read(active):
-            return None
-        decided = self._decided(active)
-        return decided if self._take_allowance(active, len(active.claim.messages) - len(decided)) else None
-
     def _decided(self, active: ActiveClaim) -> dict[int, Outcome]:
+        """Return the outcomes, by position, of the messages that the sink does not get."""
         skipped = self.queue.shared.destinations.skip_unavailable(active.claim)
         return not_sent(active.claim, skipped, fenced=self._sender.sink.fenced)
 

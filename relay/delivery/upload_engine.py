@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, cast
@@ -13,7 +13,7 @@ from relay.claims.regrouping import regroup
 from relay.delivery.active import USUAL, ActiveClaim
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.endings import Ending, ids_by_claim
-from sinks.base import DELIVERED, Message, Sink
+from sinks.base import DELIVERED, Message, Outcome, Sink
 from sinks.concurrency import Call, Capacity, Concurrent, Uploading
 from sinks.executors import ThreadPool
 from sinks.scheduling.jobs import Job, link_lanes
@@ -58,16 +58,12 @@ class UploadEngine(CallEngine):
     def _room(self, *, top_up: bool = False) -> int:
         return self._scheduler.space() if self._may_claim() else 0
 
-    def _start(self, active: ActiveClaim) -> None:
+    def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
         claim, sink = active.claim, cast(Uploading, self._sender.sink)
-        if claim.unread_bytes is not None and not self._read(active):
-            return
-        decided = self._decided(active)
         large = {one.id for at, one in enumerate(claim.messages) if sink.is_large(one) and at not in decided}
         large -= claim.unsent.keys()
         if not large or active.purpose != USUAL or claim.is_suspect:
-            if self._take_allowance(active, len(claim.messages) - len(decided)):
-                self._send_admitted(active, decided)
+            self._send_whole(active, decided)
             return
         jobs = self._jobs_of(active, {at: DELIVERED for at, one in enumerate(claim.messages) if one.id not in large})
         lanes = link_lanes(self._sender.sink, jobs, ordered=claim.ordered)
