@@ -105,6 +105,8 @@ select coalesce(o.priority, 'normal'), o.max_attempts, o.on_duplicate, coalesce(
                           (select 'its sink is unavailable: ' || min(r.circuits ->> o.sink) from relay.live_relays r))
             when o.run_at < 'infinity' then null
             when o.hold is not null then format('on hold %%s: relay holds', o.hold)
+            when (o.sink, o.destination) in ({destinations/working})
+            then format('destination "%%s" works, and has no room for it yet', o.destination)
             when o.destination is not null then format('destination "%%s" is unavailable', o.destination)
             else (select 'its key waits: ' || coalesce(k.reason, 'for an earlier message') from relay.stuck_keys k
                    where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key) end

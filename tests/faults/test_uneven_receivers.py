@@ -347,6 +347,8 @@ def test_the_backlog_of_a_slow_destination_counts_as_due_and_late(outbox, receiv
         status, (stats, *_) = read_status(database), SnapshotBuilder(database, None).read().sinks
         assert [(one.due, one.held, one.keys) for one in (status.sinks[0], stats)] == [(1000 - 16, 0, 0)] * 2
         assert status.problems(max_age=20, max_dead=0) == [Facts('"main" ... due')]
+        shown = outbox.run_relay("messages", "show", str(outbox.sql("select max(id) from relay.outbox")[0][0])).stdout
+        assert ("waits for its turn" in shown, "unavailable" in shown) == (True, False)
         wait_until(lambda: relay.metric("relay_backlog_oldest_due_seconds", sink="main") >= 3600)
         gate.set()
 
