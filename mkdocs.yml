@@ -34,6 +34,7 @@ nav:
       - Installation: start/install.md
       - Concepts: start/concepts.md
       - Examples: start/examples.md
+      - Python jobs: start/python-jobs.md
       - An existing application: start/existing-application.md
       - Tasks to Celery: start/tasks-to-celery.md
       - Events to Kafka: start/events-to-kafka.md

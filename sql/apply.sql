@@ -1,5 +1,11 @@
 -- `relay apply`: sinks and routes of the configuration are written to the database.
 
+-- name: connection_limit
+-- The connections that the server allows to ordinary roles, and the number of relay processes that run.
+select current_setting('max_connections')::integer - current_setting('superuser_reserved_connections')::integer
+       - coalesce(current_setting('reserved_connections', true)::integer, 0),
+       (select count(*) from relay.live_relays)
+
 -- name: configured_sinks
 select name, shards, max_attempts, hand_over, strict, awaits_consumers, extract(epoch from history)::float8, fair_by from relay.sinks
 

@@ -4,6 +4,10 @@
 -- Detects a pooler or a proxy: behind one, this pid differs from the one reported at connect.
 select pg_catalog.pg_backend_pid()
 
+-- name: rename
+-- The name tells other relays which sink's lease applies if the session stalls.
+select set_config('application_name', %(name)s, false) where starts_with(current_setting('application_name'), 'outbox-relay ')
+
 -- name: begin
 -- Settings that all statements rely on, whatever the defaults of the role or database. Run once a session, and behind a pooler in
 -- transaction mode once a transaction. The first three columns identify the backend (relay/database/backends.py).

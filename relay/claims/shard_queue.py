@@ -82,9 +82,10 @@ class ShardQueue(Queue):
     def look_for_narrowed(self) -> bool:
         if not self._narrowed_timer.fire():
             return False
-        wanted = {"sink": self._settings.name, "own": list(self.in_flight)} | self._open_claims.params()
+        with self._database.held():
+            wanted = {"sink": self._settings.name, "own": list(self.in_flight)} | self._open_claims.params()
+            rows = self._database.query(statement("claims/narrowed_claims"), wanted)
         found: dict[UUID, list[_Held]] = {}
-        rows = self._database.query(statement("claims/narrowed_claims"), wanted)
         unknown = {token for token, number, _ in rows if number is None}
         for token, number, key in rows:
             if token not in unknown:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, LiteralString
 
 import psycopg
@@ -38,7 +38,7 @@ is the same in every language.
 """
 
 
-class _Connection(psycopg.Connection[Any]):
+class Connection(psycopg.Connection[Any]):
     """A psycopg connection with a deadline on every wait for the server."""
 
     deadline_s: float = 30.0
@@ -103,6 +103,7 @@ class Database:
         origin: the place where `url` is configured, to name in the error if connecting fails.
         backends: the bound that it shares with the other connections of the process, which must have other names. By
             default it has its own.
+        is_shared: True in a pool, where the name changes.
     """
 
     def __init__(
@@ -116,6 +117,7 @@ class Database:
         needs: Role = "relay_worker",
         origin: str | None = None,
         backends: Backends | None = None,
+        is_shared: bool = False,
     ) -> None:
         self._backends = backends or Backends()
         self._url = url
@@ -124,10 +126,11 @@ class Database:
         self._needs = needs
         self.timeout = timeout
         self._name = name
+        self._identity = f"{name} {id(self)}" if is_shared else name
         self.pooled = pooled
         self.connections = 0
         """The number of connections made so far. When it changes, the server may be another one."""
-        self._conn: _Connection | None = None
+        self._conn: Connection | None = None
 
     def query(self, sql: LiteralString, params: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
         """Run one statement in its own transaction; return its rows, in PostgreSQL's binary format.
@@ -164,12 +167,22 @@ class Database:
         with self._translated() as conn, self.transaction() if self.pooled else nullcontext():
             yield conn
 
+    def held(self) -> AbstractContextManager[Database]:
+        """Return a context in which all statements use one connection, also if this object belongs to a pool."""
+        return nullcontext(self)
+
+    def rename(self, name: str) -> None:
+        """Change the session's `application_name`, unless the URL sets it. Raises as `query` does."""
+        former, self._name = self._name, name
+        if former != name and self._conn is not None and not (self.pooled or self._conn.closed):
+            self.query(statement("database/rename"), {"name": name})
+
     def close(self) -> None:
         conn, self._conn = self._conn, None
         if conn is None:
             return
         if conn.closed and conn.backend is not None:
-            self._backends.lose(self._name, conn.backend)
+            self._backends.lose(self._identity, conn.backend)
         conn.close()
 
     def set_timeout(self, seconds: float) -> None:
@@ -185,7 +198,7 @@ class Database:
         """The Python codec of the database's encoding; UTF-8 for SQL_ASCII."""
         return codec_of(self.connection()) or "utf-8"
 
-    def connection(self) -> _Connection:
+    def connection(self) -> Connection:
         """Return the psycopg connection, and connect if there is none. Its errors are not translated, so use it only
         for what `query` cannot do, such as LISTEN.
 
@@ -195,13 +208,13 @@ class Database:
         if self._conn is None or self._conn.closed:
             self.close()
             try:
-                self._conn = self._backends.connect(self._name, self._connect, self.timeout)
+                self._conn = self._backends.connect(self._identity, self._connect, self.timeout)
             except psycopg.Error as error:
                 raise not_connected(error, self._needs, self._origin) from error
             self.connections += 1
         return self._conn
 
-    def _connect(self) -> _Connection:
+    def _connect(self) -> Connection:
         try:
             conn = self._open()
         except psycopg.OperationalError as error:
@@ -224,13 +237,13 @@ class Database:
         conn.adapters.register_loader("timestamptz", Int8BinaryLoader)
         return conn
 
-    def _open(self) -> _Connection:
+    def _open(self) -> Connection:
         expect_progress_within(self.timeout)
         url = self._url if isinstance(self._url, str) else self._url()
         info = conninfo(url, timeout=self.timeout, name=self._name, pooled=self.pooled, brief=self._brief)
-        return _Connection.connect(info, autocommit=True)
+        return Connection.connect(info, autocommit=True)
 
-    def _begin_session(self, conn: _Connection) -> bool:
+    def _begin_session(self, conn: Connection) -> bool:
         """Set the session's time-outs and settings. Return False, and set nothing, behind a pooler."""
         try:
             row = conn.execute(statement("database/backend_pid"), prepare=False).fetchone()
@@ -243,7 +256,7 @@ class Database:
         return direct
 
     @contextmanager
-    def _translated(self) -> Iterator[_Connection]:
+    def _translated(self) -> Iterator[Connection]:
         try:
             yield self.connection()
         except psycopg.Error as error:

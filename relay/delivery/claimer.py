@@ -94,10 +94,12 @@ class Claimer:
         """
         if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
             asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
-            following = self._queue.settle_and_claim(claim, settlement, NextClaim(limit, self._unconfirmed))
+            with self._queue.database.held():
+                following = self._queue.settle_and_claim(claim, settlement, NextClaim(limit, self._unconfirmed))
             self._next, self.knows_next = self._received(following, USUAL, asked_at), True
             return
-        self._queue.settle(claim, settlement)
+        with self._queue.database.held():
+            self._queue.settle(claim, settlement)
         with suppress(RelayError):  # The next claim tries again, but a shutdown or an open circuit makes none.
             self._abandon_unconfirmed()
 
@@ -139,9 +141,11 @@ class Claimer:
         asked_at = time.monotonic()
         self._abandon_unconfirmed()
         token = self._unconfirmed = self._sender.sink.new_token()
-        if purpose.search is None:
-            return self._received(self._queue.claim(limit, token), purpose, asked_at)
-        return self._received(self._recovery.search(purpose.search, limit, token), purpose, asked_at)
+        # A claim's bounds are valid only for the connection that they were checked on.
+        with self._queue.database.held():
+            if purpose.search is None:
+                return self._received(self._queue.claim(limit, token), purpose, asked_at)
+            return self._received(self._recovery.search(purpose.search, limit, token), purpose, asked_at)
 
     def _received(self, claim: Claim | None, purpose: Purpose, asked_at: float) -> ActiveClaim | None:
         if claim is not None:
