@@ -64,6 +64,7 @@ nav:
       - Amazon SQS and SNS: sinks/sqs.md
       - HTTP and webhooks: sinks/http.md
       - Python functions: sinks/local.md
+      - Jobs from a broker: sinks/consuming.md
       - Message formats: sinks/envelopes.md
       - Custom sinks: sinks/custom-sinks.md
   - Guides:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import math
+import re
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -14,12 +15,15 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Annotated, Any, ClassVar, Final
 
-from pydantic import BeforeValidator, Field
+from pydantic import AfterValidator, BeforeValidator, Field
 
 from sinks.base import BadOption, Message, SinkOptions
 
 JOB: Final = "relay.job"
 """The header with what a handler needs, and a broker's format lacks. `Consumable.for_handlers` writes it."""
+
+UNREADABLE: Final = "relay.unreadable"
+"""The kind of the dead message that stands for a record which cannot be read."""
 
 Names = Annotated[
     tuple[Annotated[str, Field(min_length=1)], ...],
@@ -27,21 +31,25 @@ Names = Annotated[
 ]
 
 
+def _check_group(group: str) -> str:
+    if not re.fullmatch(r"[!-~]{1,255}", group):
+        raise ValueError("a name of 1 to 255 ASCII characters, without spaces")
+    return group
+
+
 class Consume(SinkOptions):
     """The broker from which a local sink also takes messages. See docs/sinks/consuming.md."""
 
     sink: str
     """The name of the Kafka, SQS or Redis Streams sink whose messages are read. Its keys give the connection."""
-    group: (
-        Annotated[str, Field(pattern=r"^[!-~]{1,255}$", description="1 to 255 ASCII characters, no spaces")] | None
-    ) = None
+    group: Annotated[str, AfterValidator(_check_group)] | None = None
     """The consumer group. The default is this sink's name. SQS has no groups: there it only labels the failures."""
     destinations: Names = ()
     """The topics, the stream or the queue to read. The default is the other sink's, unless that depends on the message.
 
     Kafka takes several, and patterns with `*` and `?`.
     """
-    kinds: Names = ("*",)
+    kinds: Annotated[Names, Field(min_length=1)] = ("*",)
     """The patterns of the kinds to run. Other messages are acknowledged without a run."""
 
 
@@ -52,6 +60,7 @@ class Subscription:
     group: str
     destinations: tuple[str, ...]
     """Empty for the one destination of the broker's sink."""
+    kinds: tuple[str, ...]
     ordered: bool
     lease_s: float
     """The seconds after which the broker gives a silent consumer's messages to another."""
@@ -123,11 +132,6 @@ class Source(ABC):
     The methods that call the broker raise `SinkUnavailable`. The source stays usable after that.
     """
 
-    handover_s: float = 0.0
-    """In an ordered sink, the seconds for which a stored failure must stay unacknowledged. Only a broker that moves
-    keys between consumers unannounced needs them: in that time the other consumers learn of the failure.
-    """
-
     @abstractmethod
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
         """Return about `most` records at most, those of a key in their order. If there is none, wait about `wait_s`.
@@ -136,8 +140,10 @@ class Source(ABC):
         """
 
     @abstractmethod
-    def acknowledge(self, records: Sequence[Record]) -> None:
-        """Note that these records have ended. It neither blocks nor raises: `fetch` and `close` tell the broker."""
+    def acknowledge(self, records: Sequence[Record], *, are_stored: bool = False) -> None:
+        """Note that these records have succeeded, or `are_stored` in the outbox. It neither blocks nor raises: `fetch`
+        and `close` tell the broker.
+        """
 
     def release(self, records: Sequence[Record]) -> None:
         """Note that these records, which have not started, are for other consumers. It neither blocks nor raises."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
@@ -16,6 +16,7 @@ from relay.database.connection import EPOCH_2000_US
 from relay.database.decoding import Unreadable, headers_of
 from sinks.base import Message
 from sinks.receipts import Receipts
+from sinks.sources import Consumable
 
 NO_HEADERS: Mapping[str, Any] = {}
 
@@ -216,6 +217,8 @@ class Claim:
     """True if the response to its settle was lost, and only the absence of its messages shows that it committed."""
     sources: Sequence[Mapping[str, Any]] = ()
     """If its messages have yet to move here from other claims, the argument `sources` of `settle/regroup`."""
+    for_handlers: Callable[[Message, int | None], Message] | None = None
+    """Adds to a message what handlers behind the broker need, given its `max_attempts`; None if there are none."""
     ordered: bool = False
     """True for a claim of an ordered sink, which owns whole shards. The fields below are used only then."""
     shards: tuple[int, ...] = ()
@@ -249,6 +252,12 @@ class Claim:
         self.rows[0] = self.rows[0]._replace(**columns)
         self.messages[:1] = messages_of(self.rows[:1], self.unsent)
         self.size = payload_bytes(self.rows)
+        self.describe_jobs()
+
+    def describe_jobs(self) -> None:
+        """Apply `for_handlers` to the messages."""
+        if self.for_handlers is not None:
+            self.messages[:] = map(self.for_handlers, self.messages, map(attrgetter("max_attempts"), self.rows))
 
     def drop_messages(self) -> None:
         """Clear `rows`, `messages` and `unsent`, in memory only: the only message was deleted, or has to wait."""
@@ -276,6 +285,9 @@ def claim_of(answer: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
     messages = messages_of(rows, unsent)
     claim = Claim(token, settings.name, rows, messages, round(answer.info["at"] * 1e6), payload_bytes(rows), unsent)
     claim.ordered, claim.snapshot, claim.shares = settings.ordered, answer.snapshot, answer.shares
+    if settings.for_handlers and issubclass(settings.sink_class, Consumable):
+        claim.for_handlers = settings.sink_class.for_handlers
+        claim.describe_jobs()
     return claim
 
 

@@ -70,6 +70,8 @@ class SharedState:
         """The start of each shard's next read. In an unordered sink that is busy, the start of its full scans."""
         self.mismatch: Mismatch | None = None
         """Set while no worker may claim, because the schema would refuse its settle."""
+        self.source_problems: dict[object, str] = {}
+        """For each consumer that cannot read its broker, the reason."""
         self.last_settles: dict[float, float] = {}
         """The time of the last committed settle, by the start time of its server; both in seconds since 1970."""
 
@@ -77,10 +79,12 @@ class SharedState:
     def unavailable(self) -> str | None:
         """The fault that stops the sink; None if there is none. A pause does not count.
 
-        Faults are a schema mismatch, an open circuit, failing settles, and all tried destinations being unavailable.
+        Faults are a schema mismatch, an open circuit, failing settles, all tried destinations being unavailable, and a
+        broker that cannot be read.
         """
         mismatch = self.mismatch and self.mismatch.reason
-        return mismatch or self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
+        own = mismatch or self.circuit.reason or self.circuit.unsettled_reason or self.destinations.blocked
+        return own or next(iter(list(self.source_problems.values())), None)
 
 
 class NextClaim(NamedTuple):

@@ -11,12 +11,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
+from relay.config.consume import is_consumed, with_source
 from relay.config.dashboard import DashboardSettings, read_dashboard
 from relay.config.env import ROUTES_FORM
 from relay.config.http import HttpSettings
@@ -41,6 +43,7 @@ from relay.config.types import NAME
 from relay.config.validation import build, check_sections, fields_of, plug_in, respell
 from relay.config.watchdog import WatchdogSettings, read_watchdog
 from relay.errors import ConfigError
+from sinks.sources import Consumable
 
 _FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
 """The keys of a sink that `relay apply` stores. Their `${…}` references must resolve even with `brokers=False`."""
@@ -197,6 +200,8 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
     if keys is None or (options is None and brokers):
         return None
     defaults = sink_class.defaults(options) if options else {}
+    if issubclass(sink_class, Consumable):
+        defaults = {**defaults, "for_handlers": is_consumed(sources, name)}
     values = {**dict(keys), **{key: value for key, value in defaults.items() if key not in keys.model_fields_set}}
     sources.deprecate(path, {**keys.ignored_keys(), **(options.ignored_keys() if options else {})})
     if keys.order != "key":
@@ -209,7 +214,7 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
         problems = list(find_problems(sink.new_sink, sink.config))
         for where, expected in problems or window_problems(sink.window, sink_class, sink.config):
             sources.problem(path + where, expected)
-    return sink
+    return with_source(sources, sink, partial(_sink, brokers=brokers), check=brokers)
 
 
 def _route(sources: Sources, index: int) -> Route | None:

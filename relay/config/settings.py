@@ -28,6 +28,7 @@ from sinks.large_payloads.sink import LargePayloadSink
 from sinks.patterns import covers
 from sinks.quantities import format_duration
 from sinks.receipts import Consumed
+from sinks.sources import Consume, Subscription
 
 BUCKETS: Final = 100
 """The number of buckets into which a route's `share` divides messages."""
@@ -192,6 +193,11 @@ class SinkKeys(Frozen):
     """
     large_payloads: LargePayloads | None = None
     """The storage for payloads that the broker gets by reference. Without it, a message that is too large is dead."""
+    for_handlers: bool = False
+    """If true, a Kafka, SQS or Redis Streams sink adds the header `relay.job` where a handler needs it.
+
+    The default is true if a local sink of this configuration consumes the sink. See docs/sinks/consuming.md.
+    """
 
     @field_validator("fair_by")
     @classmethod
@@ -237,6 +243,21 @@ class SinkSettings(SinkKeys):
     options: SerializeAsAny[SinkOptions]
     shards: int
     """The number of shards, or 0 if `order` is `"none"`."""
+    source: SinkSettings | None = Field(default=None, exclude=True)
+    """The sink whose broker this one consumes."""
+
+    @property
+    def consume(self) -> Consume | None:
+        """The key `consume` of a local sink."""
+        consume = getattr(self.options, "consume", None)
+        return consume if isinstance(consume, Consume) else None
+
+    @property
+    def subscription(self) -> Subscription:
+        """What this sink reads from the broker of `source`. Raises `ValueError` if it consumes nothing."""
+        if (consume := self.consume) is None:
+            raise ValueError(f'sink "{self.name}" consumes nothing')
+        return Subscription(consume.group or self.name, consume.destinations, consume.kinds, self.ordered, self.lease)
 
     @property
     def ordered(self) -> bool:

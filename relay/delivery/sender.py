@@ -70,6 +70,10 @@ class Sender:
         self._secrets_timer.restart()
         self._secrets_failed = False
 
+    @property
+    def is_open(self) -> bool:
+        return self._open
+
     def allowance(self, *, continues_probe: bool = False) -> int:
         """Return how many messages the circuit lets this worker claim now, and open the sink if it is closed. 0 if the
         worker must wait for a probe, or if the sink cannot be opened.

@@ -16,10 +16,12 @@ from typing import Any, NamedTuple
 import structlog
 
 from relay.claims.outages.destinations import BY_KEY, Destinations
+from relay.config.consume import written_for
 from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
+from relay.delivery.consuming.consumer import Consumer
 from relay.errors import ConfigError, UsageError
 from relay.process.context import Context
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
@@ -61,7 +63,7 @@ class SinkState:
         self.name = name
         self.settings: SinkSettings | None = None
         self.written: Any = None
-        """The sink's table in the configuration, kept to detect a change."""
+        """What the configuration says about the sink, kept to detect a change."""
         self.broken: str | None = None
         """The error in the sink's configuration, if any."""
         self.destination: str | None = None
@@ -150,6 +152,10 @@ class Supervisor:
     def workers(self) -> list[Worker]:
         return [worker for group in self._groups() for worker in group.workers]
 
+    @property
+    def consumers(self) -> list[Consumer]:
+        return [consumer for group in self._groups() for consumer in group.consumers]
+
     def workers_by_sink(self) -> dict[str, Sequence[Worker]]:
         return {sink.name: group.workers for sink in self.sinks if (group := sink.group) is not None}
 
@@ -224,6 +230,8 @@ class Supervisor:
         for sink in self._sinks.values():
             sink.unfit = sink.broken or (unfit(sink.settings, known.get(sink.name)) if sink.settings else None)
             sink.paused = known[sink.name].paused if sink.name in known else None
+            if sink.group is not None:
+                sink.group.is_paused = sink.paused is not None
         # Register first, then read: of two relays that start at once, at least one sees the other.
         since = register()
         others = self._other_relays()
@@ -262,7 +270,7 @@ class Supervisor:
         for name in wanted:
             sink = self._sinks.setdefault(name, SinkState(name))
             self._context.metrics.begin(name)
-            written = settings.sources.tree.get("sinks", {}).get(name)
+            written = written_for(settings.sources, name)
             if written == sink.written and not sink.broken and name in settings.sinks:
                 continue
             if sink.group is not None and name in settings.broken:
@@ -330,6 +338,7 @@ class Supervisor:
             except Exception as error:  # noqa: BLE001 - a plug-in may raise anything
                 sink.fail(error)
             else:
+                sink.group.is_paused = known.paused is not None
                 sink.group.start()
         elif sink.name not in self._settings.shards:
             del self._sinks[sink.name]

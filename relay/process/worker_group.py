@@ -1,4 +1,4 @@
-"""The threads that serve one sink: its workers, and the watchers of its window and its consumers."""
+"""The threads that serve one sink: its workers, their consumers of a broker, and the watchers of its broker."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from functools import partial
 from relay.claims.queue import SharedState
 from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
+from relay.delivery.consuming.consumer import Consumer
+from relay.delivery.consuming.slots import SharingEngine
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.context import Context
 from relay.process.worker import Worker, new_engine, new_queue
@@ -29,6 +31,9 @@ class WorkerGroup:
         self.destination = destination
         self.lease = lease
         self.workers = workers
+        self.consumers: list[Consumer] = []
+        self.is_paused = False
+        """True while the database has the sink paused. Workers learn that from their claims, and consumers here."""
         for worker in workers:
             worker.engine.on_backlog = self._wake_sleepers
         self._shutdown = shutdown
@@ -109,7 +114,7 @@ def new_worker_group(
     shutdown = context.shutdown.child()
 
     def new_worker(name: str) -> Worker:
-        engine = new_engine(
+        engine = (new_engine if sink.source is None else SharingEngine)(
             new_queue(context.database(name), sink, f"{context.relay_name}:{name}", shared),
             sink.new_sink(),
             leases=context.leases,
@@ -121,6 +126,21 @@ def new_worker_group(
 
     workers = [new_worker(f"{sink.name}/{number}{mark}") for number in range(sink.workers)]
     group = WorkerGroup(destination, workers, shutdown, sink.lease)
+    for number, worker in enumerate(workers):
+        if isinstance(worker.engine, SharingEngine) and (source := sink.source) is not None:
+            name = f"{sink.name}/{number}{mark}"
+            consumer = Consumer(
+                worker.engine,
+                source.sink_class(source.config),
+                context.database(f"failures {name}"),
+                shutdown=shutdown,
+                metrics=context.metrics,
+                renew=SecretRenewal(settings, source),
+                is_paused=lambda: group.is_paused,
+            )
+            group.consumers.append(consumer)
+            group.add(f"consumer {name}", consumer.run)
+            group.add(f"failures {name}", consumer.store_failures)
     if sink.awaits_consumers:
         name = f"consumers {sink.name}"
         database = context.database(name)

@@ -172,15 +172,20 @@ class Metrics:
             "expired": expired,
             "held": held,
         }
-        if settlement.delivered:
+        self.traces.settled(counts)
+        began_us = [row.scheduled_for or row.created_at for row in settlement.delivered]
+        self.count(sink, counts, began_us, acknowledged_us - EPOCH_2000_US)
+
+    def count(self, sink: str, counts: Mapping[str, int], began_us: list[int], ended_us: int) -> None:
+        """Count messages by outcome. `began_us` has the start of each delivered one's latency, on the clock of
+        `ended_us`.
+        """
+        if began_us:
             self._success.labels(sink).set_to_current_time()
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)
-        self.traces.settled(counts)
-        began_us = [row.scheduled_for or row.created_at for row in settlement.delivered]
-        failed = counts["retried"] + counts["dead"]
-        self.counters.add(sink, count_batch(began_us, acknowledged_us - EPOCH_2000_US, failed))
+        self.counters.add(sink, count_batch(began_us, ended_us, counts.get("retried", 0) + counts.get("dead", 0)))
 
     def expired(self, sink: str, messages: int) -> None:
         """Add `messages` to the sink's counter of expired messages. For those that expired unclaimed; `settled` counts

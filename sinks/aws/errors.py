@@ -20,7 +20,9 @@ from botocore.parsers import ResponseParserError
 
 from sinks.base import Defer, Outcome, Reject, Retry
 
-_OUR_CALLS = frozenset({"GetQueueUrl", "GetQueueAttributes", "SendMessageBatch", "GetTopicAttributes", "PublishBatch"})
+_OUR_CALLS = frozenset(
+    {"GetQueueUrl", "GetQueueAttributes", "SendMessageBatch", "GetTopicAttributes", "PublishBatch"}
+) | {"ReceiveMessage", "DeleteMessageBatch", "ChangeMessageVisibilityBatch"}
 _NO_CREDENTIALS = (
     boto.NoCredentialsError,
     boto.PartialCredentialsError,

@@ -12,10 +12,7 @@ from uuid import NAMESPACE_URL, UUID, uuid5
 from sinks.base import Message, read_headers
 from sinks.envelopes.cloudevents import CONTENT_TYPE, JSON_EVENT
 from sinks.references import REFERENCE
-from sinks.sources import JOB, Lease, Record
-
-UNREADABLE: Final = "relay.unreadable"
-"""The kind of the dead message that stands for a record which cannot be read."""
+from sinks.sources import JOB, UNREADABLE, Lease, Record
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)

@@ -74,7 +74,7 @@ class KafkaSource(Source):
                 self._check_recovery(self._problem)
         return records
 
-    def acknowledge(self, records: Sequence[Record]) -> None:
+    def acknowledge(self, records: Sequence[Record], *, are_stored: bool = False) -> None:
         for record in records:
             progress, offset = record.position
             del progress.unfinished[offset]

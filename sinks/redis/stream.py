@@ -14,9 +14,11 @@ from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Tra
 from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.fence import RedisSink
 from sinks.redis.plan import MAX_PER_COMMAND, Command, Plan, Push, check_size
+from sinks.redis.source import StreamSource
 from sinks.redis.stream_results import StreamTracker
 from sinks.redis.url import RedisOptions
 from sinks.references import Referring
+from sinks.sources import Consumable, Owner, Source, Subscription
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes
@@ -70,7 +72,7 @@ class RedisStreamOptions(RedisOptions, StructuredOptions):
         return stream
 
 
-class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracked, Consumed, Referring):
+class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracked, Consumed, Referring, Consumable):
     """A sink that adds each message as an entry to a Redis stream."""
 
     Options = RedisStreamOptions
@@ -92,6 +94,21 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
     def sole_destination(self) -> str | None:
         stream = self.config.options.stream
         return self.config.name if stream.text == "{sink}" else stream.constant
+
+    def source(self, subscription: Subscription, owner: Owner) -> Source:
+        config, own = self.config, RedisStreamSink(self.config)
+        stream, *others = subscription.destinations_or(config.options.stream.text, config.name, "stream")
+        if others or not is_stream_name(stream) or (subscription.destinations and {"*", "?"} & {*stream}):
+            raise BadOption("consume", f"one stream in destinations, and a local sink for each further one: {NAMES}")
+        return StreamSource(
+            stream,
+            subscription,
+            owner,
+            own._reading,
+            own.close,
+            timeout=config.send_timeout,
+            maxlen=config.options.maxlen,
+        )
 
     def key_of(self, message: Message) -> str:
         stream = self.sole_destination or self.config.options.stream.render(message, self.config.name)

@@ -14,23 +14,26 @@ from sinks.aws.sink import AwsSink
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.receipts import Tracked, Tracker
+from sinks.sources import Consumable, Owner, Source, Subscription
 from sinks.sqs.celery import TaskMaker
 from sinks.sqs.client import SqsClient
 from sinks.sqs.doctor import examine_queue
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
 from sinks.sqs.options import SqsOptions, check_queue, queue_for_celery
 from sinks.sqs.results import SqsTracker
+from sinks.sqs.source import SqsSource
 from sinks.window import Load, Measured, Wanted
 
 DEDUPLICATION_S = 300.0
 """Seconds for which a FIFO queue remembers a `MessageDeduplicationId`."""
 
 
-class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined):
+class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consumable):
     """The sink of `type = "sqs"`."""
 
     Options = SqsOptions
     measures = frozenset({"depth", "queues", "unacked"})
+    sends_keys = False
 
     def __init__(self, config: SinkConfig[SqsOptions]) -> None:
         maker = TaskMaker if config.options.envelope == "celery" else EntryMaker
@@ -59,6 +62,9 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined):
     def sole_destination(self) -> str | None:
         options = self.config.options
         return options.queue.constant and queue_for_celery(options.queue.constant, options.prefix)
+
+    def source(self, subscription: Subscription, owner: Owner) -> Source:
+        return SqsSource(self.config, subscription, owner)
 
     def check_references(self) -> None:
         if self.config.options.envelope == "celery":

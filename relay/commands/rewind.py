@@ -1,0 +1,60 @@
+"""`relay rewind`."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from datetime import UTC, datetime, timedelta
+
+import click
+
+from relay.commands import Globals
+from relay.commands.connection import database_of, warn_if_paused
+from relay.commands.options import moment, reason, single_option
+from relay.commands.output import confirm, print_result
+from relay.config.key_paths import nearest
+from relay.errors import ActionRequired, RelayError, UsageError
+from relay.terminal import counted
+
+
+@click.command()
+@click.argument("sink")
+@single_option("--to", "to", type=moment, required=True, metavar="TIME", help="A time, or a duration such as 2h.")
+@reason()
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_json: bool) -> None:
+    """Make a local sink read its broker from a time on.
+
+    Its handlers run the later messages again, and skip the earlier ones that they have not read. Other groups are not
+    affected. For Kafka, pause the sink first.
+    """
+    from relay.admin import audit
+    from relay.config.consume import open_source
+    from sinks.base import SinkUnavailable
+    from sinks.sources import CannotRewind
+
+    settings = options.usable()
+    if sink in settings.broken:
+        raise UsageError("\n".join(settings.broken[sink]))
+    consuming = {name: one for name, one in settings.sinks.items() if one.source is not None}
+    if sink not in consuming:
+        raise UsageError(f'expected a sink with the key consume ({nearest(sink, consuming)}), got "{sink}"')
+    # The broker's clock dates its messages, so the database's would be no better than this machine's.
+    at = datetime.now(UTC) - to if isinstance(to, timedelta) else to
+    group, shown = consuming[sink].subscription.group, at.isoformat(timespec="seconds")
+    with database_of(options, "relay rewind") as (database, _), closing(open_source(consuming[sink])) as source:
+        if not yes:
+            confirm(f'Make group "{group}" run all messages since {shown}, and no earlier ones?')
+        try:
+            source.rewind(round(at.timestamp() * 1000))
+            with database.transaction() as conn:
+                audit.record(conn, 1)
+            lag = source.lag()
+        except CannotRewind as error:
+            raise ActionRequired(f"nothing was changed: {error}") from error
+        except SinkUnavailable as error:
+            raise RelayError(f"the broker is unavailable: {error.reason}") from error
+        warn_if_paused(database, sink)
+    text = f'group "{group}" goes on from {shown}, with about {counted(lag, "message")} to run'
+    print_result(text, {"sink": sink, "group": group, "to": at.isoformat(), "lag": lag}, as_json=as_json)

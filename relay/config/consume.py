@@ -1,0 +1,79 @@
+"""The key `consume` of a local sink, which ties it to the sink of a broker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, cast
+
+from relay.config.key_paths import nearest
+from relay.config.settings import SinkSettings
+from relay.config.sources import Sources
+from sinks.base import BadOption
+from sinks.sources import Consumable, Owner, Source
+
+
+def source_name(sources: Sources, name: str) -> str | None:
+    """Return the name of the sink that the sink `name` consumes, as it is written; None if there is none."""
+    source = sources.at("sinks", name, "consume", "sink")
+    return source if isinstance(source, str) else None
+
+
+def is_consumed(sources: Sources, name: str) -> bool:
+    """Return whether a sink of this configuration consumes the sink `name`."""
+    return any(source_name(sources, other) == name for other in sources.at("sinks") or ())
+
+
+def written_for(sources: Sources, name: str) -> Any:
+    """Return all that the settings of a sink follow from, to detect a change."""
+    return sources.at("sinks", name), sources.at("sinks", source_name(sources, name) or ""), is_consumed(sources, name)
+
+
+def open_source(sink: SinkSettings) -> Source:
+    """Return a source for the `lag` or the `rewind` of a sink that has a `source`. Close it afterwards."""
+    broker = cast(SinkSettings, sink.source)
+    return cast(Consumable, broker.sink_class(broker.config)).source(sink.subscription, Owner())
+
+
+def with_source(
+    sources: Sources, sink: SinkSettings, read: Callable[[Sources, str], SinkSettings | None], *, check: bool
+) -> SinkSettings:
+    """Return a sink with its `source`, if it consumes one. Problems are recorded in `sources`.
+
+    Args:
+        read: reads the settings of another sink.
+        check: False if the keys of brokers may be incomplete.
+    """
+    path = ("sinks", sink.name)
+    if sink.for_handlers and not issubclass(sink.sink_class, Consumable):
+        sources.problem((*path, "for_handlers"), "this key only for a sink of the type kafka, sqs or redis-stream")
+    if sink.consume is None:
+        return sink
+    name, names, scratch = sink.consume.sink, sources.at("sinks"), sources.copy()
+    if name not in names:
+        sources.problem((*path, "consume", "sink"), f"a configured sink ({nearest(name, names)})")
+        return sink
+    source = None if source_name(sources, name) else read(scratch, name)
+    if scratch.problems:
+        sources.problem((*path, "consume", "sink"), f"a valid sink ({scratch.problems[0]})")
+    elif source is None or not issubclass(source.sink_class, Consumable):
+        sources.problem((*path, "consume", "sink"), "a sink of the type kafka, sqs or redis-stream")
+    else:
+        sink = sink.model_copy(update={"source": source})
+        try:
+            _check(sink, source, sources, makes_source=check)
+        except BadOption as error:
+            sources.problem((*path, error.name), error.expected)
+    return sink
+
+
+def _check(sink: SinkSettings, source: SinkSettings, sources: Sources, *, makes_source: bool) -> None:
+    if sink.rate:
+        raise BadOption("rate", f'no rate beside consume, as it would limit only retries: give it to "{source.name}"')
+    if source.large_payloads is not None:
+        raise BadOption("consume", "a sink without large_payloads: a local sink does not fetch them")
+    routes = sources.at("routes") or ()
+    is_written = any(isinstance(route, dict) and route.get("sink") == source.name for route in routes)
+    if sink.ordered and is_written and not source.ordered:
+        raise BadOption("order", f'"key" only if sink "{source.name}" has it too, or the broker gets no order to keep')
+    if makes_source:
+        open_source(sink)

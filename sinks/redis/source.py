@@ -1,0 +1,288 @@
+"""Reads a Redis stream as a member of a consumer group.
+
+An entry belongs to whoever has claimed it within the last lease. So all members use one consumer name, and Redis keeps
+no name of a process that has ended.
+
+Redis spreads a key's entries over all members. In an ordered sink, only the member that has the group's *turn* reads.
+The turn is a key with a lease. Every command checks it in the same script, so a member that wakes up changes nothing.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from typing import Any, Final
+from uuid import uuid4
+
+from sinks.base import SinkUnavailable
+from sinks.envelopes.reading import Unreadable, record_of, text_of, unreadable
+from sinks.events import Events
+from sinks.redis.cluster import slot_of
+from sinks.redis.connection import Argument, pairs, request
+from sinks.redis.server import ServerFence
+from sinks.redis.slots import TAGS, SlotFence
+from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
+
+log = Events("sinks.redis")
+
+CONSUMER: Final = "outbox-relay"
+MOST_IDS: Final = 1000
+"""The most entries in one command. A script can pass on 8,000 arguments."""
+CHECK_INTERVAL_S: Final = 1.0
+"""The seconds between two looks for abandoned entries, for trimmed ones, and for a free turn."""
+SHORTEST_BLOCK_S: Final = 0.01
+MOST_COUNTED: Final = 100_000
+"""The most unread entries that are counted, where Redis does not know their number."""
+
+_IN_TURN: Final = """
+if redis.call('GET', KEYS[2]) ~= ARGV[1] then return redis.error_reply('NOTURN another consumer reads the stream') end
+return redis.call(unpack(ARGV, 2))"""
+_COUNT: Final = """
+local count, after = 0, ARGV[1]
+repeat
+  local page = redis.call('XRANGE', KEYS[1], '(' .. after, '+', 'COUNT', 500)
+  count = count + #page
+  if #page > 0 then after = page[#page][1] end
+until #page < 500 or count >= tonumber(ARGV[2])
+return count"""
+_FIELDS: Final = {b"message_id": "message_id", b"kind": "kind", b"created_at": "created_at"}
+
+
+class StreamSource(Source):
+    """One member. `servers` returns its own connections, to the current primary, and `disconnect` closes them."""
+
+    def __init__(
+        self,
+        stream: str,
+        subscription: Subscription,
+        owner: Owner,
+        servers: Callable[[], ServerFence | SlotFence],
+        disconnect: Callable[[], None],
+        *,
+        timeout: float,
+        maxlen: int | None,
+    ) -> None:
+        self._stream, self._group, self._ordered = stream, subscription.group, subscription.ordered
+        self._owner, self._servers, self._disconnect = owner, servers, disconnect
+        self._longest_block_s, self._maxlen = timeout / 4, maxlen
+        self._lease_s, self._lease_ms = subscription.lease_s, round(1000 * subscription.lease_s)
+        self._turn = f"outbox-relay:turn:{{{TAGS[slot_of(stream)]}}}:{stream}:{self._group}"
+        self._token = ""
+        self._lease: Lease | None = None
+        """None until this member has joined, and in an ordered sink has the turn."""
+        self._held: dict[bytes, int] = {}
+        """The entries that it has, each with the number of its deliveries."""
+        self._ended: list[bytes] = []
+        self._released: list[bytes] = []
+        self._abandoned_after: bytes | None = None
+        """The id after which the search for abandoned entries goes on; None between two searches."""
+        self._last_read = b"$"
+        self._check_at = self._renew_at = 0.0
+
+    def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
+        if self._lease is not None and self._lease.is_lost():
+            self._forget()
+        try:
+            if (lease := self._lease or self._join()) is not None:
+                self._send_endings()
+                self._renew(lease)
+            if lease is not None and most:
+                return self._read(lease, min(most, MOST_IDS), wait_s)
+        except SinkUnavailable as error:
+            self._disconnect()
+            # After a lost reply, entries are pending that this member has not seen, and later ones would overtake them.
+            if self._ordered or "NOGROUP" in error.reason:
+                self.close()
+            if "NOTURN" not in error.reason:
+                raise
+        self._owner.wake.wait(wait_s)
+        return ()
+
+    def acknowledge(self, records: Sequence[Record], *, are_stored: bool = False) -> None:
+        self._ended += [record.position for record in records]
+
+    def release(self, records: Sequence[Record]) -> None:
+        self._released += [record.position for record in records]
+
+    def close(self) -> None:
+        if self._lease is not None and not self._lease.is_lost():
+            with suppress(SinkUnavailable):
+                self._released = list(self._held)
+                self._send_endings()
+                if self._ordered:
+                    self._call("DEL", self._turn)
+        self._forget()
+        self._disconnect()
+
+    def lag(self) -> int:
+        if not (length := self._plain("XLEN", self._stream)):
+            return 0
+        if (group := self._group_info()) is None:
+            return int(length)
+        # Unknown before Redis 7, and after a rewind or a deletion.
+        if (unread := group.get(b"lag")) is None:
+            unread = self._plain("EVAL", _COUNT, 1, self._stream, group[b"last-delivered-id"], MOST_COUNTED)
+        return int(min(unread + group[b"pending"], length))
+
+    def rewind(self, to_ms: int) -> None:
+        if not self._plain("EXISTS", self._stream):
+            raise CannotRewind(f"Redis has no stream {self._stream}")
+        self._create_group()
+        # The id of an entry, because one in the future would hide all entries until then.
+        before = self._plain("XREVRANGE", self._stream, f"({max(to_ms, 1)}-0", "-", "COUNT", 1)
+        self._plain("XGROUP", "SETID", self._stream, self._group, before[0][0] if before else 0)
+
+    # The membership.
+
+    def _join(self) -> Lease | None:
+        if (started := time.monotonic()) < self._check_at:
+            return None
+        self._create_group()
+        self._token = self._token or uuid4().hex
+        if self._ordered and not self._plain("SET", self._turn, self._token, "NX", "PX", self._lease_ms):
+            self._check_at = started + CHECK_INTERVAL_S / 4
+            return None
+        self._lease = Lease(started + self._lease_s, time.monotonic())
+        self._abandoned_after, self._renew_at = b"0-0", started + self._lease_s / 3
+        return self._lease
+
+    def _create_group(self) -> None:
+        # Asked first, because the connection is dropped after a refusal.
+        if not self._plain("EXISTS", self._stream) or self._group_info() is None:
+            try:
+                self._plain("XGROUP", "CREATE", self._stream, self._group, 0, "MKSTREAM")
+            except SinkUnavailable as error:
+                if "BUSYGROUP" not in error.reason:
+                    raise
+
+    def _forget(self) -> None:
+        if self._lease is not None:
+            self._lease.lose()
+        self._lease, self._token, self._check_at = None, "", 0.0
+        self._held, self._ended, self._released = {}, [], []
+
+    def _renew(self, lease: Lease) -> None:
+        if (started := time.monotonic()) < self._renew_at:
+            return
+        if self._ordered:
+            self._call("PEXPIRE", self._turn, self._lease_ms)
+        else:
+            for ids in _chunks(list(self._held)):
+                self._call("XCLAIM", self._stream, self._group, CONSUMER, 0, *ids, "JUSTID")
+        lease.renew(started + self._lease_s)
+        self._renew_at = started + self._lease_s / 3
+
+    def _send_endings(self) -> None:
+        for ids in _chunks(self._ended):
+            self._call("XACK", self._stream, self._group, *ids)
+        for one in self._ended:
+            self._held.pop(one, None)
+        self._ended = []
+        by_deliveries: dict[int, list[bytes]] = {}
+        for one in self._released:
+            if deliveries := self._held.pop(one, 0):
+                by_deliveries.setdefault(deliveries, []).append(one)
+        self._released = []
+        for deliveries, released in by_deliveries.items():
+            # They look abandoned, and this delivery does not count as a crash.
+            abandoned = ("TIME", 1, "RETRYCOUNT", deliveries - 1, "JUSTID")
+            for ids in _chunks(released):
+                self._call("XCLAIM", self._stream, self._group, CONSUMER, 0, *ids, *abandoned)
+
+    # Reading.
+
+    def _read(self, lease: Lease, most: int, wait_s: float) -> list[Record]:
+        if time.monotonic() >= self._check_at:
+            self._check_at = time.monotonic() + CHECK_INTERVAL_S
+            self._report_trimmed()
+            if not self._ordered:
+                self._abandoned_after = self._abandoned_after or b"0-0"
+        if self._abandoned_after is not None:
+            return self._claim_abandoned(lease, most, self._abandoned_after)
+        block_s = min(wait_s, self._longest_block_s)
+        block = ("BLOCK", round(1000 * block_s)) if block_s >= SHORTEST_BLOCK_S else ()
+        options: tuple[Argument, ...] = ("COUNT", most, *(() if self._ordered else block))
+        if reply := self._call("XREADGROUP", "GROUP", self._group, CONSUMER, *options, "STREAMS", self._stream, ">"):
+            entries = reply[self._stream.encode()] if isinstance(reply, dict) else reply[0][1]
+            self._last_read = entries[-1][0]
+            return [self._record_of(lease, position, flat, 1) for position, flat in entries]
+        if not block:
+            self._owner.wake.wait(wait_s)
+        elif self._ordered:
+            # A script cannot wait, so this does, and takes nothing. The next entries may be another turn's already.
+            has_more = self._plain("XREAD", "COUNT", 1, *block, "STREAMS", self._stream, self._last_read)
+            self._last_read = b"$" if has_more else self._last_read
+        return []
+
+    def _claim_abandoned(self, lease: Lease, most: int, after: bytes) -> list[Record]:
+        """Take the next entries whose lease has run out. With the turn, that is all entries that are pending."""
+        idle_ms = 0 if self._ordered else self._lease_ms
+        pending = self._call("XPENDING", self._stream, self._group, "IDLE", idle_ms, b"(" + after, "+", most)
+        deliveries = {position: count + 1 for position, _, _, count in pending if position not in self._held}
+        claimed = self._call("XCLAIM", self._stream, self._group, CONSUMER, idle_ms, *deliveries) if deliveries else []
+        self._abandoned_after = pending[-1][0] if len(pending) == most else None
+        entries = {entry[0]: entry[1] for entry in claimed if entry}
+        # The others are another member's by now, or gone. Redis 7 drops those from the group, and Redis 6 does not.
+        missing = deliveries.keys() - entries.keys()
+        if gone := [one for one in missing if not self._plain("XRANGE", self._stream, one, one)]:
+            self._ended += gone
+            self._log_loss(str(len(gone)))
+        return [self._record_of(lease, position, flat, deliveries[position]) for position, flat in entries.items()]
+
+    def _record_of(self, lease: Lease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
+        self._held[position] = deliveries
+        entry, fields, headers = pairs(flat), dict[str, Any](), dict[str, Any]()
+        data, key = entry.pop(b"payload", None), entry.pop(b"key", None)
+        for name, value in entry.items():
+            if name in _FIELDS:
+                fields[_FIELDS[name]] = value.decode(errors="replace")
+            else:
+                headers[text_of(name).removeprefix("header:")] = text_of(value)
+        key_text = None if key is None else text_of(key)
+        try:
+            if data is None:
+                raise Unreadable("it has no payload")
+            record = record_of(fields, key_text, data, headers, lease, position)
+        except Unreadable as error:
+            place = f"stream {self._stream}, entry {position.decode()}"
+            return unreadable(error, place, key_text, data or b"", headers | fields, lease, position)
+        record.crashes = deliveries - 1
+        return record
+
+    def _report_trimmed(self) -> None:
+        """Log it if the stream has lost entries that the group has not read."""
+        stream, group = pairs(self._plain("XINFO", "STREAM", self._stream)), self._group_info()
+        if group is None or group[b"last-delivered-id"] == b"0-0" or not stream[b"length"]:
+            return
+        if _id_of(stream[b"first-entry"][0]) <= _id_of(group[b"last-delivered-id"]):
+            return
+        if (read := group.get(b"entries-read")) is not None:
+            if (lost := stream[b"entries-added"] - stream[b"length"] - read) > 0:
+                self._log_loss(str(lost))
+        elif self._maxlen is not None and stream[b"length"] >= self._maxlen:
+            self._log_loss("an unknown number of")
+
+    def _log_loss(self, number: str) -> None:
+        text = "Redis has deleted %s entries of stream %s before group %s ran them"
+        log.error(text, number, self._stream, self._group, code="source_lost_messages")
+
+    def _group_info(self) -> dict[bytes, Any] | None:
+        groups = map(pairs, self._plain("XINFO", "GROUPS", self._stream))
+        return next((one for one in groups if one[b"name"] == self._group.encode()), None)
+
+    def _call(self, *command: Argument) -> Any:
+        """Return the reply to a command that only the member with the turn may send, if the sink is ordered."""
+        in_turn = ("EVAL", _IN_TURN, 2, self._stream, self._turn, self._token) if self._ordered else ()
+        return self._plain(*in_turn, *command)
+
+    def _plain(self, *command: Argument) -> Any:
+        return self._servers().read(self._stream, request(*command))
+
+
+def _chunks(ids: list[bytes]) -> Iterator[list[bytes]]:
+    return (ids[start : start + MOST_IDS] for start in range(0, len(ids), MOST_IDS))
+
+
+def _id_of(position: bytes) -> list[int]:
+    return [int(part) for part in position.split(b"-")]

@@ -1,0 +1,297 @@
+"""Reads an SQS queue. Threads make the calls, so that several are under way at once, and a long poll delays nothing.
+
+The messages of one response share a lease, which is their visibility timeout. A FIFO queue gives out nothing of a group
+while one of its messages is in flight, and then gives the group to any consumer. So in an ordered sink a stored failure
+stays in flight for `HANDOVER_S`, in which every busy consumer reads the waiting keys.
+"""
+
+from __future__ import annotations
+
+import base64
+import time
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final
+
+from botocore.config import Config
+
+from sinks.aws.attributes import ENCODING, PACKED, STORED_SIZE
+from sinks.aws.errors import AwsError, aws_errors
+from sinks.base import BadOption, SinkConfig, SinkUnavailable, read_headers
+from sinks.envelopes.reading import Unreadable, record_of, unreadable
+from sinks.references import REFERENCE
+from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
+from sinks.sqs.client import SqsClient
+from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
+
+MOST_IN_CALL: Final = 10
+POLL_S: Final = 2
+"""The length of a long poll. A stop waits for it, or its messages would stay invisible for a lease."""
+HANDOVER_S: Final = 2.0
+LONGEST_LEASE_S: Final = 43_200
+
+_FIELDS: Final = ("message_id", "kind", "created_at")
+
+
+@dataclass(slots=True, eq=False)
+class _Receipt:
+    """The messages of one response that are still in flight."""
+
+    lease: Lease
+    handles: set[str]
+    renew_at: float
+
+
+class SqsSource(Source):
+    """One consumer of a queue. Only the thread that uses it changes its state, from the results of the calls."""
+
+    def __init__(self, config: SinkConfig[SqsOptions], subscription: Subscription, owner: Owner) -> None:
+        self._config, self._owner, self._ordered = config, owner, subscription.ordered
+        self._queue = _queue_of(config, subscription)
+        self._lease_s = min(max(round(subscription.lease_s), 1), LONGEST_LEASE_S)
+        self._in_flight = config.options.in_flight
+        self._client: SqsClient | None = None
+        self._url = ""
+        self._threads: ThreadPoolExecutor | None = None
+        self._calls: dict[Future[Any], Callable[[Any], None]] = {}
+        """The calls under way, each with the function that takes its response, or None if it failed."""
+        self._receipts: dict[Lease, _Receipt] = {}
+        self._fetched: list[Record] = []
+        self._ended: list[Record] = []
+        self._cooling: deque[tuple[float, Record]] = deque()
+        """The stored failures of an ordered sink, each with the `time.monotonic()` from which it may be deleted."""
+        self._released: list[Record] = []
+        self._asked = self._receives = self._deletes = 0
+        """The messages that the running receives may bring, the number of those, and that of the running deletes."""
+        self._has_backlog = False
+        self._problem: str | None = None
+
+    def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
+        self._connect()
+        self._take_responses()
+        self._send_endings()
+        self._renew()
+        while (wanted := most - len(self._fetched) - self._asked) > 0 and self._may_receive(wanted):
+            self._receive(min(wanted, MOST_IN_CALL))
+        if not self._fetched:
+            self._owner.wake.wait(wait_s)
+            self._take_responses()
+        records, self._fetched = self._fetched, []
+        if self._problem is not None and not records:
+            raise SinkUnavailable(self._problem, unknown=False)
+        return records
+
+    def acknowledge(self, records: Sequence[Record], *, are_stored: bool = False) -> None:
+        if are_stored and self._ordered:
+            self._cooling += [(time.monotonic() + HANDOVER_S, record) for record in records]
+        else:
+            self._ended += records
+
+    def release(self, records: Sequence[Record]) -> None:
+        self._released += records
+
+    def close(self) -> None:
+        if self._threads is not None:
+            self._send_endings()
+            self._finish_calls()
+            time.sleep(max(self._cooling[-1][0] - time.monotonic(), 0) if self._cooling else 0)
+            self._send_endings()
+            self._finish_calls()
+            for receipt in self._receipts.values():
+                if receipt.handles and not receipt.lease.is_lost():
+                    self._change_visibility(list(receipt.handles), 0, lambda _: None)
+                receipt.lease.lose()
+            self._finish_calls()
+            self._threads.shutdown(wait=False, cancel_futures=True)
+        if self._client is not None:
+            self._client.close()
+        self._client = self._threads = self._problem = None
+        self._calls, self._receipts, self._fetched, self._ended, self._released = {}, {}, [], [], []
+        self._asked = self._receives = self._deletes = 0
+        self._cooling.clear()
+
+    def lag(self) -> int:
+        try:
+            counts = self._open().counts(self._queue)
+        except AwsError as error:
+            raise SinkUnavailable(str(error), unknown=False) from error
+        return counts.visible + counts.in_flight
+
+    def rewind(self, to_ms: int) -> None:
+        raise CannotRewind("SQS deletes a message that is acknowledged: relay replay sends it again from the history")
+
+    # Calls.
+
+    def _open(self) -> SqsClient:
+        if self._client is None:
+            given = self._config.client.get("config") or {}
+            ours = Config(
+                read_timeout=POLL_S + self._config.send_timeout,
+                max_pool_connections=3 * self._in_flight,
+                parameter_validation=False,
+            )
+            config = (given if isinstance(given, Config) else Config(**given)).merge(ours)
+            self._client = SqsClient(replace(self._config, client={**self._config.client, "config": config}))
+        return self._client
+
+    def _connect(self) -> None:
+        if self._threads is None:
+            try:
+                self._url = self._open().url_of(self._queue)
+            except AwsError as error:
+                self.close()  # The next client loads the credentials again.
+                raise SinkUnavailable(f"queue {self._queue}: {error}", unknown=False) from error
+            self._threads = ThreadPoolExecutor(3 * self._in_flight, "sqs source")
+
+    def _start(self, operation: str, on_end: Callable[[Any], None], **parameters: Any) -> None:
+        call = partial(getattr(self._open().boto, operation), QueueUrl=self._url, **parameters)
+
+        def answer() -> dict[str, Any]:
+            with aws_errors():
+                return {**call(), "at": time.monotonic()}
+
+        assert self._threads is not None  # noqa: S101 - `_connect` has made them
+        future = self._threads.submit(answer)
+        self._calls[future] = on_end
+        future.add_done_callback(lambda _: self._owner.wake.set())
+
+    def _take_responses(self) -> None:
+        for future in [future for future in self._calls if future.done()]:
+            on_end = self._calls.pop(future)
+            if isinstance(error := future.exception(), AwsError):
+                self._problem = f"queue {self._queue}: {error}"
+                on_end(None)
+            else:
+                self._problem = None
+                on_end(future.result())
+
+    def _finish_calls(self) -> None:
+        wait(self._calls, POLL_S + self._config.send_timeout)
+        self._take_responses()
+
+    # Receiving.
+
+    def _may_receive(self, wanted: int) -> bool:
+        """One poll waits for messages. Further ones run only in a backlog, and only for a whole call's worth."""
+        return not self._receives or (self._has_backlog and wanted >= MOST_IN_CALL and self._receives < self._in_flight)
+
+    def _receive(self, most: int) -> None:
+        started = time.monotonic()
+
+        def received(response: Mapping[str, Any] | None) -> None:
+            self._asked, self._receives = self._asked - most, self._receives - 1
+            messages = response.get("Messages", ()) if response else ()
+            self._has_backlog = bool(messages)
+            if response and messages:
+                # A frozen process reads the response long after SQS has chosen the messages.
+                since = min(response["at"], started + POLL_S)
+                lease = Lease(since + 0.9 * self._lease_s, response["at"] - HANDOVER_S)
+                handles = {message["ReceiptHandle"] for message in messages}
+                self._receipts[lease] = _Receipt(lease, handles, since + self._lease_s / 3)
+                self._fetched += [self._record_of(message, lease) for message in messages]
+
+        self._asked, self._receives = self._asked + most, self._receives + 1
+        self._start(
+            "receive_message",
+            received,
+            MaxNumberOfMessages=most,
+            WaitTimeSeconds=POLL_S,
+            VisibilityTimeout=self._lease_s,
+            MessageAttributeNames=["All"],
+            AttributeNames=["ApproximateReceiveCount", "MessageGroupId"],
+        )
+
+    def _record_of(self, message: Mapping[str, Any], lease: Lease) -> Record:
+        system, handle, data = message.get("Attributes", {}), message["ReceiptHandle"], message["Body"].encode()
+        headers = {name: one.get("StringValue", "") for name, one in message.get("MessageAttributes", {}).items()}
+        fields = {name: headers.pop(name) for name in _FIELDS if name in headers}
+        # Without the header of `for_handlers`, only the default group of a FIFO queue shows the key.
+        key = system.get("MessageGroupId") if self._config.options.group is None else None
+        key = None if key == fields.get("message_id") else key
+        try:
+            data = _unpack(data, headers)
+            record = record_of(fields, key, data, headers, lease, handle)
+        except Unreadable as error:
+            place = f"queue {self._queue}, message {message['MessageId']}"
+            return unreadable(error, place, key, data, headers | fields, lease, handle)
+        record.crashes = int(system.get("ApproximateReceiveCount", 1)) - 1
+        return record
+
+    # Keeping and ending.
+
+    def _renew(self) -> None:
+        now = time.monotonic()
+        for receipt in [one for one in self._receipts.values() if now >= one.renew_at or not one.handles]:
+            if not receipt.handles or receipt.lease.is_lost():
+                del self._receipts[receipt.lease]
+            else:
+                receipt.renew_at = now + self._lease_s / 4
+                handles = list(receipt.handles)
+                self._change_visibility(handles, self._lease_s, partial(self._renewed, receipt, now))
+
+    def _renewed(self, receipt: _Receipt, started: float, response: Mapping[str, Any] | None) -> None:
+        # A single entry fails if its message was deleted meanwhile.
+        if response and response.get("Successful"):
+            receipt.lease.renew(started + self._lease_s)
+
+    def _send_endings(self) -> None:
+        while self._cooling and self._cooling[0][0] <= time.monotonic():
+            self._ended.append(self._cooling.popleft()[1])
+        # A call that is not full waits for the running ones, and fills up meanwhile.
+        while len(self._ended) >= MOST_IN_CALL or (self._ended and not self._deletes):
+            records, self._ended = self._ended[:MOST_IN_CALL], self._ended[MOST_IN_CALL:]
+            self._deletes += 1
+            entries = [{"Id": str(nth), "ReceiptHandle": record.position} for nth, record in enumerate(records)]
+            self._start("delete_message_batch", partial(self._deleted, records), Entries=entries)
+        while self._released:
+            records, self._released = self._released[:MOST_IN_CALL], self._released[MOST_IN_CALL:]
+            self._forget(records)
+            self._change_visibility([record.position for record in records], 0, lambda _: None)
+
+    def _deleted(self, records: list[Record], response: Mapping[str, Any] | None) -> None:
+        self._deletes -= 1
+        failed = {one["Id"] for one in (response or {}).get("Failed", ()) if not one.get("SenderFault")}
+        for nth, record in enumerate(records):
+            if (response is None or str(nth) in failed) and not record.lease.is_lost():
+                self._cooling.append((time.monotonic() + HANDOVER_S, record))
+            else:
+                self._forget([record])
+
+    def _forget(self, records: Sequence[Record]) -> None:
+        for record in records:
+            if receipt := self._receipts.get(record.lease):
+                receipt.handles.discard(record.position)
+
+    def _change_visibility(self, handles: list[str], seconds: int, on_end: Callable[[Any], None]) -> None:
+        entries = [
+            {"Id": str(nth), "ReceiptHandle": one, "VisibilityTimeout": seconds} for nth, one in enumerate(handles)
+        ]
+        self._start("change_message_visibility_batch", on_end, Entries=entries)
+
+
+def _queue_of(config: SinkConfig[SqsOptions], subscription: Subscription) -> str:
+    """Return the queue to read. Raises `BadOption` if it cannot be read, or cannot keep the order."""
+    options = config.options
+    if options.envelope == "celery":
+        raise BadOption("consume", 'a sink without envelope = "celery", whose tasks are for Celery\'s workers')
+    queue, *others = subscription.destinations_or(options.queue.text, config.name, "queue")
+    if others or not is_queue(queue):
+        raise BadOption("consume", f"one queue in destinations, and a local sink for each further one: {QUEUE_FORMS}")
+    if subscription.ordered and not (queue.endswith(".fifo") and str(options.group or "{key}") == "{key}"):
+        raise BadOption("order", '"none": SQS keeps the order of keys only in a FIFO queue whose group is "{key}"')
+    return queue
+
+
+def _unpack(body: bytes, headers: dict[str, Any]) -> bytes:
+    """Return a message's data, and turn its attributes into its headers. Raises `Unreadable`."""
+    try:
+        is_encoded = headers.pop(ENCODING, None) == "base64"
+        if STORED_SIZE in headers:
+            headers[REFERENCE] = headers.pop(STORED_SIZE)
+        headers |= read_headers(headers.pop(PACKED, "{}"))
+        return base64.b64decode(body, validate=True) if is_encoded else body
+    except (ValueError, TypeError, RecursionError):
+        raise Unreadable(f'its attribute "{PACKED}" is no JSON object, or its body is not in base64') from None

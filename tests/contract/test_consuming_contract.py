@@ -1,0 +1,303 @@
+"""What a local sink does with the messages of a broker, whichever that is. Real relays against the real servers."""
+
+import json
+import signal
+import time
+from collections import Counter
+from contextlib import ExitStack
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.harness.consuming import BROKERS, Shop, new_broker
+from tests.servers.base import wait_until
+
+FOR_EVER = 1000
+
+
+def brokers(*names, core=BROKERS):
+    """Run a test for these brokers. Those that are not in `core` are for the long tier."""
+    marks = {name: [pytest.mark.full] * (name != "redis") + [pytest.mark.long] * (name not in core) for name in BROKERS}
+    return pytest.mark.parametrize("broker", [pytest.param(name, marks=marks[name]) for name in names or BROKERS])
+
+
+@pytest.fixture
+def shop(request, outbox, broker):
+    def make(*, ordered=False, partitions=2, **keys):
+        return Shop(
+            outbox, new_broker(request, broker, ordered=ordered, partitions=partitions), ordered=ordered, **keys
+        )
+
+    return make
+
+
+def numbered(count, start=0, **orders):
+    return [{"n": n, **orders} for n in range(start, start + count)]
+
+
+def assert_same_as_from_the_table(shop, outbox):
+    headers = {"tenant": 42, "trace-id": "7", "flags": [True, None], "price": 1.5, "empty": "", "region": "eu"}
+    headers |= {f"more_{n}": n for n in range(10)}
+    for sink in ("orders", "billing"):
+        same = {"sink": sink, "created_at": "2026-01-02T03:04:05.678901Z", "kind": "order.ünï"}
+        outbox.insert(payload='{"a":  1.0, "data": "é"}', key="ké y", headers=json.dumps(headers), **same)
+        outbox.insert(payload=None, body=b"\xff\x00", **same)
+        outbox.insert(payload=None, body=b"12", **same)
+    written = {str(one) for (one,) in outbox.sql("select message_id from relay.outbox")}
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    notes = shop.notes()
+    assert {note.pop("message_id") for note in notes} == written
+    assert list(Counter(json.dumps(note, sort_keys=True) for note in notes).values()) == [2, 2, 2]
+
+
+@brokers()
+def test_a_handler_gets_the_same_message_as_from_the_table(shop, outbox):
+    assert_same_as_from_the_table(shop(), outbox)
+
+
+@brokers(core=())
+def test_a_structured_cloudevent_is_unwrapped(shop, outbox):
+    assert_same_as_from_the_table(shop(orders={"envelope": "cloudevents-structured"}), outbox)
+
+
+@brokers("kafka", core=())
+def test_a_binary_cloudevent_in_a_transaction_is_unwrapped_and_its_marker_is_no_lag(shop, outbox):
+    assert_same_as_from_the_table(shop(orders={"envelope": "cloudevents", "exactly_once": True}), outbox)
+
+
+@brokers()
+def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox):
+    shop = shop(max_attempts=3, consume={"kinds": ["order.*"]})
+    shop.write(*numbered(20), {"n": 20, "fails": 2}, {"n": 21, "fails": FOR_EVER}, {"n": 22, "rejects": True})
+    shop.write({"n": 23, "fails": FOR_EVER}, max_attempts=1)
+    shop.write({"n": 24, "fails": 4}, max_attempts=5)
+    shop.write({"n": 25, "defers": True}, kind="order.deferred")
+    shop.write({"n": 26}, kind="not.wanted")
+    shop.broker.write_foreign(b"not ours")
+    (last_id,) = outbox.sql("select max(id) from relay.outbox")[0]
+    with outbox.relay() as relay:
+        shop.wait_for(22)
+        wait_until(lambda: outbox.count(table="dead") == 4)
+        shop.wait_until_acknowledged()
+        wait_until(lambda: outbox.sql("select kind, attempts from relay.outbox") == [("order.deferred", 0)])
+        wait_until(lambda: relay.metric("relay_messages_total", sink="billing", outcome="delivered") == 22)
+        assert relay.metric("relay_messages_total", sink="billing", outcome="dead") == 4
+    assert sorted(shop.numbers()) == [*range(21), 24]
+    runs = Counter(shop.numbers("begun"))
+    assert [runs[n] for n in (0, 20, 21, 22, 23, 24, 26)] == [1, 3, 3, 1, 1, 5, 0]
+    assert outbox.sql("select last_value from relay.outbox_id_seq") == [(last_id + 7,)]
+    dead = outbox.sql("select sink, payload ->> 'n', attempts, body, error from relay.dead order by 2")
+    assert [row[:4] for row in dead] == [
+        ("billing", "21", 3, None),
+        ("billing", "22", 1, None),
+        ("billing", "23", 1, None),
+        ("billing", None, 1, b"not ours"),
+    ]
+    assert "message_id" in dead[3][4]
+
+
+@brokers()
+def test_later_messages_of_a_key_wait_behind_its_failure_also_after_a_restart(shop, outbox):
+    shop = shop(ordered=True, max_attempts=FOR_EVER)
+    shop.write({"n": 0}, {"n": 1, "fails": FOR_EVER}, {"n": 2}, key="stuck")
+    shop.write(*numbered(5), key="free")
+    with outbox.relay() as relay:
+        shop.wait_until_acknowledged()
+        relay.signal(signal.SIGTERM)
+        assert relay.exit_code() == 0
+    shop.write(*numbered(2, 3), key="stuck")
+    shop.write(*numbered(5, 5), key="free")
+    with outbox.relay():
+        shop.wait_for(11)
+        wait_until(lambda: outbox.count("sink = 'billing'") == 4)
+        assert shop.numbers(key="stuck") == [0]
+        shop.touch("mended")
+        shop.wait_for(15)
+        outbox.wait_until_empty()
+        shop.write({"n": 5}, key="stuck")
+        (last_id,) = outbox.sql("select last_value from relay.outbox_id_seq")[0]
+        shop.wait_for(16)
+    assert (shop.numbers(key="stuck"), shop.numbers(key="free")) == (list(range(6)), list(range(10)))
+    assert outbox.sql("select last_value from relay.outbox_id_seq") == [(last_id,)], (
+        "the key runs from the broker again"
+    )
+
+
+@brokers(core=("redis",))
+def test_a_dead_message_blocks_its_key_until_it_is_requeued(shop, outbox):
+    shop = shop(ordered=True, after_dead="block")
+    shop.write({"n": 0, "rejects": True}, *numbered(2, 1), key="blocked")
+    shop.write({"n": 9}, key="free")
+    with outbox.relay():
+        shop.wait_until_acknowledged()
+        wait_until(lambda: outbox.count("run_at = 'infinity'") == 2)
+        assert shop.numbers() == [9]
+        shop.touch("mended")
+        assert outbox.run_relay("dead", "requeue", "--sink", "billing", "--yes").returncode == 0
+        shop.wait_for(4)
+    assert shop.numbers() == [9, 0, 1, 2]
+
+
+@brokers(core=("redis",))
+def test_concurrency_bounds_the_broker_and_the_table_together(shop, outbox):
+    shop = shop(concurrency=4, partitions=1)
+    shop.write(*numbered(6, until="go"))
+    with outbox.relay():
+        shop.wait_for(4, "begun")
+        shop.write(*numbered(3, 6, until="go"), sink="billing")
+        wait_until(lambda: outbox.count("sink = 'billing'", table="claims"))
+        time.sleep(0.3)
+        assert len(shop.notes("begun")) == 4
+        shop.touch("go")
+        shop.wait_until_finished()
+    assert sorted(shop.numbers()) == list(range(9))
+
+
+@brokers(core=())
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_job_that_outlasts_the_lease_stays_with_its_consumer(shop, outbox, ordered):
+    shop = shop(ordered=ordered, concurrency=1)
+    with outbox.relay(), outbox.relay():
+        shop.write(*numbered(10))
+        shop.wait_until_acknowledged()
+        time.sleep(3)  # Kafka's rebalance for the second relay.
+        shop.write({"n": 10, "until": "go"})
+        shop.wait_for(11, "begun")
+        time.sleep(9)
+        assert shop.lag() == 1
+        shop.touch("go")
+        shop.wait_until_acknowledged()
+    assert sorted(shop.numbers("begun")) == list(range(11))
+
+
+@brokers(core=("kafka",))
+def test_a_stop_gives_a_running_job_back_and_repeats_no_finished_one(shop, outbox):
+    shop = shop(partitions=1)
+    shop.write({"n": 0, "until": "go"}, *numbered(50, 1))
+    with outbox.relay("--grace", "0.5s") as relay:
+        shop.wait_for(50)
+        relay.signal(signal.SIGTERM)
+        relay.exit_code()
+    shop.touch("go")
+    with outbox.relay():
+        shop.wait_until_finished()
+    assert sorted(shop.numbers()) == list(range(51))
+
+
+@brokers(core=())
+@pytest.mark.timeout(240)
+def test_a_message_that_kills_its_process_ends_dead_and_its_neighbours_do_not(shop, outbox):
+    shop = shop(max_attempts=2, partitions=1, lease="2s", send_timeout="1s")
+    shop.write(*numbered(5), {"n": 5, "kills": True}, *numbered(5, 6))
+    shop.send()
+
+    def is_finished():
+        return outbox.count(table="dead") and outbox.is_empty() and not shop.lag()
+
+    for _ in range(10):
+        with outbox.relay(wait=False) as relay:
+            wait_until(lambda: relay.server.process.poll() is not None or is_finished(), timeout=60, interval=0.2)
+            if is_finished():
+                break
+    assert outbox.sql("select payload ->> 'n' from relay.dead") == [("5",)]
+    assert set(shop.numbers()) == set(range(11)) - {5}
+
+
+@brokers("redis", "kafka", core=("kafka",))
+def test_groups_are_independent_and_one_is_paused_and_rewound(shop, outbox, broker):
+    shop = shop(others={"audit": {}})
+    shop.write({"n": 0, "fails": 1})
+    shop.send()
+    time.sleep(0.01)
+    between = datetime.now(UTC).isoformat()
+    shop.write(*numbered(2, 1))
+
+    def rewind():
+        return outbox.run_relay("rewind", "billing", "--to", between, "--yes", "--json")
+
+    with outbox.relay():
+        shop.wait_for(6)
+        shop.wait_until_finished()
+        assert Counter(shop.numbers("begun")) == {0: 4, 1: 2, 2: 2}
+        if broker == "kafka":
+            assert rewind().returncode == 1
+        outbox.run_relay("pause", "billing", "--reason", "replay")
+        wait_until(lambda: json.loads(rewind().stdout).get("lag") == 2 == shop.lag(), interval=0.3)
+        outbox.run_relay("resume", "billing")
+        shop.wait_for(8)
+        shop.wait_until_finished()
+    assert set(shop.numbers()[6:]) == {1, 2}
+    assert outbox.count("command = 'relay rewind'", table="audit") >= 1
+
+
+@brokers(core=())
+def test_a_paused_sink_reads_nothing(shop, outbox):
+    shop = shop()
+    outbox.run_relay("pause", "billing", "--reason", "wait")
+    shop.write(*numbered(3))
+    with outbox.relay() as relay:
+        wait_until(lambda: shop.lag() == 3)
+        time.sleep(1)
+        assert (shop.notes("begun"), relay.ready()) == ([], True)
+        outbox.run_relay("resume", "billing")
+        shop.wait_for(3)
+
+
+@brokers(core=("redis",))
+def test_while_the_database_refuses_failures_they_stay_in_the_broker_and_successes_go_on(shop, outbox):
+    shop = shop(batch_messages=10, concurrency=2, partitions=1)
+    outbox.sql("alter function relay.store_failure rename to away")
+    shop.write({"n": 0, "fails": 1}, *numbered(30, 1))
+    with outbox.relay() as relay:
+        shop.wait_for(30)
+        shop.write(*numbered(60, 31, fails=1))
+        wait_until(lambda: relay.events("failures_not_stored"))
+        shop.wait_for(45, "begun")
+        time.sleep(0.5)
+        assert len(shop.notes("begun")) <= 30 + 2 * 10 + 10, "it holds two batches, and a fetch that was under way"
+        assert shop.lag() >= 61
+        outbox.sql("alter function relay.away rename to store_failure")
+        shop.wait_until_finished()
+    assert sorted(shop.numbers()) == list(range(91))
+
+
+@brokers("redis", "kafka", core=("redis",))
+def test_messages_that_the_broker_deleted_unread_are_reported(request, shop, outbox, broker):
+    shop = shop(partitions=1, orders={"maxlen": 1} if broker == "redis" else {})
+    shop.write({"n": 0})
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    shop.write(*numbered(5, 1))
+    shop.send()
+    if broker == "redis":
+        request.getfixturevalue("redis_client").xtrim("orders", 2, approximate=False)
+    else:
+        from confluent_kafka import TopicPartition
+
+        admin = request.getfixturevalue("kafka").admin()
+        for deleted in admin.delete_records([TopicPartition(shop.broker.sink["topic"], 0, 4)]).values():
+            deleted.result(30)
+    with outbox.relay() as relay:
+        shop.wait_for(3)
+        (event,) = relay.events("source_lost_messages")
+    assert (event["level"], sorted(shop.numbers())) == ("error", [0, 4, 5])
+
+
+@brokers(core=())
+def test_members_that_come_and_go_repeat_nothing(shop, outbox):
+    shop = shop(ordered=True, partitions=4, concurrency=2)
+    with ExitStack() as relays:
+        running = [relays.enter_context(outbox.relay())]
+        for step in range(3):
+            outbox.sql(
+                "insert into relay.outbox (kind, key, payload) select 'order.made', 'k' || n %% 8,"
+                " json_build_object('n', n, 'fails', (n %% 50 = 7)::int) from generate_series(%s::int, %s::int) n",
+                step * 400,
+                step * 400 + 399,
+            )
+            running.append(relays.enter_context(outbox.relay()))
+            shop.wait_for(step * 400 + 100)
+            running[0].signal(signal.SIGTERM)
+            assert running.pop(0).exit_code() == 0
+        shop.wait_until_finished()
+    for key in range(8):
+        assert shop.numbers(key=f"k{key}") == list(range(key, 1200, 8))
