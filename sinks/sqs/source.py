@@ -95,10 +95,10 @@ class SqsSource(Source):
 
     def close(self) -> None:
         if self._threads is not None:
-            self._send_endings()
+            self._send_endings(is_last=True)
             self._finish_calls()
             time.sleep(max(self._cooling[-1][0] - time.monotonic(), 0) if self._cooling else 0)
-            self._send_endings()
+            self._send_endings(is_last=True)
             self._finish_calls()
             for receipt in self._receipts.values():
                 if receipt.handles and not receipt.lease.is_lost():
@@ -237,11 +237,11 @@ class SqsSource(Source):
         if response and response.get("Successful"):
             receipt.lease.renew(started + self._lease_s)
 
-    def _send_endings(self) -> None:
+    def _send_endings(self, *, is_last: bool = False) -> None:
         while self._cooling and self._cooling[0][0] <= time.monotonic():
             self._ended.append(self._cooling.popleft()[1])
         # A call that is not full waits for the running ones, and fills up meanwhile.
-        while len(self._ended) >= MOST_IN_CALL or (self._ended and not self._deletes):
+        while len(self._ended) >= MOST_IN_CALL or (self._ended and (is_last or not self._deletes)):
             records, self._ended = self._ended[:MOST_IN_CALL], self._ended[MOST_IN_CALL:]
             self._deletes += 1
             entries = [{"Id": str(nth), "ReceiptHandle": record.position} for nth, record in enumerate(records)]
