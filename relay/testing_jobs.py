@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
 from pathlib import Path
+from typing import cast
 
 from relay.config.load import load as load_settings
 from relay.config.settings import UNROUTED, Settings
@@ -36,7 +37,11 @@ class LocalSinks:
             sinks = {route.sink for route in self._settings.routes if matches(route.kind, message.kind)}
             if not sinks:
                 raise UsageError(f'{self._settings.sources.file}: no route matches the kind "{message.kind}"')
-        return [name for name in self._applications if name in sinks]
+        return [name for name in self._applications if name in sinks or self._consumes(name, sinks, message.kind)]
+
+    def _consumes(self, name: str, sinks: set[str], kind: str) -> bool:
+        consume = cast(LocalOptions, self._settings.sinks[name].options).consume
+        return consume is not None and consume.sink in sinks and any(matches(one, kind) for one in consume.kinds)
 
     def run(self, message: Message, sink: str) -> None:
         """Run a message in each local sink that takes it, and pass on a handler's exception."""

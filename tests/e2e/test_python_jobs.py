@@ -92,6 +92,16 @@ def test_a_test_runs_what_was_enqueued_through_the_real_configuration(shop):
     assert [message.kind for message in Outbox(conn).published()] == ["order.created"]
 
 
+def test_the_same_test_passes_after_the_jobs_have_moved_to_a_broker(shop, tmp_path):
+    module, conn = shop
+    moved = CONFIGURATION.replace('sink = "jobs"', 'sink = "events"')
+    consume = 'type = "local", consume = { sink = "events", destinations = "shop", kinds = "shop_*" },'
+    (tmp_path / "relay.toml").write_text(moved.replace('type = "local",', consume))
+    module.shop_order.enqueue(conn, 1)
+    enqueue(conn, "order.created", {})
+    assert [message.kind for message in Outbox(conn).run_jobs()] == ["shop_order", "shop_mail"]
+
+
 @pytest.mark.parametrize(
     ("kind", "error", "words"),
     [
