@@ -1,11 +1,11 @@
 """A database and brokers that a release has filled with a message in every state that it knows."""
 
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Any
 
 from tests.compat.deployment import Deployment, in_stream
-from tests.servers.base import wait_until
+from tests.servers.base import autocommit, wait_until
 from tests.servers.postgres import new_database
 from tests.servers.redis import DEFAULT_VERSION, run_redis
 
@@ -64,6 +64,10 @@ def fill(release, postgres, kafka, elasticmq, folder):
             )
         if release.schema >= 25:
             sinks["paused"]["fair_by"] = "{header.tenant}"
+        if release.schema >= 39:
+            sections["adopt"]["notes"] = {"library": "table", "table": "notes", "sink": "moved", "kind": "kind"}
+            sections["cutover"]["notes"] = {}
+            deployment.sql("create table notes (id bigserial primary key, kind text not null, payload jsonb not null)")
         deployment.configure(sinks, **sections)
         deployment.must(release, "migrate")
         deployment.must(release, "apply")
@@ -78,9 +82,13 @@ def fill(release, postgres, kafka, elasticmq, folder):
             if release.schema >= 35:
                 job = {"message_id": f"'{JID}00000000'", "headers": """'{"sidekiq": {}}'"""}
                 filled.write("jobs.made", "with a jid", run_at="now() + interval '1 day'", **job)
+            if release.schema >= 39:
+                for command in ("cutover start notes", "cutover set notes 100"):
+                    deployment.must(release, *command.split())
             with deployment.refusing_settles():
                 _in_doubt(filled, kafka, elasticmq)
-                relay.kill()
+                with _reserving_a_job(filled) if release.schema >= 39 else nullcontext():
+                    relay.kill()
         filled.write("stream.made", "ready")
         yield filled
 
@@ -130,6 +138,24 @@ def _states_of_schema_20(filled):
     wait_until(lambda: deployment.count("outbox", "native is not null"), what="an adopted job")
     wait_until(lambda: deployment.count("outbox", "hold is not null") == 2 and deployment.count("dead", "expired"))
     wait_until(lambda: deployment.count("destinations") and deployment.count("figures"))
+
+
+@contextmanager
+def _reserving_a_job(filled):
+    """A job is reserved while the relay lives, and commits after the block."""
+    with autocommit(filled.deployment.url) as conn:
+
+        def is_reserved():
+            conn.execute("begin; set constraints all immediate")
+            conn.execute("""insert into notes (kind, payload) values ('note', '["reserved"]')""")
+            if not (found := conn.execute("select 1 from relay.reserved_jobs").fetchone()):
+                conn.execute("rollback")
+            return found
+
+        wait_until(is_reserved, interval=0.1, what="a reserved job")
+        yield
+        conn.execute("commit")
+    filled.written["reserved"] = "moved"
 
 
 def _in_doubt(filled, kafka, elasticmq):

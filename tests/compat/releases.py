@@ -27,6 +27,7 @@ COMMITS = {
     36: "6fdfab5",
     37: "d8ea1a5",
     38: "3021cbe",
+    39: "e41588e",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(schema for schema in COMMITS if schema < len(list(ROOT.glob("sql/migrations/*.sql"))))

@@ -29,7 +29,7 @@ PUBLIC_MODULES[31] = [
     "relay.celery", "relay.django", "relay.django.local", "relay.django.task_backend", "relay.django.testing",
 ]  # fmt: skip
 PUBLIC_MODULES[36] = PUBLIC_MODULES[35] = [*PUBLIC_MODULES[31], "sinks.large_payloads"]
-PUBLIC_MODULES[38] = PUBLIC_MODULES[37] = [*PUBLIC_MODULES[36], "sinks.references"]
+PUBLIC_MODULES[39] = PUBLIC_MODULES[38] = PUBLIC_MODULES[37] = [*PUBLIC_MODULES[36], "sinks.references"]
 NEWLY_PUBLIC = []
 """Public modules that no release in `COMMITS` has. They move to `PUBLIC_MODULES` with the first that does."""
 

@@ -9,7 +9,7 @@ import pytest
 import requests
 
 from tests.compat.deployment import Deployment, copies, in_stream
-from tests.compat.filled import IN_DOUBT, JID
+from tests.compat.filled import IN_DOUBT, JID, fill
 from tests.compat.releases import TREE
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import new_database
@@ -73,6 +73,7 @@ COMMANDS = {
         "erase --key d --yes --json",
     ],
     35: [f"messages show {JID} --json", "apply --drain --json"],
+    39: ["adopt plan notes --sink-type redis-stream --json", "adopt inventory notes --payload --json"],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
@@ -85,7 +86,8 @@ def of_release(by_schema, release):
 
 
 @contextmanager
-def copy_of(original, filled, postgres, folder):
+def copy_of(filled, postgres, folder):
+    original = filled.deployment
     with new_database(postgres, original.url.rpartition("/")[2]) as url:
         folder.mkdir()
         deployment = Deployment(original.release, url, folder)
@@ -93,25 +95,24 @@ def copy_of(original, filled, postgres, folder):
         yield deployment
 
 
-@pytest.fixture(scope="module", autouse=True)
-def untouched(filled, postgres_server, tmp_path_factory):
-    """A copy of the database from before any test. The test of delivery uses up the original."""
-    with copy_of(filled.deployment, filled, postgres_server(18), tmp_path_factory.mktemp("copy") / "untouched") as copy:
-        yield copy
-
-
 @pytest.fixture
-def before_and_after(untouched, filled, postgres_server, tmp_path):
+def before_and_after(filled, postgres_server, tmp_path):
     """Each version, with a copy of the database of its own."""
-    copy = partial(copy_of, untouched, filled, postgres_server(18))
+    copy = partial(copy_of, filled, postgres_server(18))
     with copy(tmp_path / "before") as before, copy(tmp_path / "after") as after:
         after.must(TREE, "migrate")
         yield (before.release, before), (TREE, after)
 
 
-def test_each_message_is_delivered_once(release, filled, kafka, elasticmq):
-    """It comes first, because SQS remembers the message in doubt for only five minutes."""
-    deployment = filled.deployment
+@pytest.fixture
+def just_filled(release, postgres_server, kafka, elasticmq, tmp_path):
+    """SQS remembers the message in doubt for only five minutes, and a delivery uses the messages up."""
+    with fill(release, postgres_server(18), kafka, elasticmq, tmp_path) as filled:
+        yield filled
+
+
+def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
+    filled, deployment = just_filled, just_filled.deployment
     assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
     deployment.must(TREE, "migrate")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
@@ -128,6 +129,9 @@ def test_each_message_is_delivered_once(release, filled, kafka, elasticmq):
     with deployment.relay(TREE):
         if release.schema >= 20:
             wait_until(lambda: not deployment.sql("select from todo"), what="the last native job being moved")
+        if release.schema >= 39:
+            left = "select from notes union all select from relay.reserved_jobs"
+            wait_until(lambda: not deployment.sql(left), what="the reserved job being moved")
         wait_until(lambda: not deployment.count("outbox"), timeout=90, interval=0.1, what="an empty outbox")
 
     payloads = {sink: in_stream(filled.redis, sink) for sink in ("stream", "ordered", "moved")}
