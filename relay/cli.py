@@ -19,7 +19,7 @@ import click
 
 from relay.commands import Globals
 from relay.commands.examples import EXAMPLES, epilog
-from relay.errors import ConfigError, RelayError, UsageError
+from relay.errors import CheckFailed, ConfigError, RelayError, UsageError
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -299,10 +299,13 @@ def _report(error: Exception, *, debug: bool) -> Failure:
         for problem in error.problems:
             _print_error(problem)
         return Failure(error.exit_code, error.problems)
-    text = mask_url("; ".join(filter(None, map(str.strip, str(error).splitlines()))))
+    lines = [line.strip() for line in str(error).splitlines() if line.strip()]
+    text = mask_url("; ".join(lines))
     if not isinstance(error, RelayError):
         text = f"{type(error).__name__}: {text} (a bug in relay; --debug prints the traceback)"
-    _print_error(f"Error: {text}")
+    # Each line of a failed check is a problem of its own.
+    for line in map(mask_url, lines) if isinstance(error, CheckFailed) else [text]:
+        _print_error(f"Error: {line}")
     return Failure(error.exit_code if isinstance(error, RelayError) else 1, [text])
 
 

@@ -202,7 +202,7 @@ def _apply(
             check_no_stranded_messages(lambda sql, params: conn.execute(sql, params).fetchall(), changes)
         _write(conn, changes)
         schedules.store(conn, changes.schedules)
-        audit.record(conn, len(changes.sinks) + len(changes.routes) + len(changes.schedules))
+        audit.record(conn, len(lines := changes.summary()), changes=lines)
     return changes
 
 

@@ -117,8 +117,29 @@ class Difference:
         """The sinks that lose a route, or a part of its share."""
         return sorted({sink for (sink, _), lost in _only_in(self.replaced, self.wanted).items() if lost})
 
+    def summary(self) -> list[str]:
+        """Return a line for each changed sink, route and schedule, for the audit log."""
+        return [_summary(old, new) for old, new in (*self, *self.schedules)]
+
     def __bool__(self) -> bool:
         return bool(self.sinks or self.routes or self.schedules)
+
+
+def _summary(old: Any, new: Any) -> str:
+    row = new or old
+    if isinstance(row, RouteRow):
+        title = f"route {row.kind} -> {row.sink}, share {row.lo} to {row.hi}"
+    else:
+        title = f"{'sink' if isinstance(row, SinkRow) else 'schedule'} {row.name}"
+    if not (old and new):
+        return f"{'added' if new else 'removed'} {title}"
+    # A schedule's message may hold secrets, so its values are left out.
+    fields = [
+        name if isinstance(row, ScheduleRow) else f"{name} {was} -> {now}"
+        for name, was, now in zip(row._fields, old, new, strict=True)
+        if was != now
+    ]
+    return f"changed {title}: {', '.join(fields)}"
 
 
 def difference(query: Query, settings: Settings, *, keep_history: Collection[str] = ()) -> Difference:

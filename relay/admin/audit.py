@@ -70,13 +70,19 @@ def acting(
         _action.reset(before)
 
 
-def record(conn: Connection[Any], changed: int) -> None:
+def record(conn: Connection[Any], changed: int, **details: Any) -> None:
     """Write an audit row, in the transaction of `conn`, which says that the command changed `changed` items.
 
     Does nothing if `changed` is 0, or outside an `acting` block, which names the command.
+
+    Args:
+        details: what the command's options do not tell. It is stored with them, and must hold no secret.
     """
     if changed and (action := _action.get()):
-        conn.execute(statement("audit/record"), {**action, "host": socket.gethostname(), "changed": changed})
+        row = {**action, "host": socket.gethostname(), "changed": changed}
+        if details:
+            row["filter"] = json.dumps(json.loads(row["filter"]) | details, ensure_ascii=False)
+        conn.execute(statement("audit/record"), row)
 
 
 def change(database: Database, sql: LiteralString, params: dict[str, Any]) -> list[tuple[Any, ...]]:

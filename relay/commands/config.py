@@ -33,7 +33,7 @@ def check(options: Globals, as_json: bool) -> None:
 
     settings = options.settings()
     if gaps := share_gaps(settings.routes):
-        raise CheckFailed("; ".join(gaps))
+        raise CheckFailed("\n".join(gaps))
     print_result("ok", {"ok": True, "warnings": settings.sources.warnings}, as_json=as_json)
 
 

@@ -164,7 +164,7 @@ def finish(options: Globals, name: str, as_json: bool) -> None:
         current = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
         shut = [f"{gate.name}: {gate.found}" for gate in current.gates if not gate.holds]
         if shut:
-            raise CheckFailed(f'the cut-over "{name}" is not finished: {"; ".join(shut)}')
+            raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(shut))
         steps.finish(database, name, current.state, log_details(current))
         head_start.turn_off(database, adoption, print_notice)
     text = f'the cut-over "{name}" is finished. Keep [adopt.{name}] as long as its table has jobs, or gets new ones'

@@ -84,7 +84,7 @@ def status(
     checked = replace(now, unrouted=0) if sinks else now
     problems = [*checked.problems(max_age=max_age, max_dead=max_dead), *found] if check else []
     if problems:
-        raise CheckFailed("; ".join(problems))
+        raise CheckFailed("\n".join(" ".join(problem.splitlines()) for problem in problems))
 
 
 def _read(database: Database, sinks: Sequence[str]) -> Status:

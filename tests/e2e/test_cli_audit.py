@@ -24,18 +24,20 @@ def test_changes_are_listed(relay: Command, conn: psycopg.Connection[Any]) -> No
     relay("dead", "discard", "1", "2", "--yes")
     relay("dead", "requeue", "--kind", "S*", "--yes", "--reason", "fixed\nby now")
     relay("keys", "release", "--all")
-    relay.configure(f'{SINKS}\n[[routes]]\nkind = "more"\nsink = "orders"\n')
+    changed = SINKS.replace('type = "memory"', 'type = "memory"\nmax_attempts = 5', 1)
+    relay.configure(f'{changed}\n[[routes]]\nkind = "more"\nsink = "orders"\n')
     relay("apply")
     relay("reshard", "orders", "4", "--yes")
 
     runs = relay.json("audit")[::-1]
 
+    applied = ["changed sink emails: max_attempts 20 -> 5", "added route more -> orders, share 0 to 100"]
     assert [(run["command"], run["filter"], run["changed"], run["reason"]) for run in runs] == [
         ("relay pause", {"sink": "emails"}, 1, "maintenance"),
         ("relay dead discard", {"ids": [1, 2]}, 2, None),
         ("relay dead requeue", {"kind": "S*"}, 1498, "fixed by now"),
         ("relay keys release", {"all": True}, 1, None),
-        ("relay apply", {}, 1, None),
+        ("relay apply", {"changes": applied}, 2, None),
         ("relay reshard", {"sink": "orders", "shards": 4}, 1, None),
     ]
     who = {(run["role"], run["os_user"], run["host"]) for run in runs}

@@ -236,6 +236,13 @@ def test_a_check_finds(relay: Command, conn: Connection, sql: str, problem: str)
     assert "sinks" in json.loads(found.stdout)
 
 
+def test_a_check_prints_each_problem_on_a_line_of_its_own(relay: Command, conn: Connection) -> None:
+    conn.execute(SEEN, ["a", ALIVE, json.dumps({"emails": "connection\nrefused", "orders": "no leader"})])
+    found = relay.run("status", "--check", "--json")
+    assert found.stderr.splitlines() == [Facts("emails ... connection refused"), Facts("orders ... no leader")]
+    assert json.loads(found.stdout)["error"]["problems"] == [Facts("emails ... orders")]
+
+
 def test_a_check_leaves_a_paused_sink_and_what_was_allowed_alone(relay: Command, conn: Connection) -> None:
     conn.execute("insert into relay.outbox (kind, payload, created_at) values ('Send', '{}', now() - '2m'::interval)")
     conn.execute(SEEN, ["a", ALIVE, "{}"])
