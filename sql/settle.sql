@@ -179,10 +179,16 @@ update relay.outbox
 -- Mark keys as stuck from an id on, until `retry_at`. A blocked key has no retry_at: only an operator releases it. An entry
 -- without a reason is a further message of a key that is stuck already; if that key was unparked meanwhile, it is stuck again
 -- and due at once. A key that waits for a destination goes on when that is available, and is retried once a day in any case.
+-- A key does not wait for a message that was cancelled while it ran, and so is neither dead nor parked now.
 insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason, destination)
 select distinct on (key_hash, t.key)
        %(sink)s, relay.hash_of(t.key, null) as key_hash, t.key, t.first - 1,
        case when t.reason is null then now()
+            when case when t.blocked then (select d.id from relay.dead d where d.id = t.first)
+                      else (select o.id from relay.outbox o
+                             where o.sink = %(sink)s and relay.hash_of(o.key, null) = relay.hash_of(t.key, null)
+                               and o.run_at = 'infinity' and o.id = t.first
+                             limit 1) end is null then now()
             when t.destination is not null then clock_timestamp() + interval '1 day'
             when not t.blocked then clock_timestamp() + make_interval(secs =>
               greatest(t.after, (select {settle/backoff} from (select t.attempts - 1) as previous (attempts))))

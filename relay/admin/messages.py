@@ -41,6 +41,8 @@ Early pages are small, as relays send those messages next.
 TRIES = 4
 """The most attempts to change a message that is locked, or whose row was updated since it was found."""
 RETRY_S = 0.1
+CLAIM_WAIT_S = 0.5
+"""The seconds between two looks at claimed messages."""
 LAST_ID = 2**63 - 1
 
 ChangeResult = Literal["changed", "too_late", "in_doubt", "in_order", "fanned_out", "duplicate", "consumed"]
@@ -115,12 +117,18 @@ class Operation:
     `in_doubt`: those that the broker may have. `in_order`: those that later messages of their key could overtake.
     """
     audited: bool = True
+    claim_waits: int = 0
+    """How often claimed messages get another try, after all others. A relay may give them back meanwhile."""
 
 
 def cancel(conn: Connection[Any], ctids: Ctids) -> None:
-    """Delete the pending messages at these row addresses, which the caller has locked and found unclaimed."""
+    """Delete the pending messages at these row addresses, which the caller has locked."""
     conn.execute(statement("messages/withdraw"), {"ctids": ctids})
     conn.execute(statement("messages/cancel"), {"ctids": ctids})
+
+
+CANCEL = Operation(cancel, frozenset(["in_doubt"]), claim_waits=4)
+"""The operator's cancel. It outwaits the second for which a relay keeps a job that it has only fetched ahead."""
 
 
 def set_run_at(conn: Connection[Any], ctids: Ctids, run_at: str | None = None) -> None:
@@ -194,12 +202,16 @@ def change(database: Database, filters: Filters, operation: Operation) -> Iterat
     Raises:
         DatabaseUnavailable, RelayError: as `Database.query`.
     """
+    claimed: list[int] = []
     for page in _pages(database, filters, 0, min(GROWTH * BATCH_MESSAGES, PAGE_MESSAGES)):
         for tried in range(1, TRIES + 1):
             missed: list[int] = []
             for batch in _batches(page):
                 results = _change(database, batch, operation)
                 missed += batch.keys() - results.keys()
+                if operation.claim_waits:
+                    claimed += [id for id, result in results.items() if result == "too_late"]
+                    results = {id: result for id, result in results.items() if result != "too_late"}
                 yield Counter(results.values())
             if not missed:
                 break
@@ -207,6 +219,11 @@ def change(database: Database, filters: Filters, operation: Operation) -> Iterat
             again = replace(filters, ids=missed, message_ids=None)
             page = next(_pages(database, again, 0, PAGE_MESSAGES), {}) if tried < TRIES else {}
             yield Counter({"too_late": len(missed) - len(page)})
+    if claimed:
+        time.sleep(CLAIM_WAIT_S)
+        again = replace(filters, ids=claimed, message_ids=None, states=None)
+        later = sum(change(database, again, replace(operation, claim_waits=operation.claim_waits - 1)), Counter())
+        yield later + Counter({"too_late": len(claimed) - later.total()})
 
 
 def preview(database: Database, filters: Filters, operation: Operation) -> Counter[ChangeResult]:

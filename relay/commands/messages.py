@@ -39,6 +39,7 @@ from relay.commands.output import (
     print_notice,
     print_page,
 )
+from relay.commands.running import cancel_jobs, list_jobs
 from relay.errors import RelayError, UsageError
 from relay.terminal import counted, cut, one_line, progress, timestamp
 
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
 
 TITLES = ("ID", "SINK", "KIND", "KEY", "STATE", "ATTEMPTS", "WRITTEN AT", "RUN AT", "ERROR")
 SKIP_REASONS: dict[ChangeResult, str] = {
-    "too_late": "too late: claimed, sent, or locked by another transaction",
+    "too_late": "too late: claimed, sent, or locked by another transaction; cancel --running stops a Python job",
     "in_doubt": "the broker may have them, as an earlier send was not confirmed; --force changes them too",
     "in_order": "later messages of their keys would overtake them; --force allows that, relay hold --key does not",
 }
@@ -128,16 +129,23 @@ def messages() -> None:
 
 @messages.command("list")
 @filter_options
+@click.option("--running", is_flag=True, help="List the Python jobs that have run for over a second, the oldest first.")
 @paging_options
 @click.pass_obj
-def list_(options: Globals, /, limit: int | None, after: int, as_json: bool, everything: bool, **given: Any) -> None:
+def list_(
+    options: Globals, /, *, running: bool, limit: int | None, after: int, as_json: bool, everything: bool, **given: Any
+) -> None:
     """List pending messages in the order of their ids, without payloads."""
     from relay.admin.messages import listed
 
     limit = page_limit(limit, everything=everything, as_json=as_json)
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
-        found = listed(database, _filters_from_options(database, **given), after=after, limit=limit and limit + 1)
-        print_page(found, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
+        chosen = _filters_from_options(database, **given)
+        if running:
+            list_jobs(database, chosen, limit=limit, after=after, as_json=as_json)
+        else:
+            found = listed(database, chosen, after=after, limit=limit and limit + 1)
+            print_page(found, limit, TITLES, _row, as_json=as_json, if_empty="no messages")
 
 
 @messages.command()
@@ -168,14 +176,22 @@ def show(options: Globals, /, id: int | UUID | None, payload: bool, as_json: boo
 @messages.command()
 @filter_options
 @click.option("--force", is_flag=True, help="Also messages that the broker may have already.")
+@click.option(
+    "--running", is_flag=True, help="Only Python jobs that are running: stop them, and delete their messages."
+)
 @change_options
 @click.pass_obj
-def cancel(options: Globals, /, force: bool, **given: Any) -> None:
-    """Delete pending messages permanently. A message that a relay has claimed cannot be cancelled."""
-    from relay.admin.messages import Operation, cancel
+def cancel(options: Globals, /, force: bool, running: bool, **given: Any) -> None:
+    """Delete pending messages permanently. One that is being sent stays, but --running stops a Python job."""
+    from relay.admin.messages import CANCEL
 
     with database_of(options, "relay messages", SCAN_TIMEOUT_S) as (database, _):
-        _change(database, Operation(cancel, frozenset(() if force else ["in_doubt"])), ("cancel", "cancelled"), **given)
+        if running:
+            modes = {name: given.pop(name) for name in ("yes", "dry_run", "as_json")}
+            cancel_jobs(database, _chosen(database, **given), **modes)
+        else:
+            what = replace(CANCEL, spares=frozenset()) if force else CANCEL
+            _change(database, what, ("cancel", "cancelled"), **given)
 
 
 @messages.command()

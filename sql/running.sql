@@ -1,0 +1,69 @@
+-- Running jobs: relay/delivery/running.py reports them, and relay/admin/running.py lists and cancels them.
+
+-- name: report
+-- Make this relay's rows match its jobs, and return the numbers of the cancelled ones. A job's row is written again only when half
+-- of its time is over. A broker may deliver a cancelled job once more if its relay has died, so a new row inherits the cancellation.
+with jobs as materialized (
+  select * from unnest(%(numbers)s::bigint[], %(sinks)s::text[], %(ids)s::bigint[], %(message_ids)s::uuid[], %(kinds)s::text[],
+                       %(keys)s::text[], %(attempts)s::integer[], %(seconds)s::float8[])
+                as j (number, sink, id, message_id, kind, key, attempt, seconds)
+), cancelled as materialized (
+  select r.relay, r.number, r.sink, r.id, r.message_id, r.cancelled_at from relay.running_jobs r where r.cancelled_at is not null
+), ended as (
+  delete from relay.running_jobs
+   where ctid = any(array(
+           select r.ctid from relay.running_jobs r
+            where case when r.relay = %(relay)s then r.number not in (select number from jobs)
+                       else r.valid_until < now() - case when r.cancelled_at is null then interval '0' else interval '1 day' end end
+              for update skip locked))
+), written as (
+  insert into relay.running_jobs (relay, number, sink, id, message_id, kind, key, attempt, started_at, valid_until, cancelled_at)
+  select %(relay)s, j.number, j.sink, j.id, j.message_id, j.kind, j.key, j.attempt, now() - make_interval(secs => j.seconds),
+         now() + make_interval(secs => %(valid)s::float8),
+         (select min(c.cancelled_at) from cancelled c where (c.sink, c.message_id, c.id) is not distinct from (j.sink, j.message_id, j.id))
+    from jobs j
+   where j.number not in (select r.number from relay.running_jobs r
+                           where r.relay = %(relay)s and r.valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
+      on conflict (relay, number) do update set valid_until = excluded.valid_until
+)
+select c.number from cancelled c where c.relay = %(relay)s
+
+-- name: is_running
+-- Whether the job `r` still runs. A relay that ends reports no more, so a job of the outbox also needs its claim.
+(r.valid_until > now() and (r.id is null or r.id in (select unnest(array(select unnest(c.ids) from relay.claims c where c.sink >= '')))))
+
+-- name: list
+-- The jobs that match, the oldest first.
+select r.id, r.sink, convert_to(r.kind, getdatabaseencoding()), convert_to(r.key, getdatabaseencoding()), r.message_id, r.attempt,
+       r.started_at, extract(epoch from clock_timestamp() - r.started_at)::float8, r.cancelled_at is not null, r.relay, r.number
+  from relay.running_jobs r
+ where {running/is_running}
+   and (%(ids)s::bigint[] is null and %(message_ids)s::uuid[] is null or r.id = any(%(ids)s) or r.message_id = any(%(message_ids)s))
+   and (%(sink)s::text is null or r.sink = %(sink)s)
+   and (%(kind)s::text is null or r.kind like relay.like_of(%(kind)s))
+   and (%(key)s::text is null or r.key = %(key)s)
+ order by r.started_at, r.id
+
+-- name: lock_message
+-- The message of a job, if its relay still has it in a claim. The claim gives the shard, which the index needs.
+select o.place
+  from relay.running_jobs r
+  join relay.claims c on c.sink = r.sink and starts_with(c.worker, r.relay || ':')
+ cross join lateral unnest(c.ids, array(select s.shard from unnest(c.shards, c.counts) as s (shard, messages)
+                                         cross join generate_series(1, s.messages))) as claimed (id, shard)
+ cross join lateral (
+       select o.ctid as place from relay.outbox o
+        where o.sink = r.sink and o.shard = coalesce(claimed.shard, 0) and o.run_at is null and o.id = claimed.id and claimed.id = r.id
+        limit 1
+          for update) o
+ where r.relay = %(relay)s and r.number = %(number)s
+
+-- name: cancel
+-- Mark a job as cancelled, unless its message is in the outbox and the caller has not locked that.
+update relay.running_jobs r
+   set cancelled_at = coalesce(r.cancelled_at, clock_timestamp())
+ where r.relay = %(relay)s and r.number = %(number)s and (%(has_message)s or r.id is null or r.cancelled_at is not null)
+
+-- name: silent_relays
+-- The running relays whose release reports no jobs.
+select r.worker, r.version from relay.live_relays r where coalesce(r.schema_version, 0) < 40 order by r.started_at
