@@ -20,6 +20,41 @@ select name, shards, paused_at, left(paused_reason, 300) as paused_reason, resha
   from relay.sinks
  order by name
 
+-- name: sink_causes
+-- What may keep each sink from delivering. A relay of an early release does not report its sinks.
+with relays as materialized (
+  select sinks, circuits from relay.live_relays
+), jobs as materialized (
+  select r.sink, count(*) as jobs, extract(epoch from clock_timestamp() - min(r.started_at))::float8 as seconds
+    from relay.running_jobs r
+   where {running/is_running}
+   group by r.sink
+)
+select s.name, s.paused_at is not null as is_paused, left(s.paused_reason, 300) as paused_reason, s.resharding,
+       (select left(min(r.circuits ->> s.name), 300) from relays r) as circuit,
+       exists (select from relays r where r.sinks is null or r.sinks -> s.name -> 'waits' = 'null') as is_served,
+       (select left(min(r.sinks -> s.name ->> 'waits'), 300) from relays r) as waits, j.jobs, j.seconds
+  from relay.sinks s
+  left join jobs j on j.sink = s.name
+
+-- name: longest_wait
+-- The sink and the state of the list whose first message is the oldest. Scheduled messages count only if nothing else waits.
+-- Indexes: outbox_ready, outbox_waiting, outbox_scheduled.
+select sink, case when state = 'claimed' then 'due' else state end as state
+  from (select first.*, 0 as rank
+          from unnest(array(select name from relay.sinks) || 'unrouted'::text) as named (sink)
+         cross join lateral (
+               (select m.sink, m.state, m.created_at from relay.messages m
+                 where m.run_at is null and m.sink = named.sink order by m.shard, m.id limit 1)
+               union all
+               (select m.sink, m.state, m.created_at from relay.messages m
+                 where m.run_at = 'infinity' and m.sink = named.sink order by relay.hash_of(m.key, null), m.id limit 1)) first
+        union all
+        (select m.sink, m.state, m.created_at, case when m.state = 'later' then 1 else 0 end from relay.messages m
+          where m.run_at < 'infinity' order by m.run_at limit 1)) firsts
+ order by rank, created_at
+ limit 1
+
 -- name: destinations
 -- Destinations that take no messages, of one sink or of all. Index: destinations_pkey.
 select sink, left(destination, 200) as name, left(reason, 300) as reason, since, retry_at
@@ -232,23 +267,48 @@ select true as matches, sink, convert_to(kind, getdatabaseencoding()) as kind, l
    and (%(expired)s::boolean is null or expired = %(expired)s)
  group by d.sink, d.kind, left(d.error, 200)
 
+-- name: behind_key
+-- The number of messages behind the stuck key `k`, up to a limit. Index: outbox_waiting.
+(select count(*)
+   from (select from relay.outbox o
+          where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.run_at = 'infinity'
+          limit %(most_waiting)s) behind)
+
+-- name: blocker
+-- The id of the dead message that blocks the stuck key `k`. It is usually the sink's next one after `upto`. Index: dead_by_sink.
+(select d.id
+   from (select d.id, d.sink, d.key, d.expired from relay.dead d
+          where k.retry_at is null and (d.sink, d.id) > (k.sink, k.upto) and d.sink <= k.sink
+          order by d.sink, d.id
+          limit 200) d
+  where d.key = k.key and not d.expired
+  limit 1)
+
+-- name: blockers
+-- For the parked messages at these places, the dead message that blocks the key.
+select id, dead
+  from (select m.id, (select {dashboard/blocker} from relay.stuck_keys k
+                       where k.sink = m.sink and k.key_hash = relay.hash_of(m.key, null) and k.key = m.key) as dead
+          from relay.messages m
+         where m.place = any(%(places)s::text[]::tid[])
+        offset 0) parked
+ where dead is not null
+
+-- name: blocking_dead
+-- Those of these dead messages that block a key, by the rule of dead/discard, with the number of messages behind each.
+select d.id, {dashboard/behind_key}
+  from relay.dead d
+ cross join lateral (select * from relay.stuck_keys k
+                      where k.sink = d.sink and k.key_hash = relay.hash_of(d.key, null) and k.key = d.key
+                      limit 1) k
+ where d.id = any(%(ids)s::bigint[]) and k.retry_at is null and d.id > k.upto and not d.expired
+
 -- name: list_keys
--- Like `list_dead`. The messages behind a key are counted in outbox_waiting, up to a limit. The dead message that blocks a key is usually
--- the sink's next one after `upto`.
+-- Like `list_dead`.
 select nth, matches, concat(sink, '|', key_hash, '|', encode(key_digest, 'hex')) as position,
        encode(key_digest, 'hex') as digest, sink, convert_to(left(key, 200), getdatabaseencoding()) as key, retry_at,
        left(reason, 200) as reason, since, {keys/waits_for} as waits_for,
-       (select count(*)
-          from (select from relay.outbox o
-                 where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.run_at = 'infinity'
-                 limit %(most_waiting)s) behind) as waiting,
-       (select d.id
-          from (select d.id, d.sink, d.key, d.expired from relay.dead d
-                 where k.retry_at is null and %(most_waiting)s > 0 and (d.sink, d.id) > (k.sink, k.upto) and d.sink <= k.sink
-                 order by d.sink, d.id
-                 limit 200) d
-         where d.key = k.key and not d.expired
-         limit 1) as dead
+       {dashboard/behind_key} as waiting, case when %(most_waiting)s > 0 then {dashboard/blocker} end as dead
   from (select row_number() over () as nth, w.*, %(everything)s or w.retry_at is null as matches from ({window}) w) k
  where matches or nth = %(window)s
  limit %(rows)s

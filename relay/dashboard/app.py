@@ -24,7 +24,7 @@ from relay.dashboard.access import SESSION_S, Guard, PathPrefix, is_forged
 from relay.dashboard.formats import FOLDER, link
 from relay.dashboard.queries import describe_problem
 from relay.dashboard.site import Site, Visit
-from relay.dashboard.views import actions, contents, cutovers, messages, overview, search, sinks, system
+from relay.dashboard.views import actions, contents, cutovers, messages, overview, running, search, sinks, system
 from relay.errors import RelayError, UsageError
 
 log = structlog.get_logger("relay")
@@ -43,6 +43,7 @@ PAGES: Final[dict[str, View]] = {
     "/sinks/{name}": sinks.sink,
     "/messages": messages.waiting,
     "/messages/{id}": contents.live_message,
+    "/running": running.jobs,
     "/dead": messages.dead,
     "/dead/{id}": contents.dead_message,
     "/keys": messages.keys,

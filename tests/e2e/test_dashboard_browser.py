@@ -179,6 +179,7 @@ STEPS = {
     "discard": ("Dead", "Discard all that match"),
     "send": ("Waiting", "Send all that match now"),
     "cancel": ("Waiting", "Cancel all that match"),
+    "stop": ("Running", "Stop…"),
     "release": ("Keys and holds", "Release"),
     "end": ("Keys and holds", "End…"),
     "hold": ("Keys and holds", "Create a hold…"),
@@ -196,7 +197,9 @@ def act(page: Page, name: str) -> None:
     if name == "requeue":
         enter(page, page.get_by_label("Error contains"), "is full")
         assert "error=is+full" in page.url
-    elif name == "send":
+    elif menu == "Waiting":
+        page.goto("/messages?sink=emails")
+    if name == "send":
         enter(page, page.get_by_role("link", name="later"))
     tab_to(page, page.get_by_text("Skip to the content"))
     page.keyboard.press("Enter")
@@ -207,8 +210,7 @@ def act(page: Page, name: str) -> None:
     if page.locator("label code").count():
         tab_to(page, page.get_by_label("to confirm"))
         page.keyboard.type(page.locator("label code").inner_text())
-    if name != "release":
-        enter(page, page.get_by_label("Reason"), "by keyboard")
+    enter(page, page.get_by_label("Reason"), "by keyboard")
 
 
 @pytest.mark.long
@@ -225,8 +227,10 @@ def test_every_action_by_keyboard_alone(browser: Browser, served: Served, stage:
             olga.wait(page.url.removeprefix(served.base))
         enter(page, page.get_by_role("button", name="Sign out"))
         assert page.url.endswith("/login")
-    changed = dict(stage.sql("select command, changed from relay.audit"))
-    assert [changed[KINDS[name].command] for name in STEPS] == [3, 4, 3, 6, 1, 1, 1, 1, 1, 1, 1, 1]
+    audited = stage.sql("select command, changed from relay.audit where os_user = 'olga' order by id")
+    assert audited == [
+        (KINDS[name].command, changed) for name, changed in zip(STEPS, [3, 4, 3, 6, *[1] * 9], strict=True)
+    ]
 
 
 @pytest.mark.parametrize("scripts", [True, False], ids=["htmx", "no scripts"])
@@ -294,6 +298,7 @@ def test_behind_nginx_a_page_is_live_but_keeps_a_selection(browser: Browser, sta
         expect(page.get_by_role("switch", name="Live")).to_be_focused()
         page.get_by_label("Select message").first.check()
         page.get_by_role("button", name="Discard selected").click()
+        page.get_by_role("button", name="Confirm: discard").click()
         expect(page.locator(".outcome")).to_have_text("1 done", timeout=PATIENCE_MS)
     assert stage.count("dead") == 3
 

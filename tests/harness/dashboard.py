@@ -46,6 +46,8 @@ run_at = "run_at"
 PATIENT = "60s"
 """The time-out of statements, unless a test is about it: the machine may be overloaded."""
 
+RUNNING = {"sink": "emails", "message_id": "00000000-0000-4000-8000-000000000001"}
+"""The running job of `MESSAGES`, which was read from a broker."""
 MESSAGES = """
 insert into relay.outbox (kind, key, payload)
 select 'order.created', 'o-' || n, '{"n": 1}' from generate_series(1, 5) n;
@@ -62,6 +64,9 @@ insert into relay.relays (worker, host, version, sinks, seen_at)
 values ('web-1:7:ab', 'web-1', '0.1.0', '{"emails": {"waits": null}, "orders": {"waits": null}}', now() + '1 hour');
 insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
 values (gen_random_uuid(), 'emails', 'web-1:7:ab', now(), now() + '1 hour', '{0}');
+insert into relay.running_jobs (relay, number, sink, message_id, kind, attempt, started_at, valid_until)
+values ('web-1:7:ab', 1, 'emails', '00000000-0000-4000-8000-000000000001', 'SendReport', 1, now() - interval '5 min',
+        now() + '1 hour');
 """
 DEAD = """
 insert into relay.dead (id, sink, shard, kind, payload, headers, message_id, attempts, error, created_at)

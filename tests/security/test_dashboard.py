@@ -14,7 +14,7 @@ from starlette.routing import Route
 from relay.dashboard import access
 from relay.dashboard.actions.kinds import KINDS
 from relay.dashboard.app import PAGES, routes
-from tests.harness.dashboard import PASSWORD, Client, Served, Stage, links, next_page, words
+from tests.harness.dashboard import PASSWORD, RUNNING, Client, Served, Stage, links, next_page, words
 from tests.hostile.rows import HOSTILE
 
 FILTERS: dict[str, dict[str, Any]] = {
@@ -22,6 +22,7 @@ FILTERS: dict[str, dict[str, Any]] = {
     "discard": {},
     "cancel": {"sink": "orders", "state": "due"},
     "send": {"sink": "emails", "state": "later"},
+    "stop": RUNNING,
     "release": {"sink": "orders"},
     "pause": {"sink": "orders"},
     "resume": {"sink": "orders"},
@@ -29,7 +30,7 @@ FILTERS: dict[str, dict[str, Any]] = {
     "end": {"hold": 1},
 }
 OF_CUTOVERS = ("set", "pause_cutover", "rollback")
-TABLES = ("outbox", "dead", "stuck_keys", "sinks", "holds", "actions", "audit")
+TABLES = ("outbox", "dead", "stuck_keys", "sinks", "holds", "actions", "audit", "running_jobs")
 SECRET = "s" * 32
 SCRIPT = "\"'><script>alert(1)</script><img src=x onerror=alert(1)>"
 

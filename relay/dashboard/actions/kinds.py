@@ -12,8 +12,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
-from relay.admin import dead, holds, keys, messages, pause
+from relay.admin import dead, holds, keys, messages, pause, running
 from relay.adopt.cutover import head_start, steps
 from relay.adopt.cutover.share import after_share_change
 from relay.adopt.cutover.status import count_messages
@@ -68,6 +69,7 @@ class ActionKind:
     count: Callable[[BoundedDatabase, Mapping[str, str]], Count]
     run: Callable[[Database, Selection, Request], Batches]
     destroys: bool = False
+    """True if it cannot be undone. It then always needs a confirmation."""
     needs_reason: bool = False
 
 
@@ -108,6 +110,15 @@ def _count_scheduled(database: BoundedDatabase, given: Mapping[str, str]) -> Cou
     if given.get("state") not in ("later", "retrying"):
         raise UsageError("expected the state later or retrying: other messages do not wait for a time")
     return _count_live(database, given)
+
+
+def _count_jobs(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
+    try:
+        filters = messages.Filters(message_ids=[UUID(given.get("message_id", ""))], sink=_sink(given))
+    except ValueError:
+        raise UsageError("expected the message_id of a running job") from None
+    jobs = [(job.relay, job.number) for job in running.listed(database, filters)]
+    return Count(len(jobs), True, {"jobs": jobs})
 
 
 def _count_keys(database: BoundedDatabase, given: Mapping[str, str]) -> Count:
@@ -201,6 +212,11 @@ def _change(what: messages.Operation, database: Database, chosen: Selection, _: 
         yield {str(fate): things for fate, things in fates.items()}
 
 
+def _stop_jobs(database: Database, chosen: Selection, _: Request) -> Batches:
+    for relay, number in chosen["jobs"]:
+        yield {"changed" if running.cancel(database, relay, number) else "ended": 1}
+
+
 def _release_keys(database: Database, chosen: Selection, _: Request) -> Batches:
     digests = [bytes.fromhex(digest) for digest in chosen["digests"]]
     for start in range(0, len(digests), KEYS_AT_ONCE):
@@ -274,9 +290,13 @@ KINDS: Final = {
     ),
     "cancel": ActionKind(
         "Cancel", "relay messages cancel",
-        "The messages are deleted for good. Those that are claimed, or that the broker may have, stay.",
-        *_LIVE, _count_live, partial(_change, messages.Operation(messages.cancel, frozenset(["in_doubt"]))),
-        destroys=True,
+        "The messages are deleted for good. Those that are being sent, or that the broker may have, stay.",
+        *_LIVE, _count_live, partial(_change, messages.CANCEL), destroys=True,
+    ),
+    "stop": ActionKind(
+        "Stop", "relay messages cancel",
+        "The job is interrupted, and its message is deleted for good. Its key goes on once the job has ended.",
+        "running job", "/running", ("sink", "kind", "message_id"), _count_jobs, _stop_jobs, destroys=True,
     ),
     "send": ActionKind(
         "Send now", "relay messages now", "The messages become due now.",
@@ -284,8 +304,9 @@ KINDS: Final = {
     ),
     "release": ActionKind(
         "Release", "relay keys release",
-        "Each key goes on with its next waiting message. The dead message that blocked it is not sent.",
-        "blocked key", "/keys", ("sink", "digest", "key"), _count_keys, _release_keys,
+        "Each key goes on with its next waiting message. The dead message that blocked it is skipped: to send "
+        "that one first, requeue it instead.",
+        "blocked key", "/keys", ("sink", "digest", "key"), _count_keys, _release_keys, destroys=True,
     ),
     "pause": ActionKind(
         "Pause", "relay pause", "Claimed messages are still sent. All others wait until you resume the sink.",
@@ -331,5 +352,6 @@ OUTCOME_LABELS: Final = {
     "locked": "stayed dead: another transaction has locked them",
     "still_blocked": "keys are still blocked",
     "too_late": "too late: claimed, sent, or locked by another transaction",
+    "ended": "too late: the run has ended",
     "in_doubt": "stayed: the broker may have them already",
 }

@@ -17,6 +17,7 @@ from relay.admin.requeue_outcome import requeue_outcome
 from relay.dashboard import lists, search
 from relay.dashboard.actions.kinds import KINDS, MAX_COUNT, OUTCOME_LABELS
 from relay.dashboard.actions.runner import VALID_S, ActionRunner, read_actions
+from relay.dashboard.causes import blocking_dead
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
 from relay.errors import UsageError
@@ -37,6 +38,8 @@ def show(visit: Visit, problem: str | None = None) -> Response:
     if found.value == []:
         return visit.refuse(404, "No such action", "Actions are kept for 30 days, unconfirmed ones for a day.")
     action = found.value[0] if found.value else None
+    discarded = action["filter"].get("id") if action and action["name"] == "discard" else None
+    blocks = blocking_dead(visit, list(map(lists.number, discarded.split(",")))) if discarded else {}
     requeued: Panel[dict[str, Any]] = Panel()
     if action and action["followed"] and action["state"] != "running":
         requeued = visit.site.operator_reading().panel(partial(_requeued, visit, action))
@@ -51,18 +54,18 @@ def show(visit: Visit, problem: str | None = None) -> Response:
         fates=OUTCOME_LABELS,
         most=MAX_COUNT,
         requeued=requeued,
+        blocks=blocks,
     )
 
 
 def count(visit: Visit) -> Response:
-    """Count an action's targets and ask for a confirmation. With the parameter `now`, an action on one message or key
-    that the form names is done at once."""
+    """Count an action's targets and ask for a confirmation. With the parameter `now`, an action on one message
+    that the form names is done at once, unless it cannot be undone."""
     name, given = visit.given.get("action", ""), visit.given
     if name not in KINDS:
         raise UsageError(f"expected one of these actions: {', '.join(KINDS)}")
     params = {key: given[key] for key in KINDS[name].filters if key in given}
-    is_named = bool(params.keys() & {"id", "digest"})
-    if "now" in given and not is_named:
+    if "now" in given and "id" not in params:
         # Without an id, the action would take all that match.
         raise UsageError("Nothing was changed. Select at least one message.")
     header = search.read_terms(params.get("header", "")).header
@@ -73,7 +76,7 @@ def count(visit: Visit) -> Response:
         texts = {"filter": json.dumps(params, ensure_ascii=False), "chosen": json.dumps(chosen, ensure_ascii=False)}
         facts = {"name": name, "counted": things, "is_exact": is_exact, "person": visit.person.name}
         ((action,),) = database.query(statement("dashboard/propose_action"), texts | facts)
-        if "now" in given and things == 1:
+        if "now" in given and things == 1 and not KINDS[name].destroys:
             _start(database, runner, action, visit.person.name, None)
     return _to_page(visit, action)
 

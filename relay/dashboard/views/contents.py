@@ -10,6 +10,7 @@ import structlog
 from starlette.responses import Response
 
 from relay.dashboard import lists, masks, search
+from relay.dashboard.causes import message_values
 from relay.dashboard.queries import Panel, describe_problem
 from relay.dashboard.site import Visit
 from relay.errors import RelayError, UsageError
@@ -67,9 +68,10 @@ def _message(visit: Visit, page: int | None) -> Response:
     if way == "download" and contents.value:
         return _download(visit, id, contents.value)
     texts = {name: _fold(text) for name, text in _texts(contents.value, way).items()} if contents.value else {}
+    causes = message_values(visit, found.value or [])
     # Not live: each view of a payload is logged.
     return visit.render(
-        "message", live=not way, id=id, is_dead=page is None, found=found, contents=contents, texts=texts
+        "message", live=not way, id=id, is_dead=page is None, found=found, contents=contents, texts=texts, **causes
     )
 
 

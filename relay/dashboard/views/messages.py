@@ -11,26 +11,28 @@ from starlette.responses import Response
 from relay.admin.keys import NEXT_TRY
 from relay.config.settings import UNROUTED
 from relay.dashboard import lists
+from relay.dashboard.causes import MAX_WAITING, cause_values, message_values
 from relay.dashboard.groups import dead_groups
 from relay.dashboard.jobs import JobFacts, read_jobs
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel
+from relay.statements import statement
 
 log = structlog.get_logger("relay")
 
-MAX_WAITING = 100
-"""The most waiting messages that the keys page counts for one key; beyond that it only shows that there are more."""
 GROUPS = 20
 
 
 def waiting(visit: Visit) -> Response:
     stats, names = stats_panel(visit), _sink_names(visit)
-    given = {"sink": names[0], "state": "due", **visit.given}
+    # The page's links and refreshes keep the list that it has opened on.
+    visit.given = given = {"sink": names[0], "state": "due", **_longest_wait(visit), **visit.given}
     asked = lists.live_filter(given)
     return visit.render(
         "messages",
         **_with_jobs(visit, _page(visit, "messages", asked)),
+        **cause_values(visit),
         stats=stats,
         names=names,
         chosen=_only(given, "sink", "state", "kind", "key", "error"),
@@ -41,9 +43,11 @@ def waiting(visit: Visit) -> Response:
 def dead(visit: Visit) -> Response:
     asked = lists.dead_filter(visit.given)
     is_first = "after" not in visit.given
+    values = _with_jobs(visit, _page(visit, "dead", asked))
     return visit.render(
         "dead",
-        **_with_jobs(visit, _page(visit, "dead", asked)),
+        **values,
+        **message_values(visit, values["page"].value.rows if values["page"].value else []),
         groups=visit.panel(lambda database: dead_groups(database, asked)) if is_first else Panel([]),
         filter=_only(visit.given, *asked),
         most_groups=GROUPS,
@@ -58,11 +62,20 @@ def keys(visit: Visit) -> Response:
         "keys",
         **_page(visit, "keys", asked),
         **hold_values(visit, lists.ROWS),
+        **cause_values(visit),
         names=_sink_names(visit),
         next_try=NEXT_TRY,
         most_waiting=MAX_WAITING,
         most_holds=MAX_HOLDS,
     )
+
+
+def _longest_wait(visit: Visit) -> dict[str, str]:
+    """Return the `sink` and `state` of the list to open on, if the request names neither and any message waits."""
+    if visit.given.keys() & {"sink", "state"}:
+        return {}
+    found = visit.panel(lambda database: database.rows(statement("dashboard/longest_wait")))
+    return found.value[0] if found.value else {}
 
 
 def _only(given: Mapping[str, str], *names: str) -> dict[str, str]:

@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from relay.adopt.cutover.ramp.state import read_ramps
 from relay.dashboard import lists
+from relay.dashboard.causes import cause_values
 from relay.dashboard.plots import plots
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
@@ -66,6 +67,7 @@ def backlog(visit: Visit, sink: str | None) -> dict[str, Any]:
             name=None if sink else "destinations",
         ),
         **hold_values(visit, SHOWN_HOLDS),
+        **cause_values(visit),
         "most_rows": lists.ROWS,
         "late": LATE_S,
         "rewind_shown": REWIND_SHOWN_S,

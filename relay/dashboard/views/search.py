@@ -7,6 +7,7 @@ from functools import partial
 from starlette.responses import Response
 
 from relay.dashboard import lists, search
+from relay.dashboard.causes import message_values
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import sinks_panel
@@ -36,6 +37,7 @@ def results(visit: Visit) -> Response:
         matched_by=partial(search.matched_by, terms),
         header_refusal=refusal,
         sinks=sinks_panel(visit),
+        **message_values(visit, step.value.rows if step.value else []),
     )
 
 

@@ -9,6 +9,7 @@ from starlette.responses import Response
 from relay.admin.status import RelayStatus, read_relays, read_version_warnings
 from relay.config.settings import Route, share_gaps
 from relay.dashboard import lists
+from relay.dashboard.causes import cause_values
 from relay.dashboard.queries import Panel, PanelReader, Row
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import stats_panel
@@ -23,7 +24,9 @@ AUDIT_ROWS = 200
 def relays(visit: Visit) -> Response:
     versions = visit.panel(read_version_warnings, name="versions", primary=True)
     claims = _rows(visit, "claims", primary=True)
-    return visit.render("relays", relays=relays_panel(visit), versions=versions, claims=claims, rows=ROWS)
+    return visit.render(
+        "relays", relays=relays_panel(visit), versions=versions, claims=claims, rows=ROWS, **cause_values(visit)
+    )
 
 
 def relays_panel(visit: Visit) -> Panel[list[RelayStatus]]:

@@ -12,7 +12,7 @@ import pytest
 from relay.admin import dead
 from relay.dashboard.actions import kinds
 from tests.facts import Facts
-from tests.harness.dashboard import Stage, links, words
+from tests.harness.dashboard import RUNNING, Stage, links, words
 from tests.servers.base import wait_until
 
 
@@ -52,6 +52,8 @@ def test_every_action_is_done_and_audited_in_the_user_s_name(stage: Stage) -> No
         stage.sql("update relay.outbox set prior_tokens = array[gen_random_uuid()] where key = 'o-1'")
         assert "4 done 1 stayed: the broker may have them" in olga.act("cancel", sink="orders", state="due")
         assert stage.count("outbox where sink = 'orders'") == 3
+        assert "1 done" in olga.act("stop", **RUNNING)
+        assert stage.count("running_jobs where cancelled_at is not null") == 1
         olga.act("release", sink="orders")
         assert stage.count("stuck_keys where retry_at is null") == 0
         olga.act("pause", sink="orders")
@@ -80,7 +82,8 @@ def test_one_message_takes_one_click_and_several_a_typed_phrase(stage: Stage) ->
         assert "1 done" in olga.wait(olga.click(page, "Requeue"))
         assert stage.sql("select id from relay.outbox where kind = 'Other'") == [(ids[4],)]
         assert "0 done 1 no longer there" in olga.wait(olga.click(page, "Requeue"))
-        assert "1 done" in olga.wait(olga.click(page, "Discard selected", id=ids[3]))
+        olga.confirm(path := olga.click(page, "Discard selected", id=ids[3]))
+        assert "1 done" in olga.wait(path)
         with pytest.raises(AssertionError, match="Select at least one message"):
             olga.click(page, "Discard selected")
         path = olga.click(page, "Discard selected", id=ids[:2])
@@ -90,7 +93,8 @@ def test_one_message_takes_one_click_and_several_a_typed_phrase(stage: Stage) ->
         assert stage.sql("select id from relay.dead where kind = 'Other'") == [(ids[2],)]
         assert "1 done" in olga.wait(olga.click(olga.page("/messages?sink=emails&state=later"), "Send now"))
         assert stage.count("messages where state = 'later'") == 2
-        assert "1 done" in olga.wait(olga.click(olga.page("/keys"), "Release"))
+        olga.confirm(path := olga.click(olga.page("/keys"), "Release"))
+        assert "1 done" in olga.wait(path)
         assert "Type <code>" not in olga.page(olga.count("pause", sink="orders"))
 
 

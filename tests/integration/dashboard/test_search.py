@@ -88,7 +88,7 @@ def test_a_result_shows_the_trace(stage):
         "o-2": "held hold 1: wrong template",
         "o-3": "held .*destination.* no such topic",
         "o-4": "claimed .* by web-1:7:ab",
-        "o-5": "due it waits for a relay",
+        "o-5": "due it waits for its turn",
         "blocked": "behind a key .*blocked.* dead",
         "SendReminder": "scheduled for .* in 24 h",
         "SendReceipt": "failed 20 attempts dead .* mailbox 1003 is full",

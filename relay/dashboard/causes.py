@@ -1,0 +1,87 @@
+"""Why messages wait. Every page that shows a waiting or dead message takes its explanation from here."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from relay.admin import messages, running
+from relay.dashboard.formats import span
+from relay.dashboard.queries import BoundedDatabase, Panel, Row
+from relay.dashboard.site import Visit
+from relay.rate_limits.state import read_limit_states
+from relay.statements import statement
+from relay.terminal import counted
+
+MAX_WAITING = 100
+"""The most waiting messages that a page counts for one key; beyond that it only shows that there are more."""
+
+
+class Cause(NamedTuple):
+    """What keeps the due messages of a sink waiting."""
+
+    text: str
+    """The rest of a sentence that begins with the sink."""
+    page: str
+    """The path of the page that has the details, or the remedy."""
+    is_fault: bool = True
+    """False if the sink still delivers."""
+
+
+def cause_values(visit: Visit) -> dict[str, Any]:
+    """Return the template value `causes`. Only the primary knows which relays are alive."""
+    return {"causes": visit.panel(_read_causes, primary=True)}
+
+
+def message_values(visit: Visit, rows: Sequence[Row]) -> dict[str, Any]:
+    """Return the template values that explain these dead or pending messages: `causes`, and three dicts by message id.
+
+    `blocks` has the number of messages behind each dead one that blocks a key. `blockers` has the id of the dead
+    message that a parked one waits for. `runs` has the running job of a claimed one.
+    """
+    dead = [row["id"] for row in rows if row.get("state", "dead") == "dead"]
+    places = [row["place"] for row in rows if row.get("state") == "keys"]
+    claimed = [row["id"] for row in rows if row.get("state") == "claimed"]
+    runs: Panel[list[running.RunningJob]] = Panel()
+    if claimed:
+        runs = visit.panel(lambda database: running.listed(database, messages.Filters(claimed)), primary=True)
+    return {
+        **cause_values(visit),
+        "blocks": blocking_dead(visit, dead),
+        "blockers": _by_id(visit, "blockers", places=places) if places else {},
+        "runs": {job.id: job for job in runs.value or ()},
+        "most_waiting": MAX_WAITING,
+    }
+
+
+def blocking_dead(visit: Visit, ids: list[int]) -> dict[int, int]:
+    """Return the number of messages behind each of these dead messages that blocks a key."""
+    return _by_id(visit, "blocking_dead", ids=ids, most_waiting=MAX_WAITING + 1) if ids else {}
+
+
+def _by_id(visit: Visit, name: str, **params: Any) -> dict[int, int]:
+    return dict(visit.panel(lambda database: database.query(statement(f"dashboard/{name}"), params)).value or ())
+
+
+def _read_causes(database: BoundedDatabase) -> dict[str, Cause | None]:
+    """Return the cause for each sink that the database has; None if nothing delays the sink."""
+    sinks = database.rows(statement("dashboard/sink_causes"))
+    limits = read_limit_states(database, [sink["name"] for sink in sinks])
+    paced = {name: limit.waits for name, limit in limits.items() if limit.is_recent}
+    return {sink["name"]: _cause(sink, paced.get(sink["name"])) for sink in sinks}
+
+
+def _cause(sink: Row, paced: str | None) -> Cause | None:
+    page = f"/sinks/{sink['name']}"
+    if sink["is_paused"]:
+        return Cause(f"is paused: {sink['paused_reason']}", page)
+    if sink["resharding"]:
+        return Cause("waits until relay reshard has finished", page)
+    if sink["circuit"]:
+        return Cause(f"is unavailable: {sink['circuit']}", page)
+    if not sink["is_served"]:
+        return Cause(f"is served by no relay: {sink['waits'] or 'none runs with it'}", "/relays")
+    if paced:
+        return Cause(f"is paced: {paced}", page, is_fault=False)
+    jobs = sink["jobs"] and f"{counted(sink['jobs'], 'running job')}, for up to {span(sink['seconds'])}"
+    return Cause(f"is busy with {jobs}", "/running", is_fault=False) if jobs else None

@@ -1,0 +1,15 @@
+"""The page of the running jobs."""
+
+from __future__ import annotations
+
+from starlette.responses import Response
+
+from relay.admin import messages, running
+from relay.dashboard.site import Visit
+
+ROWS = 200
+
+
+def jobs(visit: Visit) -> Response:
+    found = visit.panel(lambda database: running.listed(database, messages.Filters()), primary=True)
+    return visit.render("running", jobs=found, silent=visit.panel(running.silent_relays, primary=True), rows=ROWS)
