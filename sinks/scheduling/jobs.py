@@ -49,6 +49,8 @@ class ScheduledCall(Call):
     ended: float = 0.0
     results: Sequence[Result] = ()
     is_cancelled: bool = False
+    is_waiting: bool = False
+    """True while it waits for a slot that another scheduler's call has."""
 
 
 def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[Job]:

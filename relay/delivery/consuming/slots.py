@@ -36,6 +36,7 @@ class SharedSlots(Concurrent):
         with self._lock:
             if self._waiting or len(self._running) >= sink.capacity().calls:
                 self._waiting[call] = None
+                cast(ScheduledCall, call).is_waiting = True
                 return
             self._running.add(call)
         sink.start(call)
@@ -68,7 +69,8 @@ class SharedSlots(Concurrent):
                 if _is_unwanted(following):
                     following.end([NOT_STARTED])
                 else:
-                    cast(ScheduledCall, following).started = time.monotonic()
+                    scheduled = cast(ScheduledCall, following)
+                    scheduled.started, scheduled.is_waiting = time.monotonic(), False
                     self._sink().start(following)
             except BaseException as error:  # noqa: BLE001 - no message may stop the relay
                 following.fail(error)
