@@ -64,6 +64,7 @@ SECTIONS: Final = {
         "messages": LazyCommand("messages:messages", "List, show, cancel or reschedule pending messages."),
         "dead": LazyCommand("dead:dead", "List, show, requeue or discard dead messages."),
         "replay": LazyCommand("replay:replay", "Send delivered messages again, or seed a new sink with them."),
+        "rewind": LazyCommand("rewind:rewind", "Make a local sink read its broker from a time on."),
         "erase": LazyCommand("erase:erase", "Delete messages for good: pending, dead and in the history."),
     },
     "Control delivery": {

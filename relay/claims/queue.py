@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, LiteralString, NamedTuple
 from uuid import UUID, uuid4
@@ -72,6 +72,8 @@ class SharedState:
         """Set while no worker may claim, because the schema would refuse its settle."""
         self.source_problems: dict[object, str] = {}
         """For each consumer that cannot read its broker, the reason."""
+        self.source_is_drained: list[Callable[[], bool]] = []
+        """For each consumer, a function that asks the broker whether the group has acknowledged all messages."""
         self.last_settles: dict[float, float] = {}
         """The time of the last committed settle, by the start time of its server; both in seconds since 1970."""
 

@@ -74,12 +74,17 @@ class Drain:
         and unavailable destination once. Raises `RelayError` for any other database error.
         """
         try:
-            if is_drained(self._database, self.sinks):
+            if is_drained(self._database, self.sinks) and self._are_sources_drained():
                 return True
             self._log_obstacles()
         except DatabaseUnavailable:
             pass
         return False
+
+    def _are_sources_drained(self) -> bool:
+        checks = [check for shared in list(self._served.values()) for check in shared.source_is_drained]
+        # The outbox is asked again, because a consumer may have stored a failure meanwhile.
+        return not checks or (all(check() for check in checks) and is_drained(self._database, self.sinks))
 
     def _log_obstacles(self) -> None:
         for name, known in known_sinks(self._database).items():

@@ -50,6 +50,8 @@ class KafkaSource(Source):
         self._owned: dict[Partition, Progress | None] = {}
         """The assigned partitions. One has no progress until its first record."""
         self._problem: str | None = None
+        self._is_denied = False
+        """True if a topic may not be read. The client says that once, and only a record shows that it is over."""
         self._is_paused = False
         self._polled_at = self._committed_at = self._alive_until = 0.0
 
@@ -69,7 +71,7 @@ class KafkaSource(Source):
                 self._leave()  # The client has handed out records that nobody will run.
                 raise
             if records:
-                self._problem = None
+                self._problem, self._is_denied = None, False
             elif self._problem is not None:
                 self._check_recovery(self._problem)
         return records
@@ -147,6 +149,7 @@ class KafkaSource(Source):
         consumer, self._consumer, self._is_paused = self._consumer, None, False
         with suppress(KafkaException):
             consumer.close()
+        self._owned.clear()
 
     def _renew(self) -> None:
         self._alive_until = until = time.monotonic() + self._session_s
@@ -209,6 +212,8 @@ class KafkaSource(Source):
                 raise KafkaException(error)
             else:
                 self._problem = describe(error)
+                self._is_denied |= error.name() == "TOPIC_AUTHORIZATION_FAILED"
+                log.warning("group %s: %s", self._group, self._problem, code="source_unavailable")
         by_partition = {one: found for one, found in by_partition.items() if one in self._owned}
         if new := [one for one in by_partition if self._owned[one] is None]:
             self._begin(new)
@@ -227,15 +232,18 @@ class KafkaSource(Source):
         self._commit(risky, is_running=True, wait=True)
         return records
 
-    def _begin(self, partitions: list[Partition]) -> None:
-        """Read the notes of partitions whose first records have come."""
+    def _begin(self, partitions: list[Partition]) -> list[Progress]:
+        """Read the notes of partitions whose first records have come, and return their progress."""
         found = self._consumer.committed([TopicPartition(*one) for one in partitions], self._timeout)
         offsets_of(found)
+        begun = []
         for one in found:
             progress = Progress(Lease(self._alive_until, time.monotonic()), one.offset, one.metadata)
             if progress.follows_crash:
                 progress.doubtful_below = self._consumer.get_watermark_offsets(one, cached=True)[1]
             self._owned[one.topic, one.partition] = progress
+            begun.append(progress)
+        return begun
 
     def _checked(self, partition: Partition, offset: int) -> Progress:
         """Return the progress of a partition whose next record has this offset, and report a jump that lost records."""
@@ -263,7 +271,7 @@ class KafkaSource(Source):
     def _check_recovery(self, problem: str) -> None:
         """Raise `SinkUnavailable`, unless this consumer can read the group's offsets in a topic that exists."""
         with suppress(KafkaException, SinkUnavailable):
-            if partitions := self._partitions(self._consumer, 1.0):
+            if not self._is_denied and (partitions := self._partitions(self._consumer, 1.0)):
                 offsets_of(self._consumer.committed([TopicPartition(*partitions[0])], 1.0))
                 self._problem = None
                 return
@@ -273,12 +281,13 @@ class KafkaSource(Source):
 
     def _commit_progress(self) -> None:
         self._committed_at = time.monotonic()
-        begun = {one: progress for one, progress in self._owned.items() if progress}
         # The client's position is also past transaction markers, which would count as lag for ever.
-        for at in self._consumer.position([TopicPartition(*one) for one in begun]) if begun else ():
-            progress = begun[at.topic, at.partition]
-            progress.next = max(progress.next, at.offset)
-        self._commit(begun, is_running=True, wait=False)
+        for at in self._consumer.position([TopicPartition(*one) for one in self._owned]) if self._owned else ():
+            if at.offset >= 0:
+                one = (at.topic, at.partition)
+                if at.offset > (self._owned[one] or self._begin([one])[0]).next:
+                    self._checked(one, at.offset).next = at.offset
+        self._commit(self._owned, is_running=True, wait=False)
 
     def _commit(self, partitions: Iterable[Partition], *, is_running: bool, wait: bool) -> None:
         """Commit what has changed. A failure can only cause duplicates, and the next commit makes up for it."""

@@ -101,6 +101,7 @@ class Consumer:
         self._not_run = 0
         """The records of the last fetch that needed no slot."""
         self._record_bytes = 1
+        shared.source_is_drained.append(self._is_drained)
 
     def run(self) -> None:
         try:
@@ -110,11 +111,12 @@ class Consumer:
         finally:
             self._leave()
         self.ended.set()
+        self._store.submit(())  # This wakes its thread.
 
     def store_failures(self) -> None:
         self._store.run(self.ended.wait)
 
-    def is_drained(self) -> bool:
+    def _is_drained(self) -> bool:
         """Return whether the group has acknowledged all messages; False in an outage. Any thread may ask."""
         if self._backlog.messages:
             return False
