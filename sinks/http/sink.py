@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from hashlib import sha256
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from sinks.base import DELIVERED, Batch, Defer, Message, Reject, SinkConfig, Unsendable
 from sinks.concurrency import Call, Capacity, Doubt, Result
@@ -58,10 +58,6 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         self._lock = threading.RLock()
         if config.options.ca_file or config.options.cert_file:
             tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
-
-    @classmethod
-    def defaults(cls, options: HttpOptions) -> Mapping[str, Any]:
-        return {"batch_messages": 500}
 
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight = self.config.options.in_flight

@@ -100,7 +100,7 @@ class Scheduler:
         """The slots in use, the jobs and bytes in them, the jobs that need only a slot, and those behind another."""
         self._pace = _Pace()
         self._low_water = 0
-        """The number of waiting jobs from which on down the owner should fetch more."""
+        """Half of the jobs that waited at the last collection, or were added since."""
         self._ended: list[Job] = []
         self._first_end = math.inf
         """The earliest end of a call that has not been collected."""
@@ -123,9 +123,8 @@ class Scheduler:
                 ahead = left  # Only a large fetch fills the calls of many destinations.
             else:
                 ahead = min(self._pace.count(time.monotonic()), left) if prefetch else 0
-            self._low_water = ahead // 2
             wanted = (capacity.calls - self._slots) * capacity.messages
-            wanted += ahead if top_up or waiting <= self._low_water else 0
+            wanted += ahead if top_up or waiting <= ahead // 2 else 0
             return max(0, min(wanted - waiting, left - self._waiting))
 
     def space(self) -> int:
@@ -141,6 +140,7 @@ class Scheduler:
                     self._admit_followers(job)
                 self._enqueue(job)
             self._origins.update(job.origin for job in lanes[:1])
+            self._low_water += len(lanes) // 2
             calls = self._next_calls(now := time.monotonic())
             self._note_congestion(now)
         self._start(calls)
@@ -175,6 +175,7 @@ class Scheduler:
             ended: list[Job] = []
             if early or now >= self._due_at():
                 ended, self._ended, self._first_end = self._ended, ended, math.inf
+                self._low_water = self._waiting // 2
                 doubted = (one.doubted[0].ended for one in self._destinations.values() if one.doubted)
                 self._collect_at = min(doubted, default=math.inf) + RECENT_S
         self._start(calls)

@@ -140,6 +140,18 @@ def test_a_backlog_needs_one_collection_for_each_half_of_the_jobs_that_are_fetch
     assert min(collections[5:]) >= 45
 
 
+def test_the_rest_of_a_backlog_needs_few_collections(skip):
+    sink, collections = ByHand(Capacity(4, 4)), 0
+    sink.add(some(500))
+    while sink.running:
+        skip(0.0002)
+        sink.end()
+        if not sink.scheduler.until_due():
+            collections += bool(sink.scheduler.collect())
+            sink.scheduler.room(top_up=True)
+    assert collections <= 8
+
+
 def test_a_delivery_is_collected_although_many_jobs_wait(skip):
     sink = ByHand(Capacity(1, 1))
     sink.add(some(100))
