@@ -64,7 +64,7 @@ begin
     grant select, delete, insert (adoption, source, job_id, job), update (reserved_at) on relay.own_reserved_jobs to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
-                              relay.keep_history, relay.open_claims, relay.claimed_since
+                              relay.keep_history, relay.prune_history, relay.open_claims, relay.claimed_since
        to relay_worker;
     grant execute on function relay.lagging_sequences, relay.shard_of to relay_worker;
     grant execute on function relay.claim_rows, relay.claim_shards, relay.settle_delivered, relay.read_claimed, relay.size_of,

@@ -87,7 +87,9 @@ select array_remove(array[case when exists ({maintenance/missing_identities}) th
 select true where not current_setting('transaction_read_only')::boolean
 
 -- name: listen
-listen relay;
+listen relay
+
+-- name: listen_to_probe
 listen "$probe"
 
 -- name: unlisten

@@ -4,6 +4,13 @@
 -- As relay.is_replicating(), which only the owner may call.
 select exists (select from pg_index i where i.indexrelid = to_regclass('relay.outbox_replication') and i.indisreplident)
 
+-- name: has_primary_key
+select exists (select from pg_index i where i.indexrelid = to_regclass('relay.outbox_replication') and i.indisprimary)
+
+-- name: is_logical
+-- From PostgreSQL 19 on, a logical slot raises the level by itself, whatever wal_level says.
+select coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical'
+
 -- name: partial_publications
 -- With an index as the identity, a row filter or a list of columns would make PostgreSQL refuse every settle.
 select p.publication from relay.publications() p
@@ -15,11 +22,13 @@ select p.publication from relay.publications() p
 create unique index concurrently outbox_replication on relay.outbox (created_at, id, sink)
 
 -- name: prepare
+alter table relay.outbox add constraint outbox_replication primary key using index outbox_replication;
 alter table relay.outbox replica identity using index outbox_replication;
 create table if not exists relay.ledger_default partition of relay.ledger default
 
 -- name: finish
 -- A publication that is still there needs the full identity from the same moment on.
 alter table relay.outbox replica identity default;
+alter table relay.outbox drop constraint if exists outbox_replication;
 drop index if exists relay.outbox_replication;
 select relay.set_identities(), relay.keep_ledger()

@@ -652,13 +652,15 @@ begin
   end if;
   v_old := array(
     select o.ctid from relay.outbox o
-     where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new)
-       for update skip locked);
-  if v_old = '{}' then
+     where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new));
+  -- Claims are ruled out before any row is locked. After "set constraints immediate" the commit can be far away, and a settle
+  -- would wait for it. That remains possible only if a claim of rows commits in the instant before the lock.
+  if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
     return null;
   end if;
-  if cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
-    raise no_data_found;
+  v_old := array(select o.ctid from relay.outbox o where o.ctid = any(v_old) and relay.may_merge(o, new) for update skip locked);
+  if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
+    return null;
   end if;
   if new.on_duplicate = 'keep' then
     v_old := array[v_new];
@@ -683,10 +685,6 @@ begin
   perform relay.withdraw(v_old);
   delete from relay.outbox where ctid = any(v_old);
   return null;
-exception
-  -- As in relay.lock_all. After "set constraints immediate" the commit can be far away.
-  when no_data_found then
-    return null;
 end
 $$;
 
@@ -1176,33 +1174,17 @@ CREATE FUNCTION relay.keep_history() RETURNS boolean
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET lock_timeout TO '50ms'
     SET "TimeZone" TO 'UTC'
-    AS $_$
+    AS $$
 declare
   v_old record;
-  v_deleted bigint := 0;
-  v_rows bigint;
 begin
   if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
     return false;
   end if;
-  -- Tables that cannot be dropped lose their old rows instead. The parent has the rows from the time of a replication.
-  for v_old in
-    select 'relay.history_batches'::regclass as name
-     union all
-    select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
-     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and relay.is_replicating()
-  loop
-    execute format('delete from only %1$s where batch = any(array('
-                   ' select b.batch from only %1$s b'
-                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
-                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
-                   '  limit $1 for update skip locked))', v_old.name)
-      using 1000 - v_deleted;
-    get diagnostics v_rows = row_count;
-    v_deleted := v_deleted + v_rows;
-  end loop;
-  if v_deleted = 1000 or relay.is_replicating() then
-    return v_deleted = 1000;
+  if relay.prune_history(relay.is_replicating()) then
+    return true;
+  elsif relay.is_replicating() then
+    return false;
   end if;
   perform relay.make_history_table(s.name, current_date + n)
      from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
@@ -1236,7 +1218,7 @@ exception
   when lock_not_available then
     return false;
 end
-$_$;
+$$;
 
 COMMENT ON FUNCTION relay.keep_history() IS 'Make the tables of today and the next two days, and drop one that is too old and not in use. True: more may be left to do.';
 
@@ -1258,15 +1240,22 @@ begin
     return;
   end if;
   select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
-  for v_day in select current_date + n from generate_series(0, 3) n where v_first is not null loop
-    v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
-    -- After a replication, the default partition takes the rows until no cut-over runs.
-    if to_regclass('relay.' || v_name) is null and to_regclass('relay.ledger_default') is null then
+  if v_first is not null then
+    -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
+    if to_regclass('relay.ledger_default') is null then
+      create table relay.ledger_default (like relay.ledger);
+      alter table relay.ledger attach partition relay.ledger_default default;
+    end if;
+    for v_day in select current_date + n from generate_series(0, 3) n loop
+      v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
+      continue when to_regclass('relay.' || v_name) is not null;
+      -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
+      exit when exists (select from relay.ledger_default);
       execute format('create table relay.%I (like relay.ledger)', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
                      v_name, v_day, v_day + 1);
-    end if;
-  end loop;
+    end loop;
+  end if;
   for v_name in
     select c.relname from pg_inherits i join pg_class c on c.oid = i.inhrelid
      where i.inhparent = 'relay.ledger'::regclass and c.relnamespace = 'relay'::regnamespace
@@ -1565,6 +1554,38 @@ CREATE FUNCTION relay.open_claims(server timestamp with time zone, since bigint,
 END;
 
 COMMENT ON FUNCTION relay.open_claims(server timestamp with time zone, since bigint, earlier bigint[]) IS 'The claims of transactions from "since" on, and of the "earlier" ones. All claims, unless "server" is this server''s start time.';
+
+CREATE FUNCTION relay.prune_history(with_days boolean) RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET lock_timeout TO '50ms'
+    SET "TimeZone" TO 'UTC'
+    AS $_$
+declare
+  v_table regclass;
+  v_deleted bigint := 0;
+  v_rows bigint;
+begin
+  for v_table in
+    select 'relay.history_batches'::regclass
+     union all
+    select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and with_days
+  loop
+    execute format('delete from only %1$s where batch = any(array('
+                   ' select b.batch from only %1$s b'
+                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
+                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
+                   '  limit $1 for update skip locked))', v_table)
+      using 1000 - v_deleted;
+    get diagnostics v_rows = row_count;
+    v_deleted := v_deleted + v_rows;
+  end loop;
+  return v_deleted = 1000;
+end
+$_$;
+
+COMMENT ON FUNCTION relay.prune_history(with_days boolean) IS 'Delete up to 1,000 rows that are too old; with_days: also from the daily tables. True: more may be left.';
 
 CREATE FUNCTION relay.prune_processed(after uuid, sample_size integer) RETURNS void
     LANGUAGE plpgsql
@@ -2355,6 +2376,9 @@ CREATE FUNCTION relay.store_batch() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
     AS $_$
+declare
+  v_day constant date := (new.delivered_at at time zone 'UTC')::date;
+  v_name constant text := relay.history_table(new.sink, v_day);
 begin
   -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
   begin
@@ -2366,9 +2390,24 @@ begin
   if relay.is_replicating() then
     return new;
   end if;
+  if to_regclass(format('relay.%I', v_name)) is null then
+    -- One failure a day is enough: each leaves dead rows in the catalog.
+    if v_day = (select (b.delivered_at at time zone 'UTC')::date from only relay.history_batches b order by b.batch desc limit 1) then
+      return new;
+    end if;
+    begin
+      perform relay.make_history_table(new.sink, v_day);
+    exception
+      when others then
+        if v_day not between '0001-01-01' and '9999-12-31' then
+          raise;
+        end if;
+        return new;
+    end;
+  end if;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
-                 relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
+                 v_name)
     using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
           new.keys, new.payloads, new.bodies, new.headers, new.max_attempts, new.created_ats, new.transactions,
           new.destinations, new.positions, new.failures;

@@ -63,7 +63,7 @@ select format('hold %s has no end, and has stopped messages since %s UTC (%s)',
 -- name: overdue_history
 -- History partitions that should have been dropped an hour ago, so payloads are kept for longer than configured.
 select format('sink "%s", days of its history that are overdue and not dropped: %s, the first is relay.%s; end the query, view or '
-              'replay that uses it, or start a relay', s.name, count(*), min(c.relname))
+              'replay that uses it, look for history_upkeep_failed in the log, or start a relay', s.name, count(*), min(c.relname))
   from pg_inherits i
   join pg_class c on c.oid = i.inhrelid
   join relay.sinks s on right(c.relname, 8) = left(md5(s.name), 8)
@@ -81,12 +81,12 @@ select format('publication %s covers relay.%s, so every delivery writes whole ro
                    then '. A subscriber stops at the first delivery, unless its copy was made after: relay replication prepare' end),
        'relay migrate'
   from relay.identities i
- where i.needs_full and current_setting('wal_level') = 'logical'
+ where i.needs_full and ({replication/is_logical})
  union all
 select format('relay.%s keeps replica identity full, which makes changes expensive and which no publication needs', i.name),
        'relay migrate'
   from relay.identities i
- where i.is_full and not i.needs_full and current_setting('wal_level') = 'logical'
+ where i.is_full and not i.needs_full and ({replication/is_logical})
  union all
 select format('publication %s leaves out columns of relay.%s, so PostgreSQL refuses to change rows and nothing is'
               ' delivered: let it publish all columns, or inserts only, and migrate', i.refused_by, i.name),

@@ -1,7 +1,8 @@
 """Prepares the schema for the logical replication of the whole database, as in a blue/green upgrade.
 
-A subscriber needs a unique index to find a delivered message, because it cannot compare JSON. Every insert pays for
-that index, so it exists only between `prepare` and `finish`. During that time, relays also run no DDL.
+A subscriber needs a unique index to find a delivered message, because it cannot compare JSON. The migration services
+of Google and Amazon pass on deletes only if that index is a primary key. Every insert pays for it, so it exists only
+between `prepare` and `finish`. During that time, relays also run no DDL.
 """
 
 from __future__ import annotations
@@ -18,9 +19,15 @@ from relay.statements import statement
 
 
 def prepare(database: Database, on_notice: NoticeCallback) -> None:
-    """Build the index while writers go on, and make it the outbox's replica identity. A second call changes nothing."""
-    if database.query(statement("replication/is_prepared"))[0][0]:
-        return
+    """Build the index while writers go on, and make it the outbox's primary key. A second call changes nothing."""
+    # An earlier release made the index, but no primary key.
+    if not database.query(statement("replication/is_prepared"))[0][0]:
+        _build_index(database, on_notice)
+    if not database.query(statement("replication/has_primary_key"))[0][0]:
+        _alter(database, "replication/prepare", on_notice)
+
+
+def _build_index(database: Database, on_notice: NoticeCallback) -> None:
     if partial := [name for (name,) in database.query(statement("replication/partial_publications"))]:
         raise ActionRequired(
             f"publication {', '.join(partial)} has a row filter or a list of columns for relay.outbox, with which "
@@ -28,14 +35,13 @@ def prepare(database: Database, on_notice: NoticeCallback) -> None:
         )
     step = ConcurrentStep("create", "outbox_replication", statement("replication/create_index"))
     try:
-        concurrent.run(database.connection(), step, on_notice)
+        concurrent.run(database.connection(), database.query_apart, step, on_notice)
     except Error as error:
         raise translated(error, "owner") from error
-    _alter(database, "replication/prepare", on_notice)
 
 
 def finish(database: Database, on_notice: NoticeCallback) -> None:
-    """Drop the index, and let relays make and drop their daily tables again."""
+    """Drop the primary key, and let relays make and drop their daily tables again."""
     _alter(database, "replication/finish", on_notice)
 
 

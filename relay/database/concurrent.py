@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from relay.database.migrations import ConcurrentStep, Query, comments, unfinished
+from relay.database.poolers import keeps_backend
 from relay.errors import ActionRequired
 from relay.statements import statement
 
@@ -20,11 +21,12 @@ POLL_S: Final = 0.2
 """Seconds between two looks at whether another session still builds an index."""
 
 
-def finish(conn: Any, on_notice: Callable[[str], None] = lambda text: None) -> None:
+def finish(conn: Any, query_apart: Query, on_notice: Callable[[str], None] = lambda text: None) -> None:
     """Run the concurrent steps that the database lacks. An index build waits for all transactions that began before it.
 
     Args:
         conn: a connection of psycopg or psycopg2 in autocommit, as the schema's owner. Its errors are not translated.
+        query_apart: runs a statement on a new connection to the same address. It is used only behind a pooler.
         on_notice: receives progress messages.
 
     Raises:
@@ -33,16 +35,16 @@ def finish(conn: Any, on_notice: Callable[[str], None] = lambda text: None) -> N
     query = partial(_query, conn)
     if not unfinished(query):
         return
-    with _only_builder(conn, on_notice):
+    with _only_builder(conn, query_apart, on_notice):
         for step in unfinished(query):
             _run(query, step, on_notice)
         if left := unfinished(query):
             raise ActionRequired(f"{left[0]} was interrupted by another session; run: relay migrate")
 
 
-def run(conn: Any, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
+def run(conn: Any, query_apart: Query, step: ConcurrentStep, on_notice: Callable[[str], None]) -> None:
     """Run one step that belongs to no migration. The other arguments are those of `finish`."""
-    with _only_builder(conn, on_notice):
+    with _only_builder(conn, query_apart, on_notice):
         _run(partial(_query, conn), step, on_notice)
 
 
@@ -67,15 +69,25 @@ def _progress(query: Query, step: ConcurrentStep) -> str:
     return f"{step}; writers go on" + (f". It waits for the end of these transactions: {waits}" if waits else "")
 
 
+def _has_own_session(conn: Any, query_apart: Query) -> bool:
+    query = partial(_query, conn)
+    if query(statement("database/backend_pid"))[0][0] == conn.info.backend_pid:
+        return True
+    try:
+        return keeps_backend(query, query_apart)
+    except Exception:  # noqa: BLE001 - the pooler may have no second connection, and each driver has its own errors
+        return False
+
+
 @contextmanager
-def _only_builder(conn: Any, on_notice: Callable[[str], None]) -> Iterator[None]:
+def _only_builder(conn: Any, query_apart: Query, on_notice: Callable[[str], None]) -> Iterator[None]:
     """Wait until no other session builds, and lift this session's time limits meanwhile.
 
     It polls, because a session that waits for a lock holds a snapshot, and a build waits for every older snapshot.
     """
     query = partial(_query, conn)
     # Behind a pooler in transaction mode, a session's lock and settings would stay with other clients.
-    is_own_session = query(statement("database/backend_pid"))[0][0] == conn.info.backend_pid
+    is_own_session = _has_own_session(conn, query_apart)
     is_free = statement("migrate/try_lock_builds" if is_own_session else "migrate/nobody_builds")
     if not query(is_free)[0][0]:
         on_notice("waiting for another session, which builds an index")

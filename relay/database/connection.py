@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from typing import Any, LiteralString
 
 import psycopg
@@ -142,6 +142,12 @@ class Database:
         with self._one_statement() as conn:
             cursor = conn.execute(sql, params, binary=True)
             return [] if cursor.rownumber is None else cursor.fetchall()
+
+    def query_apart(self, sql: LiteralString) -> list[tuple[Any, ...]]:
+        """Run one statement as `query` does, but on a new connection to the same address."""
+        other = Database(self._url, timeout=self.timeout, name=self._name, pooled=self.pooled, origin=self._origin)
+        with closing(other):
+            return other.query(sql)
 
     def run(self, sql: LiteralString, params: dict[str, Any] | None = None) -> int:
         """Run one statement in its own transaction; return how many rows it changed. Raises as `query` does."""

@@ -32,6 +32,8 @@ _OWNER: Final = (
 _BAD_VALUE: Final = re.compile(
     r'invalid "?(\w+)"? value: |invalid integer value .* for connection option "(\w+)"|bad value for (\w+): '
 )
+# A trigger's function has no arguments. A line of an error's context names it with its schema, in any language.
+_FOREIGN_TRIGGER: Final = re.compile(r'PL/pgSQL[^.\n]* (?!relay\.)((?:"[^"]+"|\w+)\.(?:"[^"]+"|\w+)\(\))')
 
 
 class TooLate(psycopg.OperationalError):
@@ -60,6 +62,8 @@ def translated(error: psycopg.Error, needs: Role = "relay_worker") -> RelayError
         return DatabaseUnavailable(f"{text} ({state}): relays set that within seconds; where none runs: relay migrate")
     if state.startswith(TRANSIENT_CLASSES) or state in TRANSIENT_CODES:
         return DatabaseUnavailable(f"{text} ({state})")
+    if state.startswith(("42", "3F", "23", "P0")) and (found := _FOREIGN_TRIGGER.search(error.diag.context or "")):
+        return ActionRequired(f"{text} ({state}), in {found[1]}, which a trigger or an event trigger of yours calls")
     if state == "42501":
         remedy = _OWNER if needs == "owner" else f"grant {needs} to the role that is connected here"
         return ActionRequired(f"{text} ({state}): {remedy}")

@@ -95,7 +95,7 @@ def migrate(
 
 def _finish(database: Database, on_notice: NoticeCallback) -> None:
     try:
-        concurrent.finish(database.connection(), on_notice)
+        concurrent.finish(database.connection(), database.query_apart, on_notice)
     except Error as error:
         raise translated(error, "owner") from error
 

@@ -15,6 +15,7 @@ from typing import Any
 import psycopg
 from psycopg.adapt import Buffer
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.pq import PGconn
 from psycopg.types.json import set_json_dumps
 from psycopg.types.string import StrDumper
 
@@ -51,9 +52,19 @@ def conninfo(url: str, *, timeout: float, name: str, pooled: bool, brief: bool) 
         "keepalives_count": 3,
     }
     if not pooled:
-        theirs = str(given.pop("options", ""))
+        theirs = str(given.pop("options")) if "options" in given else _default_options(given.get("service"))
         ours["options"] = " ".join(filter(None, [theirs, *OPTIONS, "" if brief else PLANNED_ONCE]))
     return make_conninfo("", **{**ours, **given})
+
+
+def _default_options(service: str | int | None) -> str:
+    """Return the `options` of the service file or of PGOPTIONS, which libpq drops if a connection string has any."""
+    # Only an attempt to connect makes libpq read them. The invalid sslmode ends it before any socket is opened.
+    attempt = PGconn.connect_start(make_conninfo(service=service, sslmode="invalid").encode())
+    try:
+        return next(one.val or b"" for one in attempt.info if one.keyword == b"options").decode()
+    finally:
+        attempt.finish()
 
 
 def replace_unencodable_characters(conn: psycopg.Connection[Any]) -> None:

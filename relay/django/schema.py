@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import closing
+from functools import partial
 from typing import Any, Final
 
 from django.db import OperationalError, connections, transaction
@@ -64,7 +66,12 @@ def upgrade(connection: Any) -> None:
             _notice('waiting for locks on the schema "relay"')
             time.sleep(PAUSE_S)
     with connection.wrap_database_errors:
-        concurrent.finish(connection.connection, _notice)
+        concurrent.finish(connection.connection, partial(_query_apart, connection), _notice)
+
+
+def _query_apart(connection: Any, sql: str) -> list[tuple[Any, ...]]:
+    with closing(connection.copy()) as other:
+        return query(other, sql)
 
 
 def has_migrations() -> bool:

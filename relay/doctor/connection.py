@@ -12,7 +12,7 @@ import psycopg
 from relay.config.masking import mask_url
 from relay.database.connection import Database
 from relay.database.failures import translated
-from relay.database.notifications import keeps_backend
+from relay.database.poolers import keeps_backend
 from relay.doctor.kinds import KINDS
 from relay.errors import RelayError
 from relay.statements import statement
@@ -58,10 +58,10 @@ def notifications(database: Database, listener: Database, origin: str, timeout: 
     channel = f"relay_probe_{secrets.token_hex(4)}"
     try:
         conn = listener.connection()
-        if listener.pooled and not keeps_backend(listener, database):
+        if listener.pooled and not keeps_backend(listener.query, listener.query_apart):
             yield KINDS["pooler"].found(f"{origin} leads through a pooler in transaction mode", SHOW_URLS)
             return
-        conn.execute(statement("process/listen").replace("$probe", channel).encode(), prepare=False)
+        conn.execute(statement("process/listen_to_probe").replace("$probe", channel).encode(), prepare=False)
         database.query(statement("process/notify_probe"), {"channel": channel})
         if list(conn.notifies(timeout=seconds, stop_after=1)):
             return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import structlog
 
+from relay.errors import ActionRequired
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
 
@@ -18,9 +19,18 @@ class HistoryRetention(Job):
 
     name = "history_retention"
     interval_s = 60.0
+    _refusal: str | None = None
 
     def run(self) -> Result:
-        ((has_more,),) = self.database.query(statement("maintenance/history_partitions"))
+        try:
+            ((has_more,),) = self.database.query(statement("maintenance/history_partitions"))
+            self._refusal = None
+        except ActionRequired as error:
+            if str(error) != self._refusal:
+                self._refusal = str(error)
+                self.log_failure(self._refusal)
+            # An event trigger may refuse the DDL for days, and payloads must not be kept for that long.
+            ((has_more,),) = self.database.query(statement("history/prune"))
         return Result(next_run_s=BACKLOG_INTERVAL_S if has_more else None)
 
     def log_failure(self, reason: str) -> None:

@@ -13,7 +13,7 @@ import structlog
 
 from relay.database.connection import Database
 from relay.database.failures import translated
-from relay.database.notifications import keeps_backend
+from relay.database.poolers import keeps_backend
 from relay.errors import ActionRequired, RelayError
 from relay.outage_retries import Backoff
 from relay.process.context import Context
@@ -106,6 +106,8 @@ class Listener:
         self._database = context.database("listener", listen=True)
         self._prober = context.database("probe", listen=True)
         """A second connection, which is open only while a proxy or a pooler is tested."""
+        self._is_lent = False
+        """True once a pooler has lent the backend. No second probe follows, because it might miss that."""
         self._poll_until = 0.0
         self._poll_timer = Interval(POLL_INTERVAL_S)
         self._probe = f"relay_probe_{secrets.token_hex(4)}"
@@ -139,14 +141,10 @@ class Listener:
         # In a flood a statement gets no answer, only notifications. Without a handler, psycopg would keep them all.
         conn.add_notify_handler(self._note)
         if self._database.pooled:
-            with closing(self._prober):
-                if not keeps_backend(self._database, self._prober):
-                    raise ActionRequired(
-                        "this pooler does not forward notifications: set listen_url to a direct connection"
-                    )
-                self._subscribe(conn, self._prober)
+            self._test_pooler(conn)
         while not self._shutdown.is_set():
-            self._subscribe(conn, self._database)
+            conn.execute(statement("process/listen"), prepare=False)
+            self._subscribe_to_probe(conn, self._database)
             if not self.is_listening:
                 log.info("notifications arrive", code="notifications_available")
             self.is_listening = True
@@ -160,8 +158,17 @@ class Listener:
             while not (self._watches.wants_notifications or self._shutdown.is_set()):
                 self._receive(conn, CHECK_INTERVAL_S)  # It raises if the connection breaks.
 
-    def _subscribe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
-        conn.execute(statement("process/listen").replace("$probe", self._probe).encode(), prepare=False)
+    def _test_pooler(self, conn: psycopg.Connection[Any]) -> None:
+        """Raise `ActionRequired` unless the notifications of other sessions come through the pooler or proxy."""
+        self._is_lent = self._is_lent or not keeps_backend(self._database.query, self._database.query_apart)
+        if self._is_lent:
+            raise ActionRequired("this pooler does not forward notifications: set listen_url to a direct connection")
+        # Only the probe's channel: should it stay in a lent backend, nobody else notifies there.
+        with closing(self._prober):
+            self._subscribe_to_probe(conn, self._prober)
+
+    def _subscribe_to_probe(self, conn: psycopg.Connection[Any], sender: Database) -> None:
+        conn.execute(statement("process/listen_to_probe").replace("$probe", self._probe).encode(), prepare=False)
         self._send_probe(conn, sender)
 
     def _send_probe(self, conn: psycopg.Connection[Any], sender: Database) -> None:

@@ -1,6 +1,27 @@
 -- Checks of `relay doctor` in the area "messages". Every statement is run, and is named after its finding code in
 -- relay/doctor/kinds.toml. Each row has a description, a command that fixes it, and optionally a different code.
 
+-- name: daily_tables_missing
+-- Relays make these tables days ahead, unless an event trigger makes that fail.
+with tomorrow as (
+  select to_char((now() + interval '24 hours') at time zone 'UTC', 'YYYYMMDD') as day
+), missing (what) as (
+  select format('the history of sink "%s"', s.name) from relay.sinks s, tomorrow t
+   where s.history is not null
+     and to_regclass(format('relay.%I', concat_ws('_', 'history', t.day, left(s.name, 36), left(md5(s.name), 8)))) is null
+   union all
+  -- Once its default partition has rows, the ledger gets no daily ones.
+  select 'the ledger of a cut-over' from tomorrow t
+   where exists (select from relay.cutovers c where c.finished_at is null) and to_regclass('relay.ledger_' || t.day) is null
+     and coalesce(pg_relation_size(to_regclass('relay.ledger_default')), 0) = 0
+)
+select format('relays have not made tomorrow''s table for %s; these event triggers run when they try: %s', m.what,
+              string_agg(quote_ident(e.evtname), ', ' order by e.evtname)), null
+  from missing m cross join pg_event_trigger e
+ where e.evtenabled in ('O', 'A') and exists (select from relay.live_relays) and not ({replication/is_prepared})
+ group by m.what
+ order by m.what
+
 -- name: unknown_sink
 -- Sinks that only pending messages name. It jumps through the indexes from one sink to the next; writers may name any number.
 with recursive waiting as not materialized (

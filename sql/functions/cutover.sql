@@ -16,15 +16,22 @@ begin
     return;
   end if;
   select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
-  for v_day in select current_date + n from generate_series(0, 3) n where v_first is not null loop
-    v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
-    -- After a replication, the default partition takes the rows until no cut-over runs.
-    if to_regclass('relay.' || v_name) is null and to_regclass('relay.ledger_default') is null then
+  if v_first is not null then
+    -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
+    if to_regclass('relay.ledger_default') is null then
+      create table relay.ledger_default (like relay.ledger);
+      alter table relay.ledger attach partition relay.ledger_default default;
+    end if;
+    for v_day in select current_date + n from generate_series(0, 3) n loop
+      v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
+      continue when to_regclass('relay.' || v_name) is not null;
+      -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
+      exit when exists (select from relay.ledger_default);
       execute format('create table relay.%I (like relay.ledger)', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
                      v_name, v_day, v_day + 1);
-    end if;
-  end loop;
+    end loop;
+  end if;
   for v_name in
     select c.relname from pg_inherits i join pg_class c on c.oid = i.inhrelid
      where i.inhparent = 'relay.ledger'::regclass and c.relnamespace = 'relay'::regnamespace

@@ -96,6 +96,8 @@ comment on function relay.may_merge is 'Whether on_duplicate of a new message ap
 
 -- Duplicates are merged when the writer commits: its locks last a moment, and whatever survives is claimed after
 -- that commit. A message that is claimed, locked or perhaps at the broker stays, and the new one is delivered too.
+--
+-- It has no exception block: that would be a subtransaction for each merge, and more than 64 slow down every session.
 create or replace function relay.coalesce_duplicates() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
 as $$
@@ -113,13 +115,15 @@ begin
   end if;
   v_old := array(
     select o.ctid from relay.outbox o
-     where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new)
-       for update skip locked);
-  if v_old = '{}' then
+     where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new));
+  -- Claims are ruled out before any row is locked. After "set constraints immediate" the commit can be far away, and a settle
+  -- would wait for it. That remains possible only if a claim of rows commits in the instant before the lock.
+  if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
     return null;
   end if;
-  if cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
-    raise no_data_found;
+  v_old := array(select o.ctid from relay.outbox o where o.ctid = any(v_old) and relay.may_merge(o, new) for update skip locked);
+  if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
+    return null;
   end if;
   if new.on_duplicate = 'keep' then
     v_old := array[v_new];
@@ -144,9 +148,5 @@ begin
   perform relay.withdraw(v_old);
   delete from relay.outbox where ctid = any(v_old);
   return null;
-exception
-  -- As in relay.lock_all. After "set constraints immediate" the commit can be far away.
-  when no_data_found then
-    return null;
 end
 $$;

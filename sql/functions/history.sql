@@ -37,10 +37,13 @@ end
 $$;
 comment on function relay.make_history_table is 'Make that table if it is missing; answers its name.';
 
--- A settle must not fail because no relay ran to make today's table.
+-- A settle must not fail because today's table is missing, or because an event trigger refuses it. The parent then takes the row.
 create or replace function relay.store_batch() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
+declare
+  v_day constant date := (new.delivered_at at time zone 'UTC')::date;
+  v_name constant text := relay.history_table(new.sink, v_day);
 begin
   -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
   begin
@@ -52,9 +55,24 @@ begin
   if relay.is_replicating() then
     return new;
   end if;
+  if to_regclass(format('relay.%I', v_name)) is null then
+    -- One failure a day is enough: each leaves dead rows in the catalog.
+    if v_day = (select (b.delivered_at at time zone 'UTC')::date from only relay.history_batches b order by b.batch desc limit 1) then
+      return new;
+    end if;
+    begin
+      perform relay.make_history_table(new.sink, v_day);
+    exception
+      when others then
+        if v_day not between '0001-01-01' and '9999-12-31' then
+          raise;
+        end if;
+        return new;
+    end;
+  end if;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
-                 relay.make_history_table(new.sink, (new.delivered_at at time zone 'UTC')::date))
+                 v_name)
     using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
           new.keys, new.payloads, new.bodies, new.headers, new.max_attempts, new.created_ats, new.transactions,
           new.destinations, new.positions, new.failures;
@@ -62,35 +80,49 @@ begin
 end
 $$;
 
-create or replace function relay.keep_history() returns boolean
+-- The parent has the rows from times when no table could be made. Tables that cannot be dropped lose their old rows instead.
+create or replace function relay.prune_history(with_days boolean) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
 as $$
 declare
-  v_old record;
+  v_table regclass;
   v_deleted bigint := 0;
   v_rows bigint;
 begin
-  if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
-    return false;
-  end if;
-  -- Tables that cannot be dropped lose their old rows instead. The parent has the rows from the time of a replication.
-  for v_old in
-    select 'relay.history_batches'::regclass as name
+  for v_table in
+    select 'relay.history_batches'::regclass
      union all
     select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
-     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and relay.is_replicating()
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and with_days
   loop
     execute format('delete from only %1$s where batch = any(array('
                    ' select b.batch from only %1$s b'
                    '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
                    '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
-                   '  limit $1 for update skip locked))', v_old.name)
+                   '  limit $1 for update skip locked))', v_table)
       using 1000 - v_deleted;
     get diagnostics v_rows = row_count;
     v_deleted := v_deleted + v_rows;
   end loop;
-  if v_deleted = 1000 or relay.is_replicating() then
-    return v_deleted = 1000;
+  return v_deleted = 1000;
+end
+$$;
+comment on function relay.prune_history is
+  'Delete up to 1,000 rows that are too old; with_days: also from the daily tables. True: more may be left.';
+
+create or replace function relay.keep_history() returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
+as $$
+declare
+  v_old record;
+begin
+  if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
+    return false;
+  end if;
+  if relay.prune_history(relay.is_replicating()) then
+    return true;
+  elsif relay.is_replicating() then
+    return false;
   end if;
   perform relay.make_history_table(s.name, current_date + n)
      from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;

@@ -123,6 +123,227 @@ $$;
 comment on function relay.store_failure is
   'Store a message that a consumer could not handle, for one sink. Returns stored, dead or duplicate. Acknowledge it after the commit.';
 
+create or replace function relay.keep_ledger() returns void
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' set timezone = 'UTC' set datestyle = 'ISO'
+as $$
+declare
+  v_first date;
+  v_day date;
+  v_name text;
+begin
+  -- A cut-over that is just being started holds this lock, so the next statement sees it.
+  lock table only relay.ledger in share update exclusive mode;
+  if relay.is_replicating() then
+    return;
+  end if;
+  select min(c.started_at)::date into v_first from relay.cutovers c where c.finished_at is null;
+  if v_first is not null then
+    -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
+    if to_regclass('relay.ledger_default') is null then
+      create table relay.ledger_default (like relay.ledger);
+      alter table relay.ledger attach partition relay.ledger_default default;
+    end if;
+    for v_day in select current_date + n from generate_series(0, 3) n loop
+      v_name := 'ledger_' || to_char(v_day, 'YYYYMMDD');
+      continue when to_regclass('relay.' || v_name) is not null;
+      -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
+      exit when exists (select from relay.ledger_default);
+      execute format('create table relay.%I (like relay.ledger)', v_name);
+      execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
+                     v_name, v_day, v_day + 1);
+    end loop;
+  end if;
+  for v_name in
+    select c.relname from pg_inherits i join pg_class c on c.oid = i.inhrelid
+     where i.inhparent = 'relay.ledger'::regclass and c.relnamespace = 'relay'::regnamespace
+       and (v_first is null or c.relname < 'ledger_' || to_char(v_first, 'YYYYMMDD'))
+  loop
+    begin
+      execute format('drop table relay.%I', v_name);
+    exception
+      when lock_not_available or dependent_objects_still_exist then
+        return;
+    end;
+  end loop;
+end
+$$;
+comment on function relay.keep_ledger is 'Make the partitions of relay.ledger that running cut-overs need, and drop the others.';
+
+create or replace function relay.coalesce_duplicates() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off
+as $$
+declare
+  v_new tid;
+  v_old tid[];
+  v_first tid;
+begin
+  if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+    return null;
+  end if;
+  select o.ctid into v_new from relay.outbox o where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id = new.id;
+  if not found then
+    return null;
+  end if;
+  v_old := array(
+    select o.ctid from relay.outbox o
+     where o.sink = new.sink and o.dedupe_key = new.dedupe_key and o.id < new.id and relay.may_merge(o, new));
+  -- Claims are ruled out before any row is locked. After "set constraints immediate" the commit can be far away, and a settle
+  -- would wait for it. That remains possible only if a claim of rows commits in the instant before the lock.
+  if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
+    return null;
+  end if;
+  v_old := array(select o.ctid from relay.outbox o where o.ctid = any(v_old) and relay.may_merge(o, new) for update skip locked);
+  if v_old = '{}' or cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old) then
+    return null;
+  end if;
+  if new.on_duplicate = 'keep' then
+    v_old := array[v_new];
+  else
+    -- Without order the new message takes the place of the old: else, under a backlog, a busy key would never reach the front.
+    select o.ctid into v_first from relay.outbox o, relay.outbox n, relay.sinks s
+     where o.ctid = any(v_old) and n.ctid = v_new and s.name = new.sink
+       and coalesce(o.run_at, n.run_at) is null and s.shards = 0
+     order by o.id limit 1;
+    if found then
+      update relay.outbox o
+         set (kind, key, payload, body, headers, message_id, max_attempts, expires_at, on_duplicate, max_wait, copies,
+              created_at) = (n.kind, n.key, n.payload, n.body, n.headers, n.message_id, n.max_attempts, n.expires_at,
+                             n.on_duplicate, n.max_wait, n.copies, n.created_at),
+             due_at = coalesce(o.due_at, o.created_at), attempts = 0, deaths = null, last_error = null, past_errors = null,
+             destination = null, native = null, priority = n.priority, fair_group = n.fair_group
+        from relay.outbox n
+       where o.ctid = v_first and n.ctid = v_new;
+      v_old := array_replace(v_old, v_first, v_new);
+    end if;
+  end if;
+  perform relay.withdraw(v_old);
+  delete from relay.outbox where ctid = any(v_old);
+  return null;
+end
+$$;
+
+create or replace function relay.store_batch() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+as $$
+declare
+  v_day constant date := (new.delivered_at at time zone 'UTC')::date;
+  v_name constant text := relay.history_table(new.sink, v_day);
+begin
+  -- Not a property of the columns: a dump with it could not be restored on a server without lz4.
+  begin
+    perform set_config('default_toast_compression', 'lz4', true);
+  exception
+    when invalid_parameter_value then
+      null;  -- pglz is slower.
+  end;
+  if relay.is_replicating() then
+    return new;
+  end if;
+  if to_regclass(format('relay.%I', v_name)) is null then
+    -- One failure a day is enough: each leaves dead rows in the catalog.
+    if v_day = (select (b.delivered_at at time zone 'UTC')::date from only relay.history_batches b order by b.batch desc limit 1) then
+      return new;
+    end if;
+    begin
+      perform relay.make_history_table(new.sink, v_day);
+    exception
+      when others then
+        if v_day not between '0001-01-01' and '9999-12-31' then
+          raise;
+        end if;
+        return new;
+    end;
+  end if;
+  -- Column by column: with "($1).*" the whole row is copied once for each of them.
+  execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
+                 v_name)
+    using new.batch, new.sink, new.claimed_at, new.delivered_at, new.worker, new.bytes, new.ids, new.message_ids, new.kinds,
+          new.keys, new.payloads, new.bodies, new.headers, new.max_attempts, new.created_ats, new.transactions,
+          new.destinations, new.positions, new.failures;
+  return null;
+end
+$$;
+
+create or replace function relay.prune_history(with_days boolean) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
+as $$
+declare
+  v_table regclass;
+  v_deleted bigint := 0;
+  v_rows bigint;
+begin
+  for v_table in
+    select 'relay.history_batches'::regclass
+     union all
+    select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and with_days
+  loop
+    execute format('delete from only %1$s where batch = any(array('
+                   ' select b.batch from only %1$s b'
+                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
+                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
+                   '  limit $1 for update skip locked))', v_table)
+      using 1000 - v_deleted;
+    get diagnostics v_rows = row_count;
+    v_deleted := v_deleted + v_rows;
+  end loop;
+  return v_deleted = 1000;
+end
+$$;
+comment on function relay.prune_history is
+  'Delete up to 1,000 rows that are too old; with_days: also from the daily tables. True: more may be left.';
+
+create or replace function relay.keep_history() returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
+as $$
+declare
+  v_old record;
+begin
+  if not pg_try_advisory_xact_lock(hashtextextended('relay.keep_history', 1)) then
+    return false;
+  end if;
+  if relay.prune_history(relay.is_replicating()) then
+    return true;
+  elsif relay.is_replicating() then
+    return false;
+  end if;
+  perform relay.make_history_table(s.name, current_date + n)
+     from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
+  for v_old in
+    select c.relname, d.day
+      from pg_inherits i
+      join pg_class c on c.oid = i.inhrelid
+     cross join to_date(substring(c.relname from '^history_([0-9]{8})_'), 'YYYYMMDD') d (day)
+     where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace
+       and d.day is not null
+       and not exists (select from relay.sinks s
+                        where relay.history_table(s.name, d.day) = c.relname and d.day + 1 + s.history > now())
+     order by d.day
+  loop
+    begin
+      -- The lock comes first: a replay that has read from this table is visible to the next statement.
+      execute format('lock table relay.%I in access exclusive mode nowait', v_old.relname);
+      if exists (select from relay.replays r
+                  where r.finished_at is null and relay.history_table(r.source, v_old.day) = v_old.relname) then
+        raise object_in_use;
+      end if;
+      execute format('drop table relay.%I', v_old.relname);
+      return true;
+    exception
+      when lock_not_available or object_in_use or dependent_objects_still_exist then
+        null;
+    end;
+  end loop;
+  return false;
+exception
+  when lock_not_available then
+    return false;
+end
+$$;
+comment on function relay.keep_history is
+  'Make the tables of today and the next two days, and drop one that is too old and not in use. True: more may be left to do.';
+
 -- End of the generated part.
 
 -- relay.store_failure looks here for an earlier copy of a message.

@@ -10,7 +10,7 @@ import psycopg
 import pytest
 
 from relay.database.connection import Database
-from relay.database.notifications import keeps_backend
+from relay.database.poolers import keeps_backend
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
@@ -103,4 +103,4 @@ def test_the_probe_finds_transaction_mode_without_a_listen(outbox, round_robin):
     ):
         with listener.transaction(), other.transaction(), third.transaction():
             pass  # The pool has three backends now.
-        assert not keeps_backend(listener, other)
+        assert not keeps_backend(listener.query, listener.query_apart)

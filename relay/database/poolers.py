@@ -1,0 +1,30 @@
+"""The probe that tells a pooler in transaction mode from one in session mode, or from a proxy.
+
+It imports no library: an application's own migrations use it too.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relay.database.migrations import Query
+from relay.statements import statement
+
+CONNECTIONS: Final = 16
+"""The number of other connections that the probe tries. Several poolers may share one address."""
+
+
+def keeps_backend(query: Query, query_apart: Query) -> bool:
+    """Return False if a pooler lends the backend of a connection to other clients between transactions.
+
+    A LISTEN, a setting or a session's lock would stay in such a backend. So this probe comes first, and leaves nothing
+    behind. A pooler in transaction mode gives the connection another backend next time, or gives a new connection the
+    one that was just used.
+
+    Args:
+        query: runs a statement on the connection.
+        query_apart: runs a statement on a new connection to the same address.
+    """
+    ask = statement("database/backend_pid")
+    first = query(ask)
+    return all(query_apart(ask) != first and query(ask) == first for _ in range(CONNECTIONS))
