@@ -49,6 +49,7 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
     from relay.admin import apply as work
     from relay.admin import restore
     from relay.admin.apply_plan import difference
+    from relay.admin.connections import crowding
 
     settings = options.settings(brokers=False)
     for name, adoption in settings.adopt.items():
@@ -58,6 +59,8 @@ def apply(options: Globals, dry_run: bool, yes: bool, keep_history: bool, drain:
             )
     with database_of(options, "relay apply") as (database, _):
         _check_expressions(database, settings)
+        if (crowded := crowding(database, settings)) is not None:
+            print_notice(f"Warning: {crowded}: lower database.pool_size, or run fewer relays")
         changes = difference(database.query, settings)
         _warn_of_missing_units(changes, settings)
         losses = work.history_losses(database, changes)

@@ -68,6 +68,11 @@ class DatabaseSettings(Frozen):
     """If true, an idle relay asks writers to send NOTIFY, and listens for it. If false, it only polls."""
     timeout: Seconds = 30.0
     """The time limit of one statement, measured by the relay."""
+    pool_size: Annotated[int, Field(ge=3, le=1000)] | None = None
+    """The most connections that the workers of one process share.
+
+    The default is 6, or two more than one sink can use at a time.
+    """
     aws_iam_region: Annotated[str, AfterValidator(check_region)] | None = None
     """Log in with RDS IAM tokens that are signed for this AWS region, wherever a connection string has no password."""
 

@@ -9,7 +9,9 @@ from typing import Final
 
 import psycopg
 
+from relay.admin import connections
 from relay.config.masking import mask_url
+from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.poolers import keeps_backend
@@ -43,6 +45,12 @@ def clock(database: Database) -> Iterator[Finding]:
         if skew > MAX_SKEW_S:
             what = f"the clock of this host is {about_duration(skew)} {side} the database's"
             yield KINDS["clock_skew"].found(what, "timedatectl set-ntp true")
+
+
+def crowding(database: Database, settings: Settings) -> Iterator[Finding]:
+    """Yield a finding if the relays could take a large part of the server's connections."""
+    if (warning := connections.crowding(database, settings)) is not None:
+        yield KINDS["connections_scarce"].found(warning, SHOW_URLS)
 
 
 def notifications(database: Database, listener: Database, origin: str, timeout: float) -> Iterator[Finding]:

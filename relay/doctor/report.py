@@ -47,6 +47,7 @@ def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits
             examination.run("the configuration", partial(configuration.applied, database, to_apply))
             examination.run("adopted tables", partial(configuration.adopted_tables, database, settings))
             examination.run("the names of kinds", partial(configuration.names, database, settings))
+            examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))
         brokers = examine_brokers(examination, settings.sinks.values(), timeout)
     return [*examination.findings, *configuration.invalid(settings), *brokers]

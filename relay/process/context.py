@@ -7,10 +7,12 @@ import secrets
 import socket
 from functools import partial
 
+from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
 from relay.config.settings import Settings
 from relay.database.backends import Backends
 from relay.database.connection import Database
+from relay.database.pool import Pool, PooledDatabase
 from relay.delivery.leases import Leases
 from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
@@ -34,9 +36,23 @@ class Context:
         self.leases = Leases()
         self.metrics = Metrics(traces_from(os.environ))
         self._backends = Backends()
+        self.pool = Pool(partial(self.database, "pool", is_shared=True), pool_size(settings))
+
+    def pooled_database(self, what: str, sink: str) -> Database:
+        """Return a user of the pool for one thread of a sink. `what` is as for `database`."""
+        return PooledDatabase(self.pool, sink, self._session_name(what), self.settings.database.timeout)
+
+    def _session_name(self, what: str) -> str:
+        return f"outbox-relay {what} {self.relay_name}"
 
     def database(
-        self, what: str, timeout: float | None = None, *, brief: bool = False, listen: bool = False
+        self,
+        what: str,
+        timeout: float | None = None,
+        *,
+        brief: bool = False,
+        listen: bool = False,
+        is_shared: bool = False,
     ) -> Database:
         """Return a new connection, which opens at its first use.
 
@@ -45,14 +61,16 @@ class Context:
             timeout: seconds that a statement may take; `database.timeout` of the settings is the upper limit.
             brief: for few statements: plan each for its parameter values, as `brief` of `Database` describes.
             listen: use `listen_url`, which bypasses a pooler.
+            is_shared: for the pool, whose connections may have the same purpose.
         """
         database = self.settings.database
         return Database(
             partial(self.settings.database_url, listen=listen),
             timeout=min(timeout or database.timeout, database.timeout),
-            name=f"outbox-relay {what} {self.relay_name}",
+            name=self._session_name(what),
             pooled=database.listen_url is not None and not listen,
             brief=brief,
             origin=self.settings.database_origin(listen=listen),
             backends=self._backends,
+            is_shared=is_shared,
         )

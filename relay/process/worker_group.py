@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
 from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
@@ -112,10 +113,12 @@ def new_worker_group(
     """
     shared = context.sinks[sink.name] = SharedState(sink)
     shutdown = context.shutdown.child()
+    context.pool.size = max(context.pool.size, pool_size(settings))
+    database = partial(context.pooled_database, sink=sink.name)
 
     def new_worker(name: str) -> Worker:
         engine = (new_engine if sink.source is None else SharingEngine)(
-            new_queue(context.database(name), sink, f"{context.relay_name}:{name}", shared),
+            new_queue(database(name), sink, f"{context.relay_name}:{name}", shared),
             sink.new_sink(),
             leases=context.leases,
             shutdown=shutdown,
@@ -132,7 +135,7 @@ def new_worker_group(
             consumer = Consumer(
                 worker.engine,
                 source.sink_class(source.config),
-                context.database(f"failures {name}"),
+                database(f"failures {name}"),
                 shutdown=shutdown,
                 metrics=context.metrics,
                 renew=SecretRenewal(settings, source),
@@ -143,12 +146,12 @@ def new_worker_group(
             group.add(f"failures {name}", consumer.store_failures)
     if sink.awaits_consumers:
         name = f"consumers {sink.name}"
-        database = context.database(name)
+        follower = database(name)
         # A restarted thread builds its sink from the first settings again, so it needs a new `SecretRenewal` too.
-        group.add(name, lambda: follow_consumers(database, sink, shutdown.wait, SecretRenewal(settings, sink)))
+        group.add(name, lambda: follow_consumers(follower, sink, shutdown.wait, SecretRenewal(settings, sink)))
     if sink.window:
         name = f"window {sink.name}"
         renew = SecretRenewal(settings, sink)
-        watch = WindowPoller(context.database(name), sink, context.metrics, workers[0].wake, renew)
+        watch = WindowPoller(database(name), sink, context.metrics, workers[0].wake, renew)
         group.add(name, partial(watch.run, shutdown.wait))
     return group

@@ -1,0 +1,50 @@
+"""The number of connections that relays need, and the warning when that is a large part of the server's."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relay.config.settings import Settings, SinkSettings
+from relay.database.backends import SPARES
+from relay.database.connection import Database
+from relay.database.pool import RESERVED
+from relay.statements import statement
+from relay.terminal import counted
+
+OWN_CONNECTIONS: Final = 5
+"""The most connections that a process has outside its pool, apart from those of adoptions."""
+SMALLEST_POOL: Final = 6
+
+
+def pool_size(settings: Settings) -> int:
+    """Return the size of a process's pool. By default, no sink alone has to wait for a connection."""
+    return settings.database.pool_size or max(
+        [SMALLEST_POOL, *(_users(one) + RESERVED for one in settings.sinks.values())]
+    )
+
+
+def most_connections(settings: Settings) -> int:
+    """Return the most backends that one process occupies, also during a fault."""
+    pooled = min(pool_size(settings), sum(map(_users, settings.sinks.values())))
+    return OWN_CONNECTIONS + pooled + len(settings.adopt) + SPARES + 1
+
+
+def crowding(database: Database, settings: Settings) -> str | None:
+    """Return a warning if the running relays, or one `relay run`, could take over half of the server's connections.
+
+    During a rolling deploy they would need twice as many. Behind a pooler, its own limit protects the server.
+    """
+    ((allowed, running),) = database.query(statement("apply/connection_limit"))
+    processes, each = max(running, settings.run.processes), most_connections(settings)
+    if database.pooled or 2 * processes * each <= allowed:
+        return None
+    return (
+        f"{counted(processes, 'relay')} with up to {each} connections each could take "
+        f"{processes * each} of the {allowed} that max_connections allows"
+    )
+
+
+def _users(sink: SinkSettings) -> int:
+    """Return the number of a sink's threads that use the pool."""
+    consumers = 0 if sink.source is None else sink.workers
+    return sink.workers + consumers + bool(sink.window) + sink.awaits_consumers
