@@ -45,19 +45,19 @@ RUN apt-get update -qq \
  && apt-get install -qq -y --no-install-recommends ca-certificates python3 tini \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt/* /var/log/*
 COPY --from=build /opt/relay /opt/relay
-COPY docker/entrypoint /usr/local/bin/entrypoint
+COPY docker/entrypoint docker/healthcheck /usr/local/bin/
 
+# A relay without an HTTP address listens at the fallback, which only the health check needs to reach.
 ENV PATH=/opt/relay/bin:$PATH \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTHONUNBUFFERED=1 \
-    HEALTH_PORT=8080
+    OUTBOX_RELAY_HTTP_FALLBACK=127.0.0.1:0
 # relay.toml is read from here, and the functions of local workers are imported from here.
 WORKDIR /app
 USER 10001:10001
 EXPOSE 8080
 
 # Whether the process works, not whether its brokers do: a restart would heal nothing there.
-HEALTHCHECK --interval=10s --timeout=5s --start-period=5s \
-  CMD ["python", "-c", "from os import environ; from urllib.request import urlopen; urlopen(f'http://127.0.0.1:{environ[\"HEALTH_PORT\"]}/livez', timeout=4)"]
+HEALTHCHECK --interval=10s --timeout=5s --start-period=5s CMD ["healthcheck"]
 ENTRYPOINT ["entrypoint"]
-CMD ["sh", "-c", "exec relay run --http 0.0.0.0:$HEALTH_PORT"]
+CMD ["sh", "-c", "exec relay run --http 0.0.0.0:${HEALTH_PORT:-8080}"]

@@ -32,8 +32,7 @@ services:
       sqs: { condition: service_healthy }
     healthcheck:
       # Healthy as long as one of its sinks can deliver.
-      test:
-        ["CMD", "python", "-c", "from urllib.request import urlopen; urlopen('http://127.0.0.1:8080/readyz', timeout=4)"]
+      test: ["CMD", "healthcheck", "/readyz"]
       interval: 5s
       timeout: 5s
       start_period: 10s

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated
 
 from pydantic import AfterValidator, Field
@@ -36,3 +37,12 @@ class HttpSettings(Frozen):
     """
     stuck_after: Seconds = 120.0
     """The time by which one of the relay's threads may overrun its time limit before `/livez` fails."""
+
+    def chosen_address(self, option: str | None, env: Mapping[str, str]) -> tuple[str | None, str]:
+        """Return the address to listen on, if there is one, and its origin for errors. `option` is that of `--http`."""
+        if option:
+            return option, "--http"
+        if self.address:
+            return self.address, "http.address"
+        # The Docker image sets this variable, because its health check needs an address whatever the command is.
+        return env.get("OUTBOX_RELAY_HTTP_FALLBACK"), "HEALTH_PORT or PORT"

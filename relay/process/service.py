@@ -106,7 +106,7 @@ class Service:
         self._unfit: list[str] = []
         """The sinks that the last check of `drain` left out, each with the reason why it cannot be served."""
         self._health = health = Health(self._context, self._supervisor, self._parent.children)
-        address, origin = (http, "--http") if http else (settings.http.address, "http.address")
+        address, origin = settings.http.chosen_address(http, os.environ)
         serves = address and not self._link
         self._http = HttpServer(str(address), self._registry(), health.live, health.ready, origin) if serves else None
 

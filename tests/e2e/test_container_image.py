@@ -19,7 +19,7 @@ import pytest
 
 from release.version import ROOT, released
 from tests.harness.outbox import Outbox
-from tests.servers.base import free_port, wait_until
+from tests.servers.base import free_port, port_open, wait_until
 from tests.servers.certificates import certificate
 from tests.servers.docker import BUILD_S, Engine
 from tests.servers.index import run_index
@@ -149,17 +149,30 @@ def test_stops_when_it_has_hardly_started(docker: Engine, relay_image: str, memo
         assert stop(docker, name) in (0, 143)
 
 
-def test_becomes_healthy_and_unhealthy(docker: Engine, relay_image: str, memory_outbox: Outbox) -> None:
+@pytest.mark.parametrize(
+    ("variable", "command"),
+    [
+        ("HEALTH_PORT={port}", ()),
+        ("PORT={port}", ()),
+        ("PORT={port}", ("run", "--grace", "20s")),
+        ("http_proxy=http://127.0.0.1:{port}", ("run", "--grace", "20s")),
+        ("HEALTH_PORT=1", ("sh", "-c", "exec relay run --http 127.0.0.1:0")),
+    ],
+)
+def test_becomes_healthy_and_unhealthy(
+    docker: Engine, relay_image: str, memory_outbox: Outbox, variable: str, command: tuple[str, ...]
+) -> None:
     port = free_port()
-    options = ["--health-interval", "1s", "--health-retries", "1", "--env", f"HEALTH_PORT={port}"]
+    options = ["--health-interval", "1s", "--health-retries", "1", "--env", variable.format(port=port)]
 
     def health() -> str:
         return docker("inspect", "-f", "{{.State.Health.Status}}", name)
 
     # `docker kill` reaches the first process only, which is not the relay.
     its_process = "$(cut -d ' ' -f 1 /proc/1/task/1/children)"
-    with running(docker, relay_image, memory_outbox, *options) as name:
+    with running(docker, relay_image, memory_outbox, *options, command=command) as name:
         wait_until(lambda: health() == "healthy", timeout=60, interval=0.5, what="it being healthy")
+        assert port_open(port) == variable.endswith("PORT={port}")
         docker("exec", name, "sh", "-c", f"kill -STOP {its_process}")
         wait_until(lambda: health() == "unhealthy", timeout=60, interval=0.5, what="it being unhealthy")
         docker("exec", name, "sh", "-c", f"kill -CONT {its_process}")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import runpy
 import shlex
 import shutil
 import subprocess
@@ -22,8 +23,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.command import Command
-from tests.harness.outbox import Outbox
-from tests.servers.base import free_port
+from tests.servers.base import free_port, run_server, wait_until
 from tests.servers.debian import debian_root, loaded
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.kafka import KafkaCluster
@@ -76,7 +76,7 @@ def test_what_is_mounted_exists(compose: dict[str, Any]) -> None:
     mounts = [mount for service in compose["services"].values() for mount in service.get("volumes", ())]
     files = {Path(mount["source"]) for mount in mounts if mount["type"] == "bind"}
     shipped = {*(ROOT / "docker").iterdir(), *(ROOT / "relay" / "telemetry" / "monitoring").iterdir()}
-    assert files == shipped - {ROOT / "docker" / "entrypoint"}
+    assert files == shipped - {ROOT / "docker" / name for name in ("entrypoint", "healthcheck")}
 
 
 @pytest.mark.full
@@ -113,8 +113,6 @@ class Tools:
         command = [part.replace("/opt/kafka/bin/", f"{self.folder}/") for part in command]
         argv = ["/bin/sh", "-c", command[0]] if kind == "CMD-SHELL" else command
         environment = {**os.environ, "PATH": f"{self.folder}:{os.environ['PATH']}"}
-        if "8080" in ports:  # else as the image says
-            environment["HEALTH_PORT"] = str(ports["8080"])
         return subprocess.run(argv, env=environment, capture_output=True, timeout=60, check=False).returncode
 
 
@@ -192,15 +190,51 @@ def test_health_check(
     assert tools.run(test, {original: nobody}) != 0
 
 
-@pytest.mark.parametrize("file", ["Dockerfile", "docker-compose.yml"])
-def test_health_check_of_the_relay(outbox: Outbox, tools: Tools, file: str) -> None:
-    (line,) = [line for line in (ROOT / file).read_text().splitlines() if "import urlopen" in line]
-    command = json.loads(line.strip().removeprefix("CMD ").replace('"CMD", ', ""))
-    tools.add("python", sys.executable)
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("options", "variables"),
+    [
+        ("--grace 30s", {}),
+        ("--processes 2 --http 127.0.0.2:0", {}),
+        ("", {"RELAY_HTTP__ADDRESS": "127.0.0.3:0"}),
+    ],
+    ids=["no address", "option", "configuration"],
+)
+def test_health_check_finds_the_relay(outbox, monkeypatch, options, variables):
+    problem = runpy.run_path(str(ROOT / "docker" / "healthcheck"))["problem"]
     outbox.configure(type="memory")
+    fallback = dict(re.findall(r"(OUTBOX_RELAY_\w+)=(\S+)", (ROOT / "Dockerfile").read_text()))
+    argv = [str(Path(sys.executable).with_name("relay")), "run", *options.split()]
+    environment = outbox.environment | fallback | variables
+    with run_server(argv, ready=lambda: True, env=environment, cwd=outbox.folder) as relay:
+        monkeypatch.setenv("http_proxy", f"http://127.0.0.1:{free_port()}")
+        wait_until(lambda: problem([relay.pid], "/readyz") is None, timeout=60, what="a ready relay")
+        assert problem([relay.pid]) is None
+    assert problem([relay.pid]) is not None
+
+
+@pytest.mark.system
+def test_health_check_fails_with_the_relay_s_answer(outbox):
+    problem = runpy.run_path(str(ROOT / "docker" / "healthcheck"))["problem"]
+    outbox.configure(type="redis-stream", url=f"redis://127.0.0.1:{free_port()}")
     with outbox.relay() as relay:
-        assert tools.run(["CMD", *command], {"8080": relay.port}) == 0
-    assert tools.run(["CMD", *command], {"8080": relay.port}) != 0
+        wait_until(lambda: "503" in str(problem([relay.pid], "/readyz")), what="an unready relay")
+        assert problem([relay.pid]) is None
+
+
+@pytest.mark.parametrize(
+    ("variables", "expected"),
+    [
+        ({}, "8080 127.0.0.1:0"),
+        ({"PORT": "3000"}, "3000 0.0.0.0:3000"),
+        ({"PORT": "3000", "HEALTH_PORT": "8080"}, "8080 0.0.0.0:8080"),
+    ],
+)
+def test_entrypoint_chooses_the_port(tools, variables, expected):
+    tools.add("tini", "sh", "-c", "echo $HEALTH_PORT $OUTBOX_RELAY_HTTP_FALLBACK")
+    environment = {"PATH": f"{tools.folder}:/usr/bin:/bin", "OUTBOX_RELAY_HTTP_FALLBACK": "127.0.0.1:0", **variables}
+    printed = subprocess.check_output([ROOT / "docker" / "entrypoint", "run"], env=environment, text=True)
+    assert printed.strip() == expected
 
 
 @pytest.mark.parametrize("certificate", ["", "-----BEGIN CERTIFICATE-----\nMII=\n-----END CERTIFICATE-----"])
