@@ -14,6 +14,8 @@ class Log:
 
     def __init__(self) -> None:
         self.target: Any = structlog.get_logger("relay")
+        self.is_debug = False
+        """True if debug lines are written. Callers skip the work for them otherwise."""
 
     def __getattr__(self, method: str) -> Any:
         return getattr(self.target, method)

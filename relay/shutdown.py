@@ -8,12 +8,9 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 
-import structlog
-
 from relay.liveness import MonitoredThread, expect_progress_within
+from relay.log import log
 from relay.outage_retries import Stopped, retrying
-
-log = structlog.get_logger("relay")
 
 
 class Shutdown:

@@ -7,17 +7,14 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Any, Final, Protocol
 
-import structlog
-
 from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
 from relay.adopt.inventory import read_skipped
 from relay.adopt.mover import Mover
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, RelayError
+from relay.log import log
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 FIRST_COUNT_S: Final = 2.0
 """Seconds from the start of the process to the first count of skipped jobs."""

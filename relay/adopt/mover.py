@@ -14,7 +14,6 @@ from functools import partial
 from typing import Any, Final
 
 import psycopg
-import structlog
 
 from relay.adopt import table_checks
 from relay.adopt.cutover.head_start import RENEW_INTERVAL_S, HeadStart
@@ -30,11 +29,10 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
+from relay.log import log
 from relay.outage_retries import Backoff
 from relay.statements import statement
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 MIN_PAUSE_S: Final = 0.05
 MAX_IDLE_PAUSE_S: Final = 2.0

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import psycopg
-import structlog
 from psycopg.rows import dict_row
 from psycopg.sql import SQL
 
@@ -25,9 +24,8 @@ from relay.adopt.rows import RowFacts, read_facts
 from relay.adopt.transfer import LenientText, SkippedJob, content_of, filters, job_of, message_headers, size_problem
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
+from relay.log import log
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 SAMPLE: Final = 10_000
 """The default number of jobs, the oldest first, that are read to find skipped jobs and to measure sizes and ages."""

@@ -13,17 +13,15 @@ import time
 from typing import Any, Final
 
 import psycopg
-import structlog
 from psycopg.sql import SQL
 
 from relay.adopt.library import Library
 from relay.adopt.transfer import Batch
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
+from relay.log import log
 from relay.statements import statement
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 MAX_BATCHES_PER_S: Final = 33
 """The maximum number of small batches per second. A rate that would need more gets larger batches instead."""

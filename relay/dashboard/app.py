@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import parse_qsl
 
-import structlog
 from starlette.applications import Starlette
 from starlette.concurrency import run_in_threadpool
 from starlette.middleware import Middleware
@@ -26,8 +25,7 @@ from relay.dashboard.queries import describe_problem
 from relay.dashboard.site import Site, Visit
 from relay.dashboard.views import actions, contents, cutovers, messages, overview, running, search, sinks, system
 from relay.errors import RelayError, UsageError
-
-log = structlog.get_logger("relay")
+from relay.log import log
 
 View = Callable[[Visit], Response]
 MAX_FORM_BYTES: Final = 64 * 1024

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Self
 
-import structlog
 import uvicorn
 
 from relay.config.dashboard import read_dashboard
@@ -19,12 +18,12 @@ from relay.config.settings import Settings
 from relay.dashboard.app import application
 from relay.dashboard.site import Site
 from relay.errors import UsageError
+from relay.log import log
 from relay.private_parts import private_parts
 
 with private_parts("uvicorn"):
     from uvicorn.protocols.http.h11_impl import H11Protocol
 
-log = structlog.get_logger("relay")
 
 STOP_TIMEOUT_S = 2
 """Seconds that a shutdown waits for open requests."""

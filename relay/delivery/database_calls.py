@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
-import structlog
 from tenacity import RetryCallState
 
 from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError, SchemaMismatch
+from relay.log import log
 from relay.outage_retries import Backoff, Stopped, last_error, retrying
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 T = TypeVar("T")
 

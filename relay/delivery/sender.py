@@ -8,8 +8,6 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 from uuid import UUID
 
-import structlog
-
 from relay.claims.batch_size import SendTimer
 from relay.claims.claim import Claim, LostClaim
 from relay.claims.outages.circuit import PROBE_MESSAGES
@@ -19,14 +17,13 @@ from relay.delivery.active import ActiveClaim, Sent
 from relay.delivery.leases import Lease
 from relay.errors import RelayError
 from relay.liveness import expect_progress_within
+from relay.log import log
 from relay.outage_retries import Backoff
 from relay.rate_limits.limiter import Allowance, Limiter
 from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from relay.timers import Interval
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
-
-log = structlog.get_logger("relay")
 
 
 class SendResult(NamedTuple):

@@ -6,8 +6,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-import structlog
-
 from relay.claims.claim import Claim, LostClaim
 from relay.claims.holds import park_ahead
 from relay.claims.outcomes import describe_error, error_location, sanitize
@@ -19,11 +17,10 @@ from relay.delivery.database_calls import DatabaseCalls
 from relay.delivery.recovery import Recovery
 from relay.delivery.sender import Sender
 from relay.errors import RelayError, SchemaMismatch
+from relay.log import log
 from relay.telemetry.logs import log_settlement
 from relay.telemetry.metrics import Metrics
 from sinks.base import ClaimRevoked, Retry, SinkUnavailable
-
-log = structlog.get_logger("relay")
 
 
 class Settler:

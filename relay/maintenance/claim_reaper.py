@@ -4,16 +4,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-import structlog
-
 from relay.claims.ctid import lock_ids
 from relay.claims.open_claims import OpenClaims
 from relay.database.connection import Database
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
 from relay.telemetry.metrics import Metrics
-
-log = structlog.get_logger("relay")
 
 MAX_CLAIMS = 50
 """The most claims that one run reaps."""

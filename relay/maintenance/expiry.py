@@ -6,18 +6,15 @@ from collections import Counter
 from collections.abc import Callable
 from itertools import accumulate
 
-import structlog
-
 from relay.claims.claim import EXPIRED
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
 from relay.telemetry.logs import log_expired
 from relay.telemetry.metrics import Metrics
 from relay.telemetry.stats import UNKNOWN
-
-log = structlog.get_logger("relay")
 
 MAX_MESSAGES = 1000
 """The most messages that one run expires."""

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import random
 
-import structlog
-
 from relay.database.connection import Database
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 MAX_MESSAGES = 1000
 """The most messages, and the most keys, that one statement releases."""

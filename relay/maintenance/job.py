@@ -5,12 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from typing import ClassVar, NamedTuple
 
-import structlog
-
 from relay.database.connection import Database
+from relay.log import log
 from relay.timers import period_s
-
-log = structlog.get_logger("relay")
 
 MAX_TIME_SHARE = 0.05
 """The largest fraction of the time that a job with `max_interval_s` may spend on runs that leave no work."""

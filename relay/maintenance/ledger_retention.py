@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import structlog
-
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 MAX_ROWS = 10_000
 """The most rows that one run deletes."""

@@ -9,15 +9,12 @@ the WAL. An event trigger could set it at the moment of publication, but needs a
 
 from __future__ import annotations
 
-import structlog
-
 from relay.database.connection import Database
 from relay.database.locks import holders
 from relay.database.schema import identity_attempts
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 LOG_INTERVAL_S = 30.0
 """Seconds between warnings while a table stays locked."""

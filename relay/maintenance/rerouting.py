@@ -6,16 +6,14 @@ import random
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-import structlog
 from psycopg import Connection
 
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.locks import in_pieces
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 MAX_MESSAGES = 1000
 """The most unrouted messages that one run reads: there may be millions that no route matches."""

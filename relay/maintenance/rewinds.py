@@ -18,13 +18,11 @@ from datetime import UTC, datetime
 from typing import Any
 
 import psycopg
-import structlog
 
 from relay.database.connection import Database
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 
 class RewindWatch(Job):

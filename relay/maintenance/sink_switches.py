@@ -9,18 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 
-import structlog
-
 from relay.config.interpolation import BadReference
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
 from sinks.base import Sink, SinkUnavailable
 from sinks.receipts import Consumed
-
-log = structlog.get_logger("relay")
 
 POLL_INTERVAL_S = 2.0
 FAILURE_WAIT_S = 10.0

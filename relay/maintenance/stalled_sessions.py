@@ -10,14 +10,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-import structlog
 from psycopg.types.json import Jsonb
 
 from relay.database.connection import Database
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 
 class StalledSessions(Job):

@@ -11,17 +11,15 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 import psycopg
-import structlog
 
 from relay.config.cron import SECOND, Timetable
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import DatabaseUnavailable, RelayError
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.maintenance.next_due import NextDue
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 MAX_SCHEDULES: Final = 20
 """The most schedules that one run works on."""

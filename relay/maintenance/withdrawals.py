@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import structlog
-
 from relay.database.connection import Database
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 MAX_MESSAGES = 1000
 """The most withdrawn messages that one run handles."""

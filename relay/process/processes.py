@@ -20,15 +20,13 @@ from contextlib import contextmanager, suppress
 from multiprocessing.connection import Connection, Pipe
 from typing import Final, NamedTuple
 
-import structlog
 from prometheus_client.core import Metric
 
 from relay.config.registry import load_sink
 from relay.config.settings import BaseSettings
 from relay.errors import RelayError
+from relay.log import log
 from relay.telemetry.http import HealthResult
-
-log = structlog.get_logger("relay")
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 ABORT_SIGNAL: Final = signal.SIGUSR1

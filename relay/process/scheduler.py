@@ -7,12 +7,11 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-import structlog
-
 from relay.claims.open_claims import OpenClaims
 from relay.claims.outcomes import error_location
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError
+from relay.log import log
 from relay.maintenance.claim_reaper import Reaper
 from relay.maintenance.destinations import DestinationProbes
 from relay.maintenance.expiry import Expiry
@@ -38,8 +37,6 @@ from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
 from relay.statements import statement
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 MIN_WAIT_S, MAX_WAIT_S = 0.005, 1.0
 """The bounds of the pause between two rounds, in seconds."""

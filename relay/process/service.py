@@ -4,8 +4,9 @@ Threads: the workers of each served sink (`WorkerGroup`), the `Heartbeat`, the `
 `Listener`, the statistics collector, and one for each adoption. Each has its own connection. The main thread waits for
 signals.
 
-Shutdown: the first SIGTERM or SIGINT stops claiming, and current claims are finished. After the grace period, or at a
-second signal, claims that are still being sent are released with an unknown outcome, and the process exits.
+Shutdown: the first SIGTERM or SIGINT stops claiming, and current claims are finished. After the grace period, running
+jobs are interrupted, and may clean up. Then, or at a second signal, claims that are still being sent are released with
+an unknown outcome, and the process exits.
 """
 
 from __future__ import annotations
@@ -17,9 +18,9 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from types import FrameType
 
-import structlog
 from prometheus_client import CollectorRegistry
 
 from relay.adopt.adoptions import Adoptions
@@ -28,6 +29,7 @@ from relay.config.settings import Settings
 from relay.database.schema import check_version
 from relay.delivery.leases import Heartbeat
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
+from relay.log import log
 from relay.outage_retries import Stopped, retrying
 from relay.process.context import Context
 from relay.process.drain import Drain
@@ -44,12 +46,16 @@ from relay.telemetry.http import HttpServer
 from relay.telemetry.stats_collector import TIMEOUT_S, StatsCollector
 from relay.telemetry.stats_gauges import Gauges
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
+from sinks.hosting import signals
+from sinks.hosting.main_thread import MAIN_THREAD
+from sinks.hosting.watcher import WATCHER, Phase
 
 FULL_COLLECTION_INTERVAL_S = 60.0
 """Seconds between full garbage collections. With our threshold Python would wait for hours, and keep the broker clients
 and the exceptions of every outage until then."""
+INTERRUPT_WAIT_S = 0.7
+"""Seconds for an interrupt to reach a job, and for the settle after its end. With the default grace period, a relay
+whose jobs cannot be interrupted still exits within the ten seconds that Docker gives it."""
 
 
 def tune_garbage_collector() -> None:
@@ -117,9 +123,10 @@ class Service:
             RelayError: the relay could not start; or, with `drain`, a sink or an adoption could not be served, or a
                 signal came first; or a child process failed.
         """
-        for number in (*STOP_SIGNALS, ABORT_SIGNAL) if self._link else STOP_SIGNALS:
-            signal.signal(number, self._on_signal)
-        signal.signal(signal.SIGHUP, self._on_hangup)
+        stop_signals = (*STOP_SIGNALS, ABORT_SIGNAL) if self._link else STOP_SIGNALS
+        for number in stop_signals:
+            signals.handle(number, self._on_signal)
+        signals.handle(signal.SIGHUP, self._on_hangup)
         if self._link:
             self._link.start(self._report)
         try:
@@ -128,10 +135,11 @@ class Service:
             log.info("relay stopped", code="relay_stopped")
         else:
             self._parent.start()
-            tune_garbage_collector()
-            self._start_threads()
             try:
-                self._wait_for_stop()
+                with MAIN_THREAD.serving((*stop_signals, signal.SIGHUP), partial(self._signals.put, None)):
+                    tune_garbage_collector()
+                    self._start_threads()
+                    self._wait_for_stop()
             finally:
                 self._finish()
         finally:
@@ -178,9 +186,9 @@ class Service:
         self._parent.forward_stop()
         # Only a SimpleQueue is safe here: a handler may interrupt code that holds any lock.
         self._signals.put(number)
-        if self._waiting:
-            # Nothing is claimed yet, and a database that never answers must not keep the process.
-            self._waiting = False
+        if self._waiting or MAIN_THREAD.is_lent:
+            # Neither a database that never answers nor an import that hangs may keep the process.
+            self._waiting = MAIN_THREAD.is_lent = False
             raise Stopped
 
     def _wait_for_database(self) -> None:
@@ -239,6 +247,7 @@ class Service:
         drain = Drain(database, self._supervisor.names, self._context.sinks)
         collection = Interval(FULL_COLLECTION_INTERVAL_S)
         while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
+            MAIN_THREAD.run_pending()
             if collection.fire():
                 gc.collect()
             idle = (
@@ -260,16 +269,30 @@ class Service:
         self._parent.stop()
         self._wake()
         deadline = time.monotonic() + self._grace
-        while self._supervisor.alive():
-            if time.monotonic() > deadline or self._signalled(0.02):
-                self._give_back()
-                break
+        WATCHER.enter(Phase.GRACE)
+        is_hurried = self._wait_for_workers(deadline)
+        if WATCHER.runs and not is_hurried:
+            WATCHER.enter(Phase.CLEANUP)
+            is_hurried = self._wait_for_workers(time.monotonic() + INTERRUPT_WAIT_S)
+        if self._supervisor.alive():
+            WATCHER.kill()
+            self._give_back()
         self._shutdown.abort()
+        WATCHER.finish(is_hurried=is_hurried)
         self._maintenance_thread.join(2.0)
         self._stats_thread.join(0.2)
         self._context.metrics.traces.close()
-        self._parent.wait(deadline + EXIT_TIMEOUT_S)
+        self._parent.wait(deadline + 2 * WATCHER.longest_cleanup_s + EXIT_TIMEOUT_S)
         log.info("relay stopped", code="relay_stopped", delivered=self._context.metrics.delivered())
+
+    def _wait_for_workers(self, deadline: float) -> bool:
+        """Wait for the workers' end until `deadline`, or while jobs clean up. Return True if a signal came first."""
+        while self._supervisor.alive() and time.monotonic() <= deadline:
+            if self._signalled(0.02):
+                return True
+            if WATCHER.is_cleaning_up():
+                deadline = max(deadline, time.monotonic() + INTERRUPT_WAIT_S)
+        return False
 
     def _give_back(self) -> None:
         """Release the claims that are still being sent, so that another relay need not wait for their leases."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from typing import Any
 
-import structlog
-
 from relay.claims.queue import Queue, SharedState
 from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
@@ -16,12 +14,11 @@ from relay.delivery.batch_engine import BatchEngine
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.engine import Engine
 from relay.delivery.upload_engine import UploadEngine
+from relay.log import log
 from relay.process.sleep import LONGEST_S, Sleep
 from relay.shutdown import Shutdown
 from sinks.base import Sink
 from sinks.concurrency import Concurrent, Uploading
-
-log = structlog.get_logger("relay")
 
 
 def new_queue(database: Database, sink: SinkSettings, worker: str, shared: SharedState | None = None) -> Queue:

@@ -10,19 +10,16 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-import structlog
-
 from relay.claims.outcomes import describe_error, sanitize
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
+from relay.log import log
 from relay.rate_limits.state import LimitState, ensure_limit_state
 from relay.statements import statement
 from relay.telemetry.metrics import Metrics
 from sinks.base import Sink, SinkUnavailable
 from sinks.window import Load, Measured
-
-log = structlog.get_logger("relay")
 
 READ_EVERY_S = 1.0
 

@@ -66,6 +66,7 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     own.addHandler(new_handler(None))
     processors = [structlog.stdlib.filter_by_level, *shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter]
     log.target = structlog.stdlib.BoundLogger(own, processors, {})
+    log.is_debug = settings.level == "debug"
     structlog.configure(
         processors=processors, logger_factory=structlog.stdlib.LoggerFactory(), cache_logger_on_first_use=True
     )
@@ -80,7 +81,7 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
     """Log a settled batch: each dead message, each destination that changed state, one summary line each for
     expired and already delivered messages, and one for each kind and reason of failure. At level debug, also
     log each delivered message."""
-    if logging.getLogger("relay").isEnabledFor(logging.DEBUG):
+    if log.is_debug:
         for row in settlement.delivered:
             log.debug("message delivered", code="message_delivered", sink=sink, **_identity(row), attempts=row.attempts)
     for one in settlement.dead:

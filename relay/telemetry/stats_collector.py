@@ -17,13 +17,13 @@ from functools import reduce
 from typing import Any, Final, TypeVar
 
 import psycopg
-import structlog
 
 from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.horizon import read_horizon
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
+from relay.log import log
 from relay.statements import statement
 from relay.telemetry.stats import (
     ALL,
@@ -39,8 +39,6 @@ from relay.telemetry.stats import (
     read_stats,
 )
 from relay.telemetry.stats_counters import Counters
-
-log = structlog.get_logger("relay")
 
 INTERVAL_S: Final = 5.0
 TIMEOUT_S: Final = 3.0

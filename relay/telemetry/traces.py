@@ -5,12 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 
-import structlog
-
 from relay.claims.claim import Claim
 from relay.installation import install_command
-
-log = structlog.get_logger("relay")
+from relay.log import log
 
 _NOTHING = nullcontext()
 

@@ -6,16 +6,13 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 
-import structlog
-
 from relay.config.settings import BaseSettings
 from relay.config.watchdog import WatchdogSettings, load_watchdog
 from relay.database.connection import Database
+from relay.log import log
 from relay.shutdown import Shutdown
 from relay.watchdog.termination import COMMAND
 from relay.watchdog.watchdog import Watchdog
-
-log = structlog.get_logger("relay")
 
 STOP_S = 2.0
 """Seconds that a stopping process waits for the watchdog's thread to finish its current check."""

@@ -11,14 +11,12 @@ from typing import Any, Final
 from uuid import UUID, uuid5
 
 import psycopg
-import structlog
 
 from relay.admin.audit import acting, record
 from relay.database.connection import Database
+from relay.log import log
 from relay.statements import statement
 from relay.watchdog.rules import Overdue
-
-log = structlog.get_logger("relay")
 
 COMMAND: Final = "relay watchdog"
 """The command name in the audit log, also inside `relay run`. The unique index `audit_watchdog_once` depends on it."""

@@ -10,17 +10,14 @@ from contextlib import closing, suppress
 from typing import Any, Final
 from uuid import uuid4
 
-import structlog
-
 from relay.admin import audit
 from relay.config.adoptions import AdoptionSettings
 from relay.dashboard.actions.kinds import KINDS, Request
 from relay.dashboard.queries import BoundedDatabase, Row, describe_problem
 from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
+from relay.log import log
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 VALID_S: Final = 15 * 60.0
 """Seconds within which an operator can confirm an action after its targets were counted."""

@@ -6,7 +6,6 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-import structlog
 from starlette.responses import Response
 
 from relay.dashboard import lists, masks, search
@@ -14,10 +13,9 @@ from relay.dashboard.causes import message_values
 from relay.dashboard.queries import Panel, describe_problem
 from relay.dashboard.site import Visit
 from relay.errors import RelayError, UsageError
+from relay.log import log
 from relay.statements import statement
 from relay.terminal import shown
-
-log = structlog.get_logger("relay")
 
 BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
 """The most bytes of a payload that are read, for each value of the parameter `show`."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-import structlog
 from starlette.responses import Response
 
 from relay.admin.keys import NEXT_TRY
@@ -17,9 +16,8 @@ from relay.dashboard.jobs import JobFacts, read_jobs
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel
+from relay.log import log
 from relay.statements import statement
-
-log = structlog.get_logger("relay")
 
 GROUPS = 20
 

@@ -6,7 +6,6 @@ is lost is dropped, because the broker gives it out again.
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 import time
@@ -19,8 +18,6 @@ from itertools import pairwise
 from typing import Final, cast
 from uuid import uuid4
 
-import structlog
-
 from relay.claims.claim import Claim, too_large
 from relay.claims.outcomes import sanitize
 from relay.database.connection import Database
@@ -30,6 +27,7 @@ from relay.delivery.consuming.backlog import Backlog, Fetched
 from relay.delivery.consuming.failures import SUSPECT_CRASHES, FailureStore
 from relay.delivery.consuming.slots import NOT_STARTED, SharingEngine
 from relay.liveness import expect_progress_within
+from relay.log import log
 from relay.outage_retries import Backoff
 from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
@@ -39,8 +37,6 @@ from sinks.patterns import matches
 from sinks.scheduling.jobs import CANCELLED
 from sinks.scheduling.scheduler import Scheduler
 from sinks.sources import Consumable, Lease, Owner, Record
-
-log = structlog.get_logger("relay")
 
 IDLE_WAIT_S: Final = 0.25
 """The longest wait for a record, in seconds. A stop or a pause is noticed this late."""
@@ -326,7 +322,7 @@ class Consumer:
         began_us = [job.message.created_us for job in delivered]
         self._metrics.count(self.name, {"delivered": len(delivered)}, began_us, time.time_ns() // 1000)
         self._engine.note_delivery()
-        if logging.getLogger("relay").isEnabledFor(logging.DEBUG):
+        if log.is_debug:
             for job in delivered:
                 identity = {"message_id": str(job.message.message_id), "kind": job.message.kind}
                 log.debug("message delivered", code="message_delivered", sink=self.name, **identity, attempts=1)

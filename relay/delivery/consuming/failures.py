@@ -18,7 +18,6 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 import psycopg
-import structlog
 
 from relay.claims.outcomes import sanitize, validate
 from relay.claims.settlement import UNCOUNTED_RETRY_S
@@ -28,14 +27,13 @@ from relay.database.failures import is_row_error
 from relay.delivery.consuming.backlog import Fetched
 from relay.errors import RelayError
 from relay.liveness import expect_progress_within
+from relay.log import log
 from relay.outage_retries import Backoff
 from relay.statements import statement
 from relay.telemetry.metrics import Metrics
 from sinks.base import Defer, Reject, Retry
 from sinks.sources import UNREADABLE, Lease
 from sinks.wire import digits_kept
-
-log = structlog.get_logger("relay")
 
 MOST_STORED: Final = 100
 """The jobs from which on a statement takes no further lane. Each job needs a place in the server's table of locks."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 
 import pytest
-import structlog
 
 from relay.config.settings import LogSettings
+from relay.log import log
 from relay.telemetry.logs import configure
+from sinks.events import Events
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
@@ -51,10 +52,14 @@ def test_a_sink_is_said_to_be_served_when_it_is(outbox: Outbox) -> None:
         assert "sinks" not in relay.events("relay_started")[0]
 
 
-def test_no_text_breaks_a_line_or_commands_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_no_text_breaks_a_line_or_commands_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch) -> None:
     """An operator's reason, a broker's error, a library's own line."""
+    # Later tests in this process get the former set-up back.
+    monkeypatch.setattr(log, "target", log.target)
+    monkeypatch.setattr(Events, "relay_logger", None)
+    monkeypatch.setattr(logging.getLogger(), "handlers", [])
     configure(LogSettings(format="human"))
-    structlog.get_logger("relay").warning("paused", reason="one\ntwo \x1b[31mred", kind="\x1b[2J")
+    log.warning("paused", reason="one\ntwo \x1b[31mred", kind="\x1b[2J")
     logging.getLogger("library").warning("three\r\n\x1b[31m%s", "four\n")
     lines = capsys.readouterr().err.splitlines()
     assert len(lines) == 2

@@ -7,8 +7,6 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from typing import Any, Final
 
-import structlog
-
 from relay.admin import audit
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.ramp.health import Health
@@ -19,11 +17,10 @@ from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, UsageError
+from relay.log import log
 from relay.statements import statement
 from relay.timers import Interval
 from sinks.quantities import format_duration
-
-log = structlog.get_logger("relay")
 
 WATCHED_INTERVALS: Final = 3
 WATCHED_S: Final = 30.0
