@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from copy import copy
 from datetime import timedelta
 from functools import update_wrapper
 from inspect import Parameter, isasyncgenfunction, isgeneratorfunction
@@ -89,9 +88,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
 
     def using(self, **options: Unpack[JobOptions]) -> Self:
         """Return the job with further options of `relay.enqueue`: `send_receipt.using(key="42").enqueue(conn, 42)`."""
-        changed = copy(self)
-        changed._options = self._options | options
-        return changed
+        return type(self)(self.function, self.kind, self.limits, self._options | options)
 
     def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Job:
         """Return one call of the job, for the list that `relay.enqueue_many` takes."""
@@ -103,6 +100,9 @@ class JobFunction(JobDefinition, Generic[P, R]):
         except TypeError as error:
             raise TypeError(f"{self.kind}(): {error}") from None
         return dict(zip(self.signature.parameters, args, strict=False), **kwargs)
+
+    def __reduce__(self) -> str:
+        return self.function.__qualname__  # By name, as a function is pickled.
 
     def __repr__(self) -> str:
         return f"<job {self.kind}>"

@@ -13,7 +13,7 @@ import structlog
 
 from relay.claims.claim import Row
 from relay.claims.outages.destinations import Destinations
-from relay.claims.settlement import Failed, Settlement
+from relay.claims.settlement import Settlement
 from relay.config.settings import LogSettings
 from relay.log import log
 from relay.terminal import shown
@@ -109,18 +109,17 @@ def log_settlement(sink: str, settlement: Settlement, destinations: Destinations
             count=len(settlement.arrived),
             first_id=row.id,
         )
-    _log_failed(sink, settlement.failed())
+    log_failed(sink, [(one.row.id, one.row.kind, one.reason) for one in settlement.failed()])
 
 
-def _log_failed(sink: str, failed: Sequence[Failed]) -> None:
-    groups: defaultdict[tuple[str | None, str], list[int]] = defaultdict(list)
-    for one in failed:
-        group: tuple[str | None, str] = (one.row.kind, one.reason)
-        if group not in groups and len(groups) >= MOST_FAILURE_LINES - 1:
-            group = (None, "other kinds or reasons")
-        groups[group].append(one.row.id)
-    for (kind, reason), ids in groups.items():
-        fields = {"sink": sink, "kind": kind, "count": len(ids), "first_id": ids[0], "reason": reason}
+def log_failed(sink: str, failed: Sequence[tuple[int | None, str, str]]) -> None:
+    """Log one line for each kind and reason. Each failure is its message's id, if it has one, its kind and a reason."""
+    groups: defaultdict[tuple[str | None, str], list[int | None]] = defaultdict(list)
+    for number, kind, reason in failed:
+        is_apart = (kind, reason) in groups or len(groups) < MOST_FAILURE_LINES - 1
+        groups[(kind, reason) if is_apart else (None, "other kinds or reasons")].append(number)
+    for group, ids in groups.items():
+        fields = {"sink": sink, "kind": group[0], "count": len(ids), "first_id": ids[0], "reason": group[1]}
         log.info("messages failed", code="messages_failed", **fields)
 
 

@@ -30,6 +30,7 @@ from relay.liveness import expect_progress_within
 from relay.log import log
 from relay.outage_retries import Backoff
 from relay.statements import statement
+from relay.telemetry.logs import log_failed
 from relay.telemetry.metrics import Metrics
 from sinks.base import Defer, Reject, Retry
 from sinks.sources import UNREADABLE, Lease
@@ -217,9 +218,8 @@ class FailureStore:
                 counts["dead"] += 1
             elif result == "stored":
                 counts["retried" if row["counted"] else "held"] += 1
-        if counts["retried"]:
-            reason = next(row["error"] for row in rows if row["counted"] and not row["rejected"])
-            log.info("messages failed", code="messages_failed", sink=name, count=counts["retried"], reason=reason)
+        retried = (row for row, result in zip(rows, results, strict=True) if result == "stored" and row["counted"])
+        log_failed(name, [(None, row["kind"], row["error"]) for row in retried])
         if suspects := sum(row["suspect"] for row in rows):
             text = "messages go to the outbox, because two consumers have died or stalled with them"
             log.warning(text, code="suspects_stored", sink=name, count=suspects)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import logging
 
 import pytest
+from structlog.testing import capture_logs
 
 from relay.config.settings import LogSettings
 from relay.log import log
-from relay.telemetry.logs import configure
+from relay.telemetry.logs import configure, log_failed
 from sinks.events import Events
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
@@ -50,6 +51,15 @@ def test_a_sink_is_said_to_be_served_when_it_is(outbox: Outbox) -> None:
         assert [event["sink"] for event in relay.events("sink_served")] == ["main"]
         assert [event["sink"] for event in relay.events("sink_not_served")] == ["late"]
         assert "sinks" not in relay.events("relay_started")[0]
+
+
+def test_failures_are_counted_by_kind_and_reason_in_few_lines() -> None:
+    failed = [(1, "a", "KeyError"), *[(2, "a", "ZeroDivisionError")] * 5, (3, "b", "KeyError")]
+    with capture_logs() as said:
+        log_failed("jobs", failed + [(4, "c", f"reason {number}") for number in range(100)])
+    lines = [(line["kind"], line["reason"], line["count"]) for line in said]
+    assert lines[:3] == [("a", "KeyError", 1), ("a", "ZeroDivisionError", 5), ("b", "KeyError", 1)]
+    assert (len(lines), sum(count for *_, count in lines)) == (10, 107)
 
 
 def test_no_text_breaks_a_line_or_commands_a_terminal(capsys: pytest.CaptureFixture[str], monkeypatch) -> None:

@@ -1,6 +1,7 @@
 """The decorator `job`: what it writes, what it refuses, and how a test calls a job."""
 
 import asyncio
+import pickle
 import runpy
 import subprocess
 import sys
@@ -23,6 +24,7 @@ def mail_receipt(order_id, language="en", *, conn=None):
 
 def test_a_job_is_still_its_function():
     assert mail_receipt(42) == (42, "en", None)
+    assert pickle.loads(pickle.dumps(mail_receipt)) is mail_receipt
     assert (mail_receipt.__name__, mail_receipt.__doc__, mail_receipt.kind) == (
         "mail_receipt",
         "Mails it.",
