@@ -93,9 +93,18 @@ class Heartbeat:
     Args:
         database: a connection that no other thread uses.
         shortest: returns the shortest lease of any sink, in seconds.
+        between: other work for that connection, which is called every `POLL_INTERVAL_S` between the renewals.
     """
 
-    def __init__(self, database: Database, leases: Leases, shortest: Callable[[], float], shutdown: Shutdown) -> None:
+    def __init__(
+        self,
+        database: Database,
+        leases: Leases,
+        shortest: Callable[[], float],
+        shutdown: Shutdown,
+        between: Callable[[Database], None] | None = None,
+    ) -> None:
+        self._between = between
         self._database = database
         self._max_timeout = database.timeout
         self._leases = leases
@@ -115,14 +124,20 @@ class Heartbeat:
         while (left := began + self._shortest() / (6 if self._failing else 3) - time.monotonic()) > 0:
             if self._shutdown.wait_for_abort(min(left, POLL_INTERVAL_S)):
                 return True
+            if self._between is not None and left > POLL_INTERVAL_S:
+                self._limit_timeout()
+                self._between(self._database)
         return False
+
+    def _limit_timeout(self) -> None:
+        # A statement that hangs must end in time for the next renewal, also after a reload has shortened the lease.
+        self._database.set_timeout(min(self._max_timeout, self._shortest() / 3))
 
     def beat(self) -> None:
         """Renew every lease that this process holds, and mark as lost those whose claim is gone. Errors are only
         logged.
         """
-        # A heartbeat that hangs must end in time for the next one, also after a reload has shortened the lease.
-        self._database.set_timeout(min(self._max_timeout, self._shortest() / 3))
+        self._limit_timeout()
         by_length: defaultdict[float, list[Lease]] = defaultdict(list)
         for lease in self._leases.active():
             by_length[lease.seconds].append(lease)

@@ -27,7 +27,9 @@ from relay.adopt.adoptions import Adoptions
 from relay.claims.claim import LostClaim
 from relay.config.settings import Settings
 from relay.database.schema import check_version
+from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
+from relay.delivery.running import RunningJobs
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
 from relay.log import log
 from relay.outage_retries import Stopped, retrying
@@ -49,6 +51,7 @@ from relay.timers import Interval
 from sinks.hosting import signals
 from sinks.hosting.main_thread import MAIN_THREAD
 from sinks.hosting.watcher import WATCHER, Phase
+from sinks.scheduling.scheduler import Scheduler as CallScheduler
 
 FULL_COLLECTION_INTERVAL_S = 60.0
 """Seconds between full garbage collections. With our threshold Python would wait for hours, and keep the broker clients
@@ -212,7 +215,11 @@ class Service:
         for warning in self._context.settings.sources.warnings:
             log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
         context, supervisor = self._context, self._supervisor
-        heartbeat = Heartbeat(context.database("heartbeat"), context.leases, supervisor.shortest_lease, self._shutdown)
+        # The heartbeat reports them, because it goes on while a shutdown waits for jobs.
+        jobs = RunningJobs(context.relay_name, self._schedulers)
+        heartbeat = Heartbeat(
+            context.database("heartbeat"), context.leases, supervisor.shortest_lease, self._shutdown, jobs.report
+        )
         self._thread("heartbeat", heartbeat.run)
         registrar = Registrar(
             context,
@@ -334,6 +341,11 @@ class Service:
         thread.start()
         self._health.threads.append(thread)
         return thread
+
+    def _schedulers(self) -> list[tuple[str, CallScheduler]]:
+        engines = (worker.engine for worker in self._supervisor.workers)
+        of_outbox = [(engine.name, engine.scheduler) for engine in engines if isinstance(engine, CallEngine)]
+        return of_outbox + [(consumer.name, consumer.scheduler) for consumer in self._supervisor.consumers]
 
     def _can_listen(self) -> bool:
         # A relay that drains is about to end, so no other should stand by for it.

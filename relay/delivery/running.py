@@ -1,0 +1,105 @@
+"""Reports this process's long jobs in `relay.running_jobs`, and stops those that an operator has cancelled.
+
+While no job has run for `LONG_S`, this costs no statement. Otherwise it costs one a second, for all jobs together.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterable
+from itertools import count
+from typing import Final
+
+from relay.claims.outcomes import error_location
+from relay.database.connection import Database
+from relay.delivery.active import ClaimOrigin
+from relay.errors import RelayError
+from relay.log import log
+from relay.statements import statement
+from relay.timers import Interval
+from sinks.scheduling.jobs import ScheduledCall
+from sinks.scheduling.scheduler import Scheduler
+
+LONG_S: Final = 1.0
+"""The seconds after which a job is reported."""
+REPORT_INTERVAL_S: Final = 1.0
+VALID_S: Final = 10.0
+"""The seconds after which the jobs of a relay that has died are no longer listed."""
+LONGEST_TEXT: Final = 2000
+"""The characters of a kind or a key that are reported."""
+
+
+class RunningJobs:
+    """The long jobs of one relay. Only one thread may use it.
+
+    Args:
+        relay: the name of this relay.
+        schedulers: returns each scheduler of the process, with the name of its sink.
+    """
+
+    def __init__(self, relay: str, schedulers: Callable[[], Iterable[tuple[str, Scheduler]]]) -> None:
+        self._relay = relay
+        self._schedulers = schedulers
+        self._timer = Interval(REPORT_INTERVAL_S)
+        self._counter = count(1)
+        self._numbers: dict[ScheduledCall, int] = {}
+        """The number of each job that the last report had."""
+        self._is_failing = False
+
+    def report(self, database: Database) -> None:
+        """Report the long jobs if that is due, and stop the cancelled ones. Errors are only logged."""
+        if not self._timer.fire():
+            return
+        try:
+            self._report(database)
+        except Exception as error:  # noqa: BLE001 - the same thread renews the leases
+            if not self._is_failing:
+                reason = (
+                    str(error)
+                    if isinstance(error, RelayError)
+                    else f"{type(error).__name__} at {error_location(error)}"
+                )
+                log.warning(
+                    "running jobs were not reported", code="maintenance_failed", job="running_jobs", reason=reason
+                )
+            self._is_failing = True
+        else:
+            self._is_failing = False
+
+    def _report(self, database: Database) -> None:
+        since = time.monotonic() - LONG_S
+        owners = {
+            call: (sink, scheduler)
+            for sink, scheduler in self._schedulers()
+            for call in scheduler.stoppable_calls(since)
+            if not call.is_waiting
+        }
+        if not (owners or self._numbers):
+            return
+        self._numbers = {call: self._numbers.get(call) or next(self._counter) for call in owners}
+        cancelled = self._write(database, [sink for sink, _ in owners.values()])
+        for call, (sink, scheduler) in owners.items():
+            if self._numbers[call] in cancelled and not call.is_cancelled:
+                scheduler.cancel(call)
+
+    def _write(self, database: Database, sinks: list[str]) -> set[int]:
+        """Store the jobs of `_numbers`, which belong to these sinks. Return the numbers of the cancelled ones."""
+        calls, now = list(self._numbers), time.monotonic()
+        messages = [call.messages[0] for call in calls]
+        jobs = {
+            "numbers": list(self._numbers.values()),
+            "sinks": sinks,
+            "ids": [call.messages[0].id if isinstance(call.origin, ClaimOrigin) else None for call in calls],
+            "message_ids": [message.message_id for message in messages],
+            "kinds": [_text(message.kind) for message in messages],
+            "keys": [message.key and _text(message.key) for message in messages],
+            "attempts": [message.attempts for message in messages],
+            "seconds": [now - call.started for call in calls],
+        }
+        rows = database.query(statement("running/report"), {"relay": self._relay, "valid": VALID_S, **jobs})
+        return {number for (number,) in rows}
+
+
+def _text(text: str) -> str:
+    # A broker's record may contain a NUL or half of a surrogate pair, which PostgreSQL refuses.
+    return text[:LONGEST_TEXT].replace("\0", "?").encode(errors="replace").decode()

@@ -1,0 +1,126 @@
+"""`relay messages list --running` and `relay messages cancel --running`, against relays that run Python jobs."""
+
+import json
+import time
+
+import pytest
+
+from tests.command import Command
+from tests.e2e.test_local import configure, ids, job, wait_for
+from tests.harness.consuming import Shop, new_broker
+from tests.servers.base import wait_until
+
+FOREVER = json.dumps([{"sleep": 600}])
+BLOCKING = {"order": "key", "after_dead": "block", "concurrency": 4, "batch_messages": 100}
+
+
+@pytest.fixture
+def cli(outbox):
+    return Command(outbox.url, outbox.folder)
+
+
+def listed(cli, count, *filters):
+    """The running jobs, once there are so many."""
+    found = []
+
+    def is_complete():
+        found[:] = cli.json("messages", "list", "--running", *filters)
+        return len(found) == count
+
+    wait_until(is_complete, interval=0.3, what=f"{count} running jobs")
+    return found
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize(("kind", "executor"), [("Work", "thread"), ("Work", "process"), ("WorkAsync", "thread")])
+def test_a_job_that_hangs_is_found_and_ended_and_its_key_goes_on(outbox, cli, kind, executor):
+    configure(outbox, executor=executor, **BLOCKING)
+    (hangs,) = outbox.insert(kind=kind, key="a", payload=FOREVER)
+    (behind,) = outbox.insert(kind=kind, key="a", payload="[{}]")
+    (other,) = outbox.insert(kind="Work", key="b\x1b", payload=json.dumps([{"until": "go"}]))
+    with outbox.relay() as relay:
+        assert {one["id"] for one in listed(cli, 2)} == {hangs, other}
+        (one,) = listed(cli, 1, "--key", "a")
+        assert (one["kind"], one["attempt"], one["cancelled"], one["running_seconds"] >= 1) == (kind, 1, False, True)
+        assert "b\\x1b" in cli("messages", "list", "--running")
+        plain = cli.run("messages", "cancel", str(hangs), "--yes")
+        assert (plain.returncode, "--running" in plain.stdout) == (1, True)
+        assert cli.run("messages", "cancel", "--running", str(behind), "--yes").returncode == 1
+        assert cli.json("messages", "cancel", "--running", "--all", "--dry-run")["matched"] == 2
+        assert outbox.count() == 3
+        done = cli.json("messages", "cancel", "--running", one["message_id"], "--yes", "--reason", "it hangs")
+        assert (done["cancelled"], done["too_late"]) == (1, 0)
+        wait_for(outbox, "done")
+        assert [one["id"] for one in listed(cli, 1)] == [other]
+        (outbox.folder / "go").touch()
+        outbox.wait_until_empty()
+        wait_until(lambda: not outbox.count(table="running_jobs"), what="the last report")
+        assert relay.events("message_dead") == []
+    assert (ids(outbox, "begun").count(hangs), ids(outbox, "done")) == (1, [behind, other])
+    assert (outbox.count(table="dead"), outbox.count(table="stuck_keys")) == (0, 0)
+    audited = outbox.sql("select changed, filter -> 'running', reason from relay.audit where command ~ 'cancel'")
+    assert audited == [(1, True, "it hangs")]
+
+
+def test_a_job_that_was_only_fetched_ahead_is_not_running_and_can_be_cancelled(outbox, cli):
+    configure(outbox, **BLOCKING)
+    with outbox.relay():
+        first, second = outbox.insert(2, kind="Work", key="a", payload=json.dumps([{"until": "go"}]))
+        wait_for(outbox, "begun")
+        cli("messages", "cancel", str(second), "--yes")
+        assert [one["id"] for one in listed(cli, 1)] == [first]
+        (outbox.folder / "go").touch()
+        outbox.wait_until_empty()
+    assert ids(outbox, "begun") == [first]
+
+
+def test_a_cancelled_job_does_not_run_again_if_its_relay_dies_first(outbox, cli):
+    configure(outbox, **BLOCKING)
+    (hangs,) = outbox.insert(kind="Work", key="a", payload=FOREVER)
+    (behind,) = outbox.insert(kind="Work", key="a", payload="[{}]")
+    with outbox.relay() as relay:
+        listed(cli, 1)
+        relay.kill()
+    outbox.sql("update relay.running_jobs set valid_until = now() + '1 hour'")
+    cli("messages", "cancel", "--running", str(hangs), "--yes")
+    outbox.sql("update relay.claims set locked_until = now()")
+    with outbox.relay():
+        outbox.wait_until_empty()
+    assert (ids(outbox, "begun"), listed(cli, 0)) == ([hangs, behind], [])
+
+
+def test_a_job_from_a_broker_is_listed_stopped_and_acknowledged(request, outbox, cli):
+    shop = Shop(outbox, new_broker(request, "redis"), concurrency=1)
+    shop.write({"n": 0, "until": "never"}, {"n": 1})
+    with outbox.relay():
+        shop.wait_for(1, "begun")
+        shop.write({"n": 2}, sink="billing")  # It waits for the slot, and is not running.
+        wait_until(lambda: outbox.count("sink = 'billing'", table="claims"), what="its claim")
+        time.sleep(2.5)
+        (one,) = listed(cli, 1)
+        assert (one["id"], one["message_id"]) == (None, shop.notes("begun")[0]["message_id"])
+        cli("messages", "cancel", "--running", one["message_id"], "--yes")
+        shop.wait_until_finished()
+    assert (sorted(shop.numbers("begun")), sorted(shop.numbers()), outbox.count(table="dead")) == ([0, 1, 2], [1, 2], 0)
+
+
+@pytest.mark.long
+def test_a_job_can_be_stopped_while_its_relay_waits_for_it_to_shut_down(outbox, cli):
+    configure(outbox)
+    hangs = job(outbox, sleep=600)
+    with outbox.relay("--grace", "10m") as relay:
+        wait_for(outbox, "begun")
+        relay.signal(15)
+        wait_until(lambda: not outbox.count(table="relays"), what="the relay's deregistration")
+        listed(cli, 1)
+        cli("messages", "cancel", "--running", str(hangs), "--yes")
+        assert relay.exit_code() == 0
+    assert outbox.is_empty()
+
+
+def test_the_command_names_what_it_cannot_see_or_do(outbox, cli):
+    outbox.sql("insert into relay.relays (worker, version, schema_version) values ('web-1:7:ab', '1.6.0', 39)")
+    said = cli.run("messages", "list", "--running", "--json")
+    assert (said.stdout, "web-1:7:ab has version 1.6.0" in said.stderr) == ("[]\n", True)
+    for wrong in (["list", "--error", "x"], ["list", "--after", "1"], ["cancel", "--yes"]):
+        assert cli.run("messages", *wrong, "--running").returncode == 2
