@@ -22,16 +22,16 @@ select (select count(*) from relay.outbox where sink = %(sink)s and run_at is nu
        (select count(*) from relay.dead where sink = %(sink)s)
 
 -- name: left_behind
--- The messages of `sink` that its old routes take, and its new ones do not. They are counted by the old route's pattern, and by the
--- sink that the routes newly give them: null if there is none. The last columns say whether some were written to several sinks, and
--- which sinks the old routes gave such copies of that pattern. A consumer's failures came by no route.
+-- The messages of `sink` that match the pattern of one of its old routes, and that its new routes do not take. They are counted by
+-- that pattern, and by the sink that the routes give them now: null if there is none that lacks a copy. The last columns say whether
+-- some were written to several sinks, and which sinks the old routes gave such copies. A consumer's failures came by no route.
 with routes as materialized (
   select given.is_new, r.*, relay.like_of(r.kind) as kind_like
     from (values (false, %(old)s::json), (true, %(new)s::json)) as given (is_new, routes)
    cross join json_to_recordset(given.routes) as r (kind text, sink text, lo smallint, hi smallint)
 ), counted as (
-  select kind, bucket, count(*) filter (where not is_dead) as messages, count(*) filter (where is_later) as scheduled,
-         count(*) filter (where is_dead) as dead, bool_or(copies > 1 and not is_dead) as has_copies
+  select kind, bucket, coalesce(copies > 1, false) as has_copies, count(*) filter (where not is_dead) as messages,
+         count(*) filter (where is_later) as scheduled, count(*) filter (where is_dead) as dead
     from (select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id) as bucket, o.copies, false as is_dead,
                  o.run_at < 'infinity' and o.last_error is null as is_later
             from ({messages/of_sink}) o
@@ -40,20 +40,21 @@ with routes as materialized (
           select o.kind, relay.bucket_of(o.key, o.dedupe_key, o.message_id), o.copies, true, false
             from relay.dead o
            where o.sink = %(sink)s and {messages/failure_source} is null) every
-   group by kind, bucket
+   group by 1, 2, 3
 ), routed as (
   select c.*, taken.*
     from counted c
    cross join lateral (
          select min(r.kind) filter (where not r.is_new and r.sink = %(sink)s) as pattern,
-                coalesce(array_agg(r.sink) filter (where not r.is_new), '{}') as old_sinks,
-                coalesce(array_agg(r.sink) filter (where r.is_new), '{}') as new_sinks
+                coalesce(array_agg(r.sink) filter (where not r.is_new and c.bucket between r.lo and r.hi - 1), '{}') as old_sinks,
+                coalesce(array_agg(r.sink) filter (where r.is_new and c.bucket between r.lo and r.hi - 1), '{}') as new_sinks
            from routes r
-          where c.kind like r.kind_like and c.bucket >= r.lo and c.bucket < r.hi) taken
+          where c.kind like r.kind_like) taken
    where taken.pattern is not null and %(sink)s <> all(taken.new_sinks)
 )
-select pattern, (select min(s) from unnest(new_sinks) s where s <> all(old_sinks)) as to_sink,
-       sum(messages)::bigint, sum(scheduled)::bigint, sum(dead)::bigint, coalesce(bool_or(has_copies), false),
+select pattern,
+       (select s from unnest(new_sinks) s where not has_copies or s <> all(old_sinks) order by s = any(old_sinks), s limit 1),
+       sum(messages)::bigint, sum(scheduled)::bigint, sum(dead)::bigint, bool_or(has_copies and messages > 0),
        array(select distinct s from routed r, unnest(r.old_sinks) s where r.pattern = routed.pattern and r.has_copies)
   from routed
  group by 1, 2

@@ -94,6 +94,7 @@ def test_apply_names_the_command_that_leaves_nothing_behind(outbox):
 def test_a_share_takes_its_own_messages_along(outbox):
     route(outbox, "old")
     outbox.insert(200, run_at=AT)
+    route(outbox, ("*", "old", [0, 70]), ("*", "new", [70, 100]))  # What this leaves behind is counted again.
     route(outbox, ("*", "old", [0, 50]), ("*", "new", [50, 80]), ("*", "other", [80, 100]), applied=False)
     for left in command(outbox, "apply")["left_behind"]:
         assert command(outbox, left["command"])["moved"] == left["messages"] > 0
