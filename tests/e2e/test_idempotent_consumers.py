@@ -5,16 +5,20 @@ They have a database of their own, in which no relay runs.
 
 import json
 import re
-from contextlib import closing, suppress
+import tomllib
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 from unittest.mock import Mock
+from uuid import uuid4
 
 import psycopg
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from relay import migrate, publish_many
+from sinks.local import Message
 from tests.command import Command
+from tests.harness.outbox import LONG_LEASE
 from tests.servers.base import wait_until
 from tests.servers.postgres import new_database
 
@@ -102,3 +106,47 @@ def test_sqs(elasticmq, relay_database_url, billing, tmp_path):
     wait_until(handle_some, interval=0, what="the messages")
     assert first["MessageId"] in handled
     assert balances(billing) == [10] * MESSAGES
+
+
+def test_a_job(billing, monkeypatch):
+    monkeypatch.setitem(HANDLERS, "pool", Mock(connection=lambda: nullcontext(billing)))
+    message = Message.build("paid", {"account": 1, "amount": 10})
+    for _ in range(2):
+        HANDLERS["credit"].handle(message)
+    assert sum(balances(billing)) == 10
+
+
+def test_the_recipe_for_failures_retries_them_and_keeps_their_keys_in_order(outbox, receiver):
+    section = GUIDE.read_text().partition("## Failures in a consumer of your own")[2]
+    sinks, recipe = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)[:2]
+    is_waiting, store = recipe.split("\n\n")
+    sink = tomllib.loads(sinks.replace("http://billing.internal", receiver.url))["sinks"]["billing"]
+    outbox.configure({"billing": sink}, lease=LONG_LEASE)
+    failures, applied = {2: 2, 5: 1}, []
+
+    def apply(number):
+        failures[number] = failures.get(number, 0) - 1
+        if failures[number] < 0:
+            applied.append(number)
+        return failures[number] < 0
+
+    def consume(message_id, key, number):
+        waits = cursor.execute(is_waiting, [key]).fetchone()[0]
+        if waits or not apply(number):
+            error = None if waits else "it failed"
+            return cursor.execute(store, [message_id, "paid", key, json.dumps(number), error]).fetchone()[0]
+        return "applied"
+
+    records = [(uuid4(), key, number) for number, key in enumerate("aaabc", 1)]
+    receiver.answer = lambda request: 422 if request.body == b"5" else 204 if apply(int(request.body)) else 500
+    with psycopg.connect(outbox.url, autocommit=True) as conn:
+        conn.execute("set role relay_writer")
+        cursor = psycopg.RawCursor(conn)
+        assert [consume(*one) for one in records] == ["applied", "stored", "stored", "applied", "stored"]
+        assert consume(*records[1]) == "duplicate"
+        with outbox.relay():
+            outbox.wait_until_empty()
+        assert consume(uuid4(), "a", 6) == "applied"
+    assert applied == [1, 4, 2, 3, 6]
+    assert outbox.sql("select message_id from relay.dead") == [(records[4][0],)]
+    assert str(records[1][0]) in {request.headers["Idempotency-Key"] for request in receiver.accepted}
