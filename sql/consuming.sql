@@ -23,3 +23,10 @@ select o.key from relay.outbox o
  union all
 select k.key from relay.stuck_keys k where k.sink = %(sink)s and k.retry_at is null
  limit %(rows)s
+
+-- name: groups
+-- For `relay status`: the sinks that running relays read from a broker, each with the broker's sink and the group.
+select distinct s.name, s.said #>> '{consumes,0}', s.said #>> '{consumes,1}'
+  from relay.live_relays r
+ cross join jsonb_each(r.sinks) as s (name, said)
+ where jsonb_typeof(s.said -> 'consumes') = 'array'

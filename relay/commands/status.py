@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -20,12 +20,15 @@ from relay.commands.options import duration
 from relay.commands.output import age, describe_hold, print_json, print_notice
 from relay.errors import CheckFailed, DatabaseUnavailable, UsageError
 from relay.terminal import counted, new_table, one_line, print_table, timestamp
+from relay.timers import Interval
 
 if TYPE_CHECKING:
     from rich.console import Group
 
+    from relay.admin.lags import Lag
     from relay.admin.schedules import ScheduleStatus
     from relay.admin.status import RelayStatus, SinkStatus, Status, Traffic
+    from relay.config.settings import BaseSettings
     from relay.database.connection import Database
 
 TITLES: Final = (
@@ -35,6 +38,8 @@ WAITING: Final = ("LATER", "RETRYING", "HELD", "KEYS")
 """The columns whose sum is `SinkStatus.scheduled`."""
 MAY_BE_LEFT_OUT: Final = (*WAITING, "SCHEDULED", "PAUSED")
 """The columns that a narrow table omits when they are empty for every sink."""
+LAG_INTERVAL_S: Final = 10.0
+"""Seconds between two reads of the lags with `--watch`. Each read opens connections to the brokers."""
 
 
 @click.command(context_settings={"show_default": True})
@@ -56,7 +61,7 @@ def status(
     max_age: float,
     max_dead: int,
 ) -> None:
-    """Show the backlog of each sink, and the next tick of each schedule.
+    """Show the backlog of each sink, the lag of each consumer group, and the next tick of each schedule.
 
     --check finds: messages without a route or for a sink that is not configured; an open circuit; an unavailable
     destination; more dead messages than --max-dead; a message due for longer than --max-age; messages due while no
@@ -64,6 +69,7 @@ def status(
     written; publications, row security or a restore that stop or slow delivery. The backlog of a paused sink is not a
     problem. With --sink, neither are messages without a route and the problems of other sinks.
     """
+    from relay.admin.lags import read_lags
     from relay.admin.status import find_problems
 
     if watch and (as_json or check):
@@ -71,16 +77,17 @@ def status(
     _warn_if_ignored("interval", needs="watch", given=watch)
     _warn_if_ignored("max_age", needs="check", given=check)
     _warn_if_ignored("max_dead", needs="check", given=check)
-    with database_of(options, "relay status") as (database, _):
+    with database_of(options, "relay status") as (database, settings):
         if watch:
-            _watch(database, interval, sinks)
+            _watch(database, settings, interval, sinks)
             return
         now = _read(database, sinks)
+        lags = read_lags(database, settings, [sink.name for sink in now.sinks])
         found = [one for one in find_problems(database) if _concerns(one, sinks)] if check else []
     if as_json:
-        print_json(_document(now))
+        print_json(_document(now, lags))
     else:
-        _print(now)
+        _print(now, lags)
     checked = replace(now, unrouted=0) if sinks else now
     problems = [*checked.problems(max_age=max_age, max_dead=max_dead), *found] if check else []
     if problems:
@@ -120,12 +127,13 @@ def _warn_if_ignored(option: str, *, needs: str, given: bool) -> None:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
 
-def _print(now: Status) -> None:
+def _print(now: Status, lags: Mapping[str, Lag]) -> None:
     if sys.stdout.isatty():
         print_table(*_narrow_table(now.sinks))
         _print_lines(*_reason_lines(now.sinks))
     else:
         print_table(TITLES, [_cells(sink) for sink in now.sinks])
+    _print_lines(*_lag_lines(lags))
     for one in now.unavailable:
         _print_lines(
             f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
@@ -162,6 +170,13 @@ def _print(now: Status) -> None:
     click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
 
 
+def _lag_lines(lags: Mapping[str, Lag]) -> Iterator[str]:
+    for name, one in lags.items():
+        group = f'group "{one.group}"' if one.group else "its group"
+        lag = f"an unknown lag: {one.reason}" if one.lag is None else f"a lag of {counted(one.lag, 'message')}"
+        yield one_line(f'{name}: {group} of sink "{one.source}" has {lag}')
+
+
 def _schedule_line(one: ScheduleStatus) -> str:
     when = f"in {age(one.due_in_seconds)}" if one.due_in_seconds >= 0 else f"{age(-one.due_in_seconds)} late"
     line = f"schedule {one.name} ({one.cron}, {one.timezone}): next tick {timestamp(one.next_tick)}, {when}"
@@ -184,11 +199,13 @@ def _print_lines(*lines: str) -> None:
         click.echo(one_line(line))
 
 
-def _document(now: Status) -> dict[str, Any]:
+def _document(now: Status, lags: Mapping[str, Lag]) -> dict[str, Any]:
     sinks: dict[str, dict[str, Any]] = {}
     for sink in now.sinks:
         unknown = {} if sink.known else {"unknown": True}
         sinks[sink.name] = {**_json_fields(sink, "name", "known", "served"), "circuit": sink.circuit, **unknown}
+    for name, lag in lags.items():
+        sinks[name]["consume"] = lag._asdict()
     for one in now.unavailable:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
@@ -264,9 +281,10 @@ class WatchSample(NamedTuple):
     summary: str
     growth: dict[str, str]
     """The change in due messages per second, formatted, by sink name."""
+    lags: Mapping[str, Lag] = {}
 
 
-def _watch(database: Database, interval: float, sinks: Sequence[str]) -> None:
+def _watch(database: Database, settings: BaseSettings, interval: float, sinks: Sequence[str]) -> None:
     """Show the status every `interval` seconds until Ctrl-C: a live table on a terminal, lines in a pipe."""
     from rich.live import Live
     from rich.text import Text
@@ -274,26 +292,31 @@ def _watch(database: Database, interval: float, sinks: Sequence[str]) -> None:
     with suppress(KeyboardInterrupt):
         if sys.stdout.isatty():
             with Live(auto_refresh=False) as live:
-                for sample in _samples(database, interval, sinks):
+                for sample in _samples(database, settings, interval, sinks):
                     live.update(Text(sample) if isinstance(sample, str) else _sample_table(sample), refresh=True)
         else:
-            for sample in _samples(database, interval, sinks):
+            for sample in _samples(database, settings, interval, sinks):
                 click.echo(sample if isinstance(sample, str) else "\n".join(_sample_lines(sample)))
 
 
-def _samples(database: Database, interval: float, sinks: Sequence[str]) -> Iterator[WatchSample | str]:
+def _samples(
+    database: Database, settings: BaseSettings, interval: float, sinks: Sequence[str]
+) -> Iterator[WatchSample | str]:
     """Yield a sample every `interval` seconds, or an error text while the database is unavailable."""
+    from relay.admin.lags import read_lags
     from relay.admin.status import read_traffic
 
-    before = None
+    before, lags, lag_timer = None, {}, Interval(LAG_INTERVAL_S)
     while True:
         try:
             now = _read(database, sinks), read_traffic(database)
+            if lag_timer.fire():
+                lags = read_lags(database, settings, [sink.name for sink in now[0].sinks])
         except DatabaseUnavailable as error:
             before = None
             yield f"the database is unavailable: {error}"
         else:
-            yield _compare(*now, before)
+            yield _compare(*now, before)._replace(lags=lags)
             before = now
         time.sleep(interval)
 
@@ -319,6 +342,7 @@ def _sample_lines(sample: WatchSample) -> Iterator[str]:
     for sink in sample.status.sinks:
         facts = " ".join(f"{name}={value}" for name, value in zip(names, _cells(sink), strict=True))
         yield f"{timestamp(sample.at)} {facts} growth={sample.growth[sink.name]}"
+    yield from (f"{timestamp(sample.at)} {line}" for line in _lag_lines(sample.lags))
 
 
 def _sample_table(sample: WatchSample) -> Group:
@@ -330,4 +354,5 @@ def _sample_table(sample: WatchSample) -> Group:
     table = new_table([*(title.replace(" ", "\n") for title in titles), "GROWTH"])
     for sink, row in zip(sample.status.sinks, rows, strict=True):
         table.add_row(*map(Text, row), sample.growth[sink.name])
-    return Group(table, *map(Text, _reason_lines(sample.status.sinks)), Text(sample.summary))
+    lines = [*_reason_lines(sample.status.sinks), *_lag_lines(sample.lags), sample.summary]
+    return Group(table, *map(Text, lines))

@@ -123,7 +123,7 @@ def load_base(config: Path | None, env: Mapping[str, str]) -> BaseSettings:
     return BaseSettings.model_validate(sources.checked(parts))
 
 
-def reload_sink(settings: Settings, name: str) -> SinkSettings:
+def reload_sink(settings: BaseSettings, name: str) -> SinkSettings:
     """Return new settings for the sink `name`, with its `${…}` references resolved again, for a rotated secret.
 
     The configuration file is not read again.

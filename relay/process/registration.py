@@ -41,6 +41,8 @@ class SinkRegistration(NamedTuple):
     waits: str | None
     """The reason why this relay does not serve the sink; None if it does."""
     watch: Watch = Watch.POLLS
+    consumes: tuple[str, str] | None = None
+    """If the sink reads a broker, the name of that broker's sink, and the group."""
 
 
 class Registration(NamedTuple):

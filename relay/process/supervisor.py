@@ -97,7 +97,10 @@ class SinkState:
 
     def registration(self) -> SinkRegistration:
         if self.group is not None:
-            return SinkRegistration(self.group.destination, self.waits or (RESTARTING if self.outdated else None))
+            sink = self.settings
+            consumes = (sink.source.name, sink.subscription.group) if sink and sink.source else None
+            waits = self.waits or (RESTARTING if self.outdated else None)
+            return SinkRegistration(self.group.destination, waits, consumes=consumes)
         # An unfit sink registers no destination, so that it keeps no other relay waiting.
         return SinkRegistration(None if self.unfit else self.destination, self.waits or STARTING)
 
