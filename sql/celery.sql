@@ -21,10 +21,15 @@ select sink, headers operator(pg_catalog.->>) 'queue', coalesce(run_at operator(
  order by run_at, id
 
 -- name: begin
--- The limits end a session whose client has given up. They are local, because a pooler may share the session.
-begin isolation level read committed;
-set local statement_timeout = {timeout_ms};
-set local idle_in_transaction_session_timeout = {timeout_ms}
+begin isolation level read committed
+
+-- name: read_committed
+set transaction isolation level read committed
+
+-- name: limits
+-- They end a session whose client has given up. They are local, because a pooler may share the session.
+select pg_catalog.set_config('statement_timeout', %(ms)s::pg_catalog.text, true),
+       pg_catalog.set_config('idle_in_transaction_session_timeout', %(ms)s::pg_catalog.text, true)
 
 -- name: commit
 commit
@@ -35,6 +40,14 @@ rollback
 -- name: has_written
 -- Returns a row if the transaction has changed or locked one.
 select 1 where pg_catalog.txid_current_if_assigned() is not null
+
+-- name: has_changed
+-- As has_written, but locking a row does not count. pg_locks is read only if the transaction has an id.
+select 1
+ where case when pg_catalog.txid_current_if_assigned() is not null
+            then exists (select from pg_catalog.pg_locks
+                          where pid operator(pg_catalog.=) pg_catalog.pg_backend_pid() and relation is not null
+                            and mode operator(pg_catalog.<>) all ('{AccessShareLock,RowShareLock}')) end
 
 -- name: savepoint
 savepoint relay_task

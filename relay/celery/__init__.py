@@ -2,7 +2,8 @@
 
 Celery's own client builds each message. `app.py` hands it the producer of `producer.py`, which sends nothing:
 `rows.py` makes rows of the message, and `transactions.py` finds their transaction. `joined.py` and `waiting.py` write
-them there. Without a transaction, `sends.py` writes them through `pool.py`. `control.py` lists and cancels them.
+them there. Without a transaction, `sends.py` writes them through `pool.py`, or else `bypasses.py` notes
+why they went straight to the broker. `control.py` lists and cancels them.
 """
 
 import os

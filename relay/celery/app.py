@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Mapping
+from functools import cached_property, partial
+from inspect import signature
 from traceback import walk_stack
 from typing import Any, Final
 
@@ -14,30 +17,40 @@ from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
-from relay.celery import backends, control, locks, transactions
+from relay.celery import backends, bypasses, control, locks, transactions
 from relay.celery.addresses import BROKERS
 from relay.celery.databases import database_for, database_of, uses_django
+from relay.celery.failures import Unreachable, summary_of
+from relay.celery.pool import pool_of
 from relay.celery.producer import OutboxProducer, one_write
-from relay.celery.rows import content_type_problem
+from relay.celery.rows import content_type_problem, insert, message_bytes_of
 from relay.celery.sends import timeout_of
 from relay.errors import ConfigError, InvalidMessage
 from relay.private_parts import private_parts
 from relay.write.django_threads import track_connections
+from relay.write.messages import Event, row_of
 
 with private_parts("celery"):
+    from celery._state import connect_on_app_finalize
+
     # These two are recognized by their names on the stack.
     _ = celery.group._apply_tasks, BaseBackend.on_chord_part_return
 
 _DEDUPLICATION: Final = ("dedupe_key", "on_duplicate", "max_wait")
 _OPTIONS: Final = ("key", "priority", "sink", "max_attempts", *_DEDUPLICATION)
+_POSITIONAL: Final = [*signature(celery.Celery.send_task).parameters][4:]
+"""The parameters of `send_task` after the task's name and its arguments."""
 
 
 class Celery(celery.Celery):
     """A `celery.Celery` that writes tasks to the outbox, in the current transaction.
 
-    Its settings are `outbox_database`, `outbox_sink`, `outbox_enabled`, `outbox_timeout` and `outbox_content_types`.
-    A task or a call takes the option `outbox`:
+    Its settings are `outbox_database`, `outbox_sink`, `outbox_enabled`, `outbox_timeout`, `outbox_content_types` and
+    `outbox_message_bytes`. A task or a call takes the option `outbox`:
     False, True, or a mapping with `key`, `dedupe_key`, `on_duplicate`, `max_wait`, `priority`, `sink`, `max_attempts`.
+
+    `outbox_check()` writes a task, rolls it back, and returns a list of problems. `outbox_bypasses` counts the tasks
+    of this process that the outbox could not take, by cause: "unavailable", "refused", "error" or "unfit".
     """
 
     control_cls = "relay.celery.control:Control"
@@ -51,6 +64,10 @@ class Celery(celery.Celery):
             _ = self._tasks, type(celery.current_app)._get_current_object
         if uses_django() or "django" in sys.modules:
             track_connections()
+
+    @cached_property
+    def outbox_bypasses(self) -> Counter[str]:
+        return Counter()
 
     @property
     def _custom_task_cls_used(self) -> bool:
@@ -66,25 +83,23 @@ class Celery(celery.Celery):
         name: str,
         args: Any = None,
         kwargs: Any = None,
-        countdown: Any = None,
-        eta: Any = None,
-        task_id: Any = None,
-        producer: Any = None,
-        connection: Any = None,
         *more: Any,
         outbox: bool | Mapping[str, Any] | None = None,
         **options: Any,
     ) -> Any:
+        # The next class may be a library's, which takes these only by name.
+        options.update(zip(_POSITIONAL[: len(more)], more, strict=True))
+        producer, connection = options.get("producer"), options.get("connection")
         # Not `self.tasks`, which would finalize the application.
         fields = self.outbox_options(options.get("task_type") or self._tasks.get(name), outbox)
         if fields is not None and not connection and not (producer and self._is_another_broker(producer.connection)):
-            task_id = str(task_id or uuid())
+            task_id = options["task_id"] = str(options.get("task_id") or uuid())
             continues = self._continues_running_task(task_id, options)
             if continues:
                 # The task's first message, or a later duplicate, may hold the key.
                 fields = {field: value for field, value in fields.items() if field not in _DEDUPLICATION}
             fields = {field: _value(option, args or (), kwargs or {}) for field, option in fields.items()}
-            producer = OutboxProducer(
+            options["producer"] = OutboxProducer(
                 self,
                 producer,
                 fields,
@@ -95,7 +110,7 @@ class Celery(celery.Celery):
             )
             self._has_written = True
             backends.adapt(self.backend)
-        return super().send_task(name, args, kwargs, countdown, eta, task_id, producer, connection, *more, **options)
+        return super().send_task(name, args, kwargs, **options)
 
     def producer_or_acquire(self, producer: Any = None) -> Any:
         acquiring = super().producer_or_acquire(producer)
@@ -135,6 +150,24 @@ class Celery(celery.Celery):
                 return error.problems
         return problems
 
+    def outbox_check(self) -> list[str]:
+        """Write a task as a call outside a transaction does, roll it back, and return a sentence for each problem.
+
+        It also writes while the outbox is switched off, so that it can precede the switch.
+        """
+        if problems := self._setting_problems():
+            return problems
+        try:
+            task = Event(kind="relay.check", payload=[[], {}, {}], sink=self.conf.get("outbox_sink") or None)
+            write = partial(insert, rows=[row_of(task)], require_transaction=False)
+            if database := database_for(database_of(self)):
+                pool_of(database).run(database, [write], timeout_of(self), insist=True, commit=False)
+        except ConfigError as error:
+            return error.problems
+        except Unreachable as error:
+            return [f"tasks would go straight to the broker: {error}. {summary_of(error.__cause__ or error)}"]
+        return []
+
     def _setting_problems(self) -> list[str]:
         conf, problems = self.conf, []
         used = self.outbox_options(None) is not None
@@ -149,7 +182,8 @@ class Celery(celery.Celery):
             except InvalidMessage as error:
                 problems.append(f"task {name}: {error}")
             used = True
-            if problem := self._serializer_problem(task.serializer or conf.task_serializer):
+            # A task that has not asked for the outbox may be a dependency's. If it is ever sent, it does without.
+            if getattr(task, "outbox", None) and (problem := self._serializer_problem(task.serializer)):
                 problems.append(f"task {name}: {problem}")
         if not used:
             return problems
@@ -160,6 +194,7 @@ class Celery(celery.Celery):
         try:
             database_of(self)
             timeout_of(self)
+            message_bytes_of(self)
         except ConfigError as error:
             problems += error.problems
         return problems
@@ -183,9 +218,9 @@ class Celery(celery.Celery):
                 setattr(base, f"{method}_on_commit", _in_transaction(on_commit, method))
         return base
 
-    def _serializer_problem(self, serializer: str) -> str | None:
+    def _serializer_problem(self, serializer: str | None) -> str | None:
         # An application may register its serializer later. Each call is checked too.
-        content_type = registry.name_to_type.get(serializer)
+        content_type = registry.name_to_type.get(serializer or self.conf.task_serializer)
         return content_type_problem(self, content_type) if content_type else None
 
     def _is_in_outbox(self, task: Any) -> bool:
@@ -248,4 +283,5 @@ def _note_worker(sender: Any, **_: Any) -> None:
 
 signals.worker_init.connect(_note_worker)
 signals.beat_init.connect(_note_worker)
+connect_on_app_finalize(bypasses.warn_of_wrong_class)
 control.extend_purge_command()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from relay.celery.sends import log
+from relay.celery.bypasses import log
 
 _MOST_WAITING: Final = 10_000
 _PATIENCE_S: Final = 1.0

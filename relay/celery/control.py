@@ -15,10 +15,11 @@ from celery.utils.functional import maybe_list
 from kombu.utils.json import loads
 
 from relay.celery import transactions
+from relay.celery.bypasses import log
+from relay.celery.failures import Unreachable
 from relay.celery.joined import cancel_on
-from relay.celery.pool import Unreachable
 from relay.celery.rows import message_id_of
-from relay.celery.sends import at_once, log
+from relay.celery.sends import at_once
 from relay.errors import ConfigError
 from relay.private_parts import private_parts
 from relay.statements import statement

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import logging
+from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from relay.celery.databases import is_database_error, sqlstate_of
+from relay.celery.bypasses import first_of, log
+from relay.celery.failures import is_database_error, sqlstate_of
 from relay.celery.rows import insert
-from relay.celery.sends import Ending, Send, end, log, rows_in, send_alone
+from relay.celery.sends import Ending, Send, end, names_in, rows_in, send_alone
 from relay.private_parts import private_parts
 from relay.statements import statement
 from relay.write.connections import Call, run_sync
@@ -19,46 +21,124 @@ _IN_TRANSACTION: Final = 2
 _FAILED: Final = 3
 """libpq's status of a transaction that can only roll back."""
 _READ_ONLY: Final = "25006"
+ROLLED_BACK: Final = "its transaction was rolled back"
+WILL_ROLL_BACK: Final = "its transaction can only roll back"
+
+
+class _Joined(NamedTuple):
+    """A task in a transaction. A send of the report has no message id and no name."""
+
+    savepoint: int
+    """The number of the last savepoint before it."""
+    message_id: str | None
+    name: str | None
+    on_end: Callable[[Ending], object] | None
 
 
 class Tasks:
-    """The tasks in the transaction of one connection. This class serves psycopg, which reports no transaction's end."""
+    """The tasks in the transaction of one connection. This class serves psycopg2, which reports no commit."""
+
+    committed = True
+    """True if the application has committed since it bound the connection, or may have."""
 
     def __init__(self, conn: Any) -> None:
         self.conn = conn
-        self._joined: list[tuple[int, str | None, Callable[[Ending], object] | None]] = []
-        """For each task: the number of the last savepoint before it, its message id, and its `on_end`."""
+        self._joined: list[_Joined] = []
+        self._savepoints: list[int] = []
+        """The numbers of the open savepoints, unless the library has numbers of its own."""
+        self._last_savepoint = 0
+        self._drop_level = logging.WARNING
+
+    def enter(self) -> None:
+        """Note the start of a `bind` block."""
 
     def is_open(self) -> bool:
         """Return whether a task would join a transaction now."""
-        return not self.conn.autocommit or self.conn.info.transaction_status != _IDLE
+        conn = self.conn
+        if conn.autocommit:
+            return bool(conn.info.transaction_status != _IDLE)
+        return not self.committed or has_failed(conn) or has_written(conn, if_unknown=True)
 
     def add(self, sends: Sequence[Send]) -> None:
         if has_failed(self.conn):
-            drop(sends)
+            drop(sends, WILL_ROLL_BACK)
         else:
             insert(self.conn, rows_in(sends))
+            self._note(sends, self._last_savepoint)
+
+    def follow(self, sends: Sequence[Send]) -> None:
+        """Send tasks after the commit. If the library has no hook there, send them now, as plain Celery does."""
+        send_alone(sends)
 
     def before_wait(self) -> None:
         """Send the tasks that need no commit, because the caller is about to wait for a result."""
 
     def uncommitted(self) -> set[str | None]:
         """Return the message ids of the tasks that wait for the commit."""
-        return {message_id for _, message_id, _ in self._joined}
+        return {task.message_id for task in self._joined}
 
     def cancel(self, message_id: str) -> bool | None:
         """Cancel a task as a part of the transaction. Return whether it was waiting; None if this cannot tell."""
         return cancel_on(self.conn, message_id)
 
     def _note(self, sends: Sequence[Send], savepoint: int) -> None:
-        self._joined += [(savepoint, send.message_id, send.on_end) for send in sends]
+        for send in sends:
+            self._joined.append(_Joined(savepoint, send.message_id, next(iter(names_in([send])), None), send.on_end))
 
     def _end(self, ending: Ending, since_savepoint: int = 0) -> None:
         ended = []
-        while self._joined and self._joined[-1][0] >= since_savepoint:
-            ended.append(self._joined.pop()[2])
-        for on_end in filter(None, reversed(ended)):
-            on_end(ending)
+        while self._joined and self._joined[-1].savepoint >= since_savepoint:
+            ended.append(self._joined.pop())
+        ended.reverse()
+        if ending == "dropped":
+            _log_drop([task.name for task in ended if task.name], ROLLED_BACK, self._drop_level)
+        for task in ended:
+            if task.on_end:
+                task.on_end(ending)
+
+    def _begin_savepoint(self) -> None:
+        self._last_savepoint += 1
+        self._savepoints.append(self._last_savepoint)
+
+
+class PsycopgTasks(Tasks):
+    """The tasks of a connection of psycopg 3. It has no events, but one method sends all commands of a transaction."""
+
+    committed = False
+
+    def __init__(self, conn: Any) -> None:
+        super().__init__(conn)
+        with private_parts("psycopg"):
+            _ = conn._num_transactions
+            conn._exec_command = partial(self._observe, conn._exec_command)
+
+    def enter(self) -> None:
+        self.committed = False
+        if self.conn.info.transaction_status == _IDLE:  # A statement of the application may have ended a transaction.
+            self._joined.clear()
+
+    def is_open(self) -> bool:
+        return bool(self.conn._num_transactions) or super().is_open()
+
+    def _observe(self, execute: Any, command: Any, *args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
+        text = command if isinstance(command, bytes) else b""
+        ending: Ending = "dropped" if text == b"ROLLBACK" or has_failed(self.conn) else "committed"
+        try:
+            return (yield from execute(command, *args, **kwargs))
+        except BaseException:
+            ending = "dropped"
+            raise
+        finally:
+            if text in (b"COMMIT", b"ROLLBACK"):
+                self.committed |= ending == "committed"
+                self._savepoints = []
+                self._end(ending)
+            elif text.startswith(b"SAVEPOINT"):
+                self._begin_savepoint()
+            elif text.startswith(b"ROLLBACK TO"):
+                self._end("dropped", self._savepoints[-1] if self._savepoints else 0)
+            elif text.startswith(b"RELEASE"):
+                del self._savepoints[-1:]
 
 
 class DjangoTasks(Tasks):
@@ -66,6 +146,7 @@ class DjangoTasks(Tasks):
 
     def __init__(self, conn: Any) -> None:
         super().__init__(conn)
+        self._can_write = False
         # Django has no signal for a rollback, and an application's tests count the callbacks of `on_commit`.
         for name in "commit", "rollback", "savepoint_rollback", "close":
             setattr(conn, name, partial(self._observe, name, vars(conn).get(name)))
@@ -85,19 +166,29 @@ class DjangoTasks(Tasks):
     def add(self, sends: Sequence[Send]) -> None:
         conn = self.conn
         if self._is_doomed():
-            drop(sends)
+            return drop(sends, WILL_ROLL_BACK)
         # One task shows whether this transaction can write, and many savepoints would slow the server.
-        elif not (conn.in_atomic_block and rows_in(sends)) or any(message_id for _, message_id, _ in self._joined):
+        if self._can_write or not conn.in_atomic_block:
             insert(conn, rows_in(sends))
-            self._note(sends, conn.savepoint_state)
-        elif try_insert(conn, sends, conn.connection):
-            self._note(sends, conn.savepoint_state)
-        else:
-            conn.on_commit(lambda: send_alone(sends))
-            self._note([Send(send.on_end) for send in sends], conn.savepoint_state)
+        elif not try_insert(conn, sends, conn.connection):
+            return self.follow(sends)
+        self._can_write |= bool(rows_in(sends))
+        return self._note(sends, conn.savepoint_state)
+
+    def follow(self, sends: Sequence[Send]) -> None:
+        if not self.conn.in_atomic_block:
+            return super().follow(sends)
+        self.conn.on_commit(lambda: send_alone(sends))
+        return self._note(sends, self.conn.savepoint_state)
 
     def cancel(self, message_id: str) -> bool | None:
         return None if self._is_doomed() or _seems_read_only(self.conn.connection) else super().cancel(message_id)
+
+    def _note(self, sends: Sequence[Send], savepoint: int) -> None:
+        # Each of Django's tests ends with a rollback.
+        in_test = any(getattr(block, "_from_testcase", False) for block in self.conn.atomic_blocks)
+        self._drop_level = logging.INFO if in_test else logging.WARNING
+        super()._note(sends, savepoint)
 
     def _is_doomed(self) -> bool:
         return self.conn.needs_rollback or has_failed(self.conn.connection)
@@ -110,6 +201,7 @@ class DjangoTasks(Tasks):
         number = str(next(iter([*args, *kwargs.values()]), 0)).rpartition("x")[2]
         if number.isdigit():
             self._end("committed" if commits else "dropped", int(number))
+        self._can_write &= bool(self._joined)
 
 
 def is_in_transaction(conn: Any) -> bool:
@@ -122,23 +214,26 @@ def has_failed(driver: Any) -> bool:
     return getattr(getattr(driver, "info", None), "transaction_status", None) == _FAILED
 
 
-def has_written(driver: Any, *, if_unknown: bool) -> bool:
+def has_written(driver: Any, *, if_unknown: bool, locks_count: bool = True) -> bool:
     """Ask the server whether the open transaction of a synchronous driver's connection has changed or locked a row."""
     if getattr(getattr(driver, "info", None), "transaction_status", None) != _IN_TRANSACTION:
         return False
     # If the connection is lost, the application learns that from its own next statement.
     with suppress(Exception), driver.cursor() as cursor:
-        cursor.execute(statement("celery/has_written"))
+        cursor.execute(statement("celery/has_written" if locks_count else "celery/has_changed"))
         return bool(cursor.rowcount)
     return if_unknown
 
 
-def drop(sends: Sequence[Send]) -> None:
-    """Drop tasks whose transaction can only roll back. Writing them would raise an error."""
-    if rows := rows_in(sends):
-        text = "task %s is dropped, because its transaction will roll back. To send it anyway, give it outbox=False"
-        log.warning(text, rows[0].kind, extra={"code": "tasks_dropped"})
+def drop(sends: Sequence[Send], reason: str) -> None:
+    _log_drop(names_in(sends), reason, logging.WARNING)
     end(sends, "dropped")
+
+
+def _log_drop(names: list[str], reason: str, level: int) -> None:
+    if names:
+        text = "task %s is dropped, because %s. To send it anyway, give it outbox=False"
+        log.log(level, text, first_of(names), reason, extra={"code": "tasks_dropped", "tasks": len(names)})
 
 
 def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:

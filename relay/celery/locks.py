@@ -6,7 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from relay.celery.sends import Ending, log
+from relay.celery.bypasses import log
+from relay.celery.sends import Ending
 
 
 def locking_library(task: Any) -> str | None:

@@ -1,7 +1,8 @@
 """A small pool of connections for statements outside the application's transactions.
 
 Each connection belongs to a thread of the pool. So a caller can stop waiting for a frozen server, whatever the driver
-is, and it does not matter whether the caller runs in an event loop.
+is, and it does not matter whether the caller runs in an event loop. The thread works in a copy of the caller's context,
+which the application's hooks may need.
 """
 
 from __future__ import annotations
@@ -11,13 +12,17 @@ import socket
 import threading
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
+from contextvars import Context, ContextVar, copy_context
 from time import monotonic
 from typing import Any, Final
 
-from relay.celery.databases import Database, is_database_error, sqlstate_of
-from relay.errors import DatabaseUnavailable
+from relay.celery.connections import OwnConnection
+from relay.celery.databases import Database
+from relay.celery.failures import NoAnswer, Skipped, cause_of, unreachable
+from relay.errors import UsageError
 from relay.statements import statement
+from relay.write.connections import Call, run_sync
 
 SIZE: Final = 4
 """The most connections of one process to one database."""
@@ -26,14 +31,8 @@ IDLE_S: Final = 2.0
 
 _pools: Final[dict[tuple[int, object], Pool]] = {}
 """The pools by process id. A forked child keeps its parent's pools, because a driver may close what is collected."""
-
-
-class Unreachable(DatabaseUnavailable):
-    """The database did not take a statement outside any transaction of the application."""
-
-
-class Skipped(Unreachable):
-    """The database was not asked, because it has failed a moment ago."""
+in_pool: Final = ContextVar("outbox_in_pool", default=False)
+"""True in the pool's threads, and so in the application's hooks that they run."""
 
 
 def pool_of(database: Database) -> Pool:
@@ -45,82 +44,101 @@ def pool_of(database: Database) -> Pool:
 class _Job:
     """One transaction, shared by the caller that waits for it and the thread that runs it."""
 
-    def __init__(self, database: Database, steps: list[Callable[[Any], Any]], timeout_s: float) -> None:
-        self.database, self.steps, self.timeout_s = database, steps, timeout_s
+    def __init__(self, database: Database, steps: list[Callable[[Any], Any]], timeout_s: float, commits: bool) -> None:
+        self.database, self.steps, self.timeout_s, self.commits = database, steps, timeout_s, commits
+        self.context = copy_context()
         self.deadline = monotonic() + timeout_s
         self.done = threading.Event()
         self.results: list[Any] = []
-        self.error: Exception | None = None
+        self.error: BaseException | None = None
         self.link: _Link | None = None
-        self.abandoned = self.committing = False
+        self.abandoned = self.began_steps = self.committing = False
 
     def allow(self, seconds: float) -> None:
         """Give the next step this much time, unless the caller has given up."""
         self.deadline = monotonic() + seconds
         if self.abandoned:
-            raise TimeoutError
+            raise NoAnswer
 
 
 class _Link:
     """The connection of one thread."""
 
     def __init__(self) -> None:
-        self._database: Database
-        self._conn: Any = None
-        self._is_borrowed = False
+        self._own: OwnConnection | None = None
         self._socket: socket.socket | None = None
-        self._closing = ExitStack()
+        self._context = Context()
+        """The context of the last job, for the hooks that closing runs."""
 
     def run(self, job: _Job) -> None:
-        was_open = self._conn is not None
-        try:
-            self._transact(job)
-        except Exception as error:  # noqa: BLE001 - the caller gets it
-            self._roll_back()
-            self.close()
-            # The server may have restarted, or become a standby. Only a new connection finds its successor.
-            if was_open and not (job.committing or job.abandoned):
-                self.run(job)
-            else:
-                job.error = error
-        if self._is_borrowed:
-            self.close()
+        self._context = job.context
+        job.context.run(self._run, job)
 
-    def _transact(self, job: _Job) -> None:
-        database = job.database
-        if self._conn is None:
-            # The time limit of libpq applies to each host in a list.
-            job.allow(job.timeout_s * database.hosts)
-            self._database = database
-            self._conn, descriptor, self._is_borrowed = database.connect(job.timeout_s, self._closing)
-            self._socket = self._closing.enter_context(socket.socket(fileno=socket.dup(descriptor)))
-        job.allow(job.timeout_s)
-        # Without autocommit, a statement that the caller has given up on cannot take effect later.
-        database.run_script(self._conn, statement("celery/begin").format(timeout_ms=round(job.timeout_s * 3000)))
-        job.results = []
-        for step in job.steps:
-            job.allow(job.timeout_s)
-            job.results.append(step(self._conn))
-        job.allow(job.timeout_s * 3)  # Giving up on a slow commit would send its tasks twice.
-        job.committing = True
-        database.run_script(self._conn, statement("celery/commit"))
+    def close(self) -> None:
+        self._context.run(self._close)
 
     def interrupt(self) -> None:
         """Wake the thread if it waits for the server."""
-        # A pool may never get a broken connection back. The server's own time limit ends the wait for a borrowed one.
-        if (own := self._socket) is not None and not self._is_borrowed:
+        if (own := self._socket) is not None:
             with suppress(OSError):
                 own.shutdown(socket.SHUT_RDWR)
 
-    def close(self) -> None:
-        self._conn = self._socket = None
-        with suppress(Exception):
-            self._closing.close()
+    def _run(self, job: _Job) -> None:
+        in_pool.set(True)
+        was_open, job.error = self._own is not None, None
+        try:
+            self._transact(job)
+        except BaseException as error:  # noqa: BLE001 - the caller gets it, and a hook may raise anything
+            job.error = error
+        is_outage = job.error is not None and cause_of(job.error) == "unavailable"
+        # Without a socket, the connection is borrowed, or it has failed to open.
+        if not self._release() or is_outage or self._socket is None:
+            self._close()
+        # The server may have restarted, or become a standby. Only a new connection finds its successor.
+        if is_outage and was_open and not (job.committing or job.abandoned):
+            self._run(job)
 
-    def _roll_back(self) -> None:
-        if self._conn is not None and self._is_borrowed:
-            with suppress(Exception):
-                self._database.run_script(self._conn, statement("celery/rollback"))
+    def _transact(self, job: _Job) -> None:
+        # The time limit of libpq applies to each host in a list.
+        job.allow(job.timeout_s * job.database.hosts)
+        own = self._own = self._own or job.database.connection()
+        descriptor = own.acquire(job.timeout_s)
+        # A pool may never get a broken connection back. The server's own time limit ends the wait for a borrowed one.
+        self._watch(None if own.is_borrowed else descriptor)
+        job.allow(job.timeout_s)
+        # In a transaction, a statement that the caller has given up on cannot take effect later.
+        own.begin()
+        limits = Call(statement("celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
+        run_sync(own.conn, [limits], require_transaction=False)
+        job.results, job.began_steps = [], True
+        for step in job.steps:
+            job.allow(job.timeout_s)
+            job.results.append(step(own.conn))
+        if job.commits:
+            job.allow(job.timeout_s * 3)  # Giving up on a slow commit would send its tasks twice.
+            job.committing = True
+            own.commit()
+
+    def _watch(self, descriptor: int | None) -> None:
+        """Keep a copy of the connection's socket for `interrupt`."""
+        old, self._socket = self._socket, None if descriptor is None else socket.socket(fileno=socket.dup(descriptor))
+        if old is not None:
+            old.close()
+
+    def _release(self) -> bool:
+        """End the transaction, and return whether the connection can be used again."""
+        with suppress(Exception):
+            if self._own:
+                self._own.release()
+            return True
+        return False
+
+    def _close(self) -> None:
+        own, self._own = self._own, None
+        self._watch(None)
+        with suppress(Exception):
+            if own:
+                own.close()
 
 
 class Pool:
@@ -136,41 +154,45 @@ class Pool:
         self._retry_at = self._committed_at = 0.0
 
     def run(
-        self, database: Database, steps: list[Callable[[Any], Any]], timeout_s: float, *, insist: bool
+        self,
+        database: Database,
+        steps: list[Callable[[Any], Any]],
+        timeout_s: float,
+        *,
+        insist: bool,
+        commit: bool = True,
     ) -> list[Any]:
         """Call each step with a connection, all in one transaction, and return their results.
 
         Args:
             insist: try even if the database has failed a moment ago. This failure is not remembered either: it may
                 come from a lock or a privilege that plain tasks do not need.
+            commit: False rolls the transaction back.
 
         Raises:
             Unreachable: the transaction failed, or the answer to its commit is missing.
         """
+        if in_pool.get():  # Each write would run the hook again.
+            raise unreachable(UsageError("a hook of the database connection sends a task"), may_quote_task=False)
         began = monotonic()
         with self._changed:
             if self._failure and not insist:
                 if began < self._retry_at:
                     raise Skipped(self._failure)
                 self._retry_at = began + timeout_s  # One caller finds out for all.
-        job = _Job(database, steps, timeout_s)
+        job = _Job(database, steps, timeout_s, commit)
         if (error := self._wait_for(job)) is None:
             self._failure, self._committed_at = "", monotonic()
             return job.results
-        # The error's text may quote the task's arguments.
-        state = sqlstate_of(error)
-        failure = f"the database is unavailable ({type(error).__name__}{f', SQLSTATE {state}' if state else ''})"
-        if insist:
-            raise Unreachable(failure) from error
-        # These classes of SQLSTATE blame the values in one statement.
-        if is_database_error(error) and not state.startswith(("22", "23", "54", "P0")):
+        failure = unreachable(error, may_quote_task=job.began_steps)
+        if not insist and failure.cause == "unavailable":
             now = monotonic()
-            self._failure, self._retry_at = failure, now + min(max(1, 10 * (now - began)), 30)
-        elif self._failure:
+            self._failure, self._retry_at = str(failure), now + min(max(1, 10 * (now - began)), 30)
+        elif not insist:
             self._retry_at = began
-        raise Unreachable(failure) from error
+        raise failure
 
-    def _wait_for(self, job: _Job) -> Exception | None:
+    def _wait_for(self, job: _Job) -> BaseException | None:
         try:
             with self._changed:
                 self._jobs.append(job)
@@ -183,7 +205,7 @@ class Pool:
                 if job.link is None:  # A queue that moves is no outage.
                     job.deadline = max(job.deadline, self._committed_at + job.timeout_s)
                 if monotonic() >= job.deadline:
-                    return TimeoutError()
+                    return NoAnswer()
             return job.error
         finally:  # A signal can end the wait too, as that of a task's soft time limit does.
             with self._changed:

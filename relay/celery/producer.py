@@ -14,8 +14,9 @@ from kombu.connection import Connection
 
 from relay.celery import transactions
 from relay.celery.background import background_of
-from relay.celery.rows import rows_of
+from relay.celery.rows import rows_of, unfit
 from relay.celery.sends import Ending, Send, end
+from relay.errors import InvalidMessage
 from relay.private_parts import private_parts
 
 with private_parts("kombu"):
@@ -82,7 +83,10 @@ class OutboxProducer:
         # Only the outbox keeps an order or drops duplicates. But a worker has no caller who could try again.
         needs_outbox = self.fields.keys() - {"sink", "priority", "max_attempts"} and not self.from_worker
         to_broker = None if needs_outbox else partial(self._to_broker, {**options, **encoded})
-        send = Send(self.on_end, rows, app, transactions.own_database(app), to_broker, self.from_worker)
+        problem = unfit(app, rows[0], encoded["content_type"])
+        if problem and needs_outbox:
+            raise InvalidMessage(f"task {rows[0].kind} needs the outbox for its options, but {problem}")
+        send = Send(self.on_end, rows, app, transactions.own_database(app), to_broker, self.from_worker, problem)
         if self.in_canvas and (collected := _group.get()) is not None:
             collected.append((send, self.alone))
         else:

@@ -20,7 +20,7 @@ from kombu.messaging import Producer
 from kombu.utils.json import dumps
 
 from relay.celery.addresses import BROKERS, addresses
-from relay.errors import InvalidMessage
+from relay.errors import ConfigError, InvalidMessage
 from relay.statements import statement
 from relay.write import calls
 from relay.write.connections import Call, run_sync
@@ -69,6 +69,26 @@ def content_type_problem(app: Any, content_type: str) -> str | None:
     )
 
 
+def message_bytes_of(app: Any) -> int:
+    """Return the setting `outbox_message_bytes`. Raises `ConfigError` if it is invalid."""
+    given = app.conf.get("outbox_message_bytes", 64 * 2**20)
+    if not (str(given).isdecimal() and int(given)):
+        raise ConfigError([f"outbox_message_bytes: expected a number of bytes above 0, got {given!r}"])
+    return int(given)
+
+
+def unfit(app: Any, row: Row, content_type: str) -> str | None:
+    """Return the reason why the relay would refuse this task, or None."""
+    if problem := content_type_problem(app, content_type):
+        return f"its serializer is not listed: {problem}"
+    texts = (text or "" for text in (row.payload, row.headers, row.key))
+    size = len(row.body or b"") + sum(len(text if text.isascii() else text.encode()) for text in texts)
+    # The database stores the headers with more spaces.
+    if size + len(row.headers or "") > (limit := message_bytes_of(app)):
+        return f"it has {size:,} bytes, and outbox_message_bytes is {limit:,}"
+    return None
+
+
 def rows_of(
     app: Any, connection: Any, body: Any, options: Mapping[str, Any], fields: Mapping[str, Any]
 ) -> tuple[list[Row], dict[str, Any]]:
@@ -88,8 +108,6 @@ def rows_of(
     parts = _RECORDING.publish(body, **unsent)
     text, priority, content_type, encoding, headers, properties, exchange, routing_key = parts
     broker = connection.transport.driver_type
-    if problem := content_type_problem(app, content_type):
-        raise InvalidMessage(f"serializer: {problem}")
     if "task" not in headers or broker not in BROKERS:
         raise InvalidMessage(f"expected task_protocol 2, and Redis, RabbitMQ or SQS as the broker; got {broker}")
     declared = options.get("declare") or []

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any, Literal
 
+from relay.celery import bypasses
 from relay.celery.databases import database_for
-from relay.celery.pool import Skipped, Unreachable, pool_of
+from relay.celery.failures import Skipped, Unreachable
+from relay.celery.pool import pool_of
 from relay.celery.rows import insert
 from relay.errors import ConfigError
 from relay.write.calls import BATCH_ROWS
 from relay.write.messages import Row, batches
-
-log: Final = logging.getLogger("relay.celery")
 
 Ending = Literal["committed", "dropped", "alone"]
 """The fate of a task that was sent in a transaction. "alone": it leaves without that transaction."""
@@ -33,6 +32,8 @@ class Send:
     to_broker: Callable[[], object] | None = None
     """The function that sends the task as plain Celery does. None if only the outbox can honor its options."""
     from_worker: bool = False
+    unfit: str | None = None
+    """The reason why the relay could not send the task. Its rows are then never written."""
 
     @property
     def message_id(self) -> str | None:
@@ -40,13 +41,17 @@ class Send:
 
 
 def rows_in(sends: Sequence[Send]) -> list[Row]:
-    return [row for send in sends for row in send.rows]
+    return [row for send in sends if not send.unfit for row in send.rows]
 
 
 def end(sends: Sequence[Send], ending: Ending) -> None:
     for send in sends:
         if send.on_end:
             send.on_end(ending)
+
+
+def names_in(sends: Sequence[Send]) -> list[str]:
+    return [send.rows[0].kind for send in sends if send.rows]
 
 
 def timeout_of(app: Any) -> float:
@@ -73,7 +78,11 @@ def send_alone(sends: Sequence[Send]) -> None:
     Raises:
         Unreachable: the write failed, and one of the tasks needs the outbox.
     """
-    if not (sends := [send for send in sends if send.rows]):
+    for send in sends:
+        if send.unfit and send.to_broker:
+            bypasses.note(send.app, names_in([send]), "unfit", send.unfit)
+            send.to_broker()
+    if not (sends := [send for send in sends if rows_in([send])]):
         return
     direct = [send.to_broker for send in sends if send.to_broker]
     needs_outbox = len(direct) < len(sends)
@@ -82,9 +91,9 @@ def send_alone(sends: Sequence[Send]) -> None:
     except Unreachable as error:
         if needs_outbox:
             raise
-        reason, was_skipped = str(error), isinstance(error, Skipped)
-    tasks = sends[0].rows[0].kind + (f" (with {len(sends) - 1} more)" if sends[1:] else "")
-    log.warning("task %s goes straight to the broker: %s", tasks, reason, extra={"code": "task_sent_directly"})
+        bypasses.explain(sends[0].app, error)
+        bypasses.note(sends[0].app, names_in(sends), error.cause, str(error))
+        was_skipped = isinstance(error, Skipped)
     for done, to_broker in enumerate(direct):
         try:
             to_broker()

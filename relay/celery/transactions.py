@@ -7,20 +7,28 @@ import sys
 from collections.abc import Sequence
 from concurrent.futures import Future, wait
 from contextvars import ContextVar, Token, copy_context
-from functools import partial
+from functools import cache, partial
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
 from relay.celery import waiting
+from relay.celery.bypasses import log
 from relay.celery.databases import database_of, is_alias, uses_django
-from relay.celery.joined import DjangoTasks, Tasks, is_in_transaction
-from relay.celery.pool import Unreachable as Unreachable  # noqa: PLC0414 - applications may catch it by this name
-from relay.celery.sends import Send, log, send_alone, timeout_of
+from relay.celery.failures import Unreachable as Unreachable  # noqa: PLC0414 - applications may catch it by this name
+from relay.celery.joined import DjangoTasks, PsycopgTasks, Tasks, is_in_transaction
+from relay.celery.pool import in_pool
+from relay.celery.sends import Send, send_alone, timeout_of
 from relay.errors import UsageError
 from relay.write.connections import resolve
 from relay.write.django_threads import orm_thread
 
 _ATTRIBUTE: Final = "_outbox_tasks"
+_CLASSES: Final[dict[tuple[str, str], type[Tasks]]] = {
+    ("django", "BaseDatabaseWrapper"): DjangoTasks,
+    ("sqlalchemy", "Session"): waiting.SessionTasks,
+    ("sqlalchemy", "Connection"): waiting.ConnectionTasks,
+    ("psycopg", "Connection"): PsycopgTasks,
+}
 _binding: Final[ContextVar[bind | None]] = ContextVar("outbox_binding", default=None)
 awaiting_line: Final[ContextVar[tuple[str, int] | None]] = ContextVar("outbox_awaiting_line", default=None)
 """The file and line that await the send in this thread, for the send report."""
@@ -42,20 +50,25 @@ class bind:
         self._given = conn
         self.conn: Any = None
         """None outside the block: an asyncio task that began inside it can outlive it."""
+        self._outer: bind | None = None
+        self._has_committed = False
+        """True if any connection of SQLAlchemy has committed in the block. A task may be about its data."""
 
     def __enter__(self) -> Any:
-        tasks = tasks_of(self._given)
-        if isinstance(tasks, waiting.SessionTasks):
-            tasks.enter()
-        elif iscoroutinefunction(getattr(tasks.conn, "execute", None)):
+        if iscoroutinefunction(getattr(_owner(self._given), "execute", None)):
             raise UsageError("bind: `delay` cannot await this connection; with asyncio, bind one of SQLAlchemy")
+        tasks, outer = tasks_of(self._given), _binding.get()
+        self._outer = outer if outer and outer.conn is not None else None
+        self._has_committed = False
+        if self._outer is None or self._outer.conn is not self._given:
+            tasks.enter()
         self.conn, self._token = self._given, _binding.set(self)
         return self._given
 
     def __exit__(self, error_type: type[BaseException] | None, *_: object) -> None:
-        self.conn = None
         if error_type and isinstance(tasks := tasks_of(self._given), waiting.SessionTasks):
             tasks.fail()
+        self.conn = None
         try:
             _binding.reset(self._token)
         except ValueError:
@@ -121,7 +134,10 @@ def write(app: Any, sends: Sequence[Send], *, alone: bool) -> None:
         Unreachable: see `send_alone`.
     """
     if not alone and (tasks := in_transaction(app)):
-        tasks.add(sends)
+        if fit := [send for send in sends if not send.unfit]:
+            tasks.add(fit)
+        if unfit := [send for send in sends if send.unfit]:
+            tasks.follow(unfit)
     elif alone or not _write_in_orm_thread(app, sends):
         send_alone(sends)
 
@@ -137,26 +153,47 @@ def in_transaction(app: Any) -> Tasks | None:
 
 def tasks_of(conn: Any) -> Tasks:
     """Return the tasks of anything that `bind` accepts."""
+    owner = _owner(conn)
+    tasks: Tasks = getattr(owner, _ATTRIBUTE, None) or _new_tasks(owner)
+    # The block remembers the commit, because a scoped session may have been replaced since.
+    if (binding := _binding.get()) and binding.conn is conn and binding._has_committed:
+        tasks.committed = True
+    return tasks
+
+
+def _owner(conn: Any) -> Any:
+    """Return the synchronous session or connection behind a wrapper."""
     if is_alias(conn) and uses_django():
         import django.db  # noqa: F401 - `resolve` looks for it
     conn = resolve(conn)
     if type(conn).__name__ == "ConnectionProxy":
         conn = resolve(conn.alias)
-    owner = getattr(conn, "sync_session", None) or getattr(conn, "sync_connection", None) or conn
-    tasks: Tasks | None = getattr(owner, _ATTRIBUTE, None)
-    if tasks is not None:
-        return tasks
-    classes = {(cls.__module__.partition(".")[0], cls.__name__) for cls in type(owner).__mro__}
-    if ("django", "BaseDatabaseWrapper") in classes:
-        tasks = DjangoTasks(owner)
-    elif ("sqlalchemy", "Session") in classes:
-        tasks = waiting.SessionTasks(owner)
-    elif ("sqlalchemy", "Connection") in classes:
-        tasks = waiting.ConnectionTasks(owner)
-    else:
-        return Tasks(owner)
-    setattr(owner, _ATTRIBUTE, tasks)
-    return tasks
+    return getattr(conn, "sync_session", None) or getattr(conn, "sync_connection", None) or conn
+
+
+def _new_tasks(owner: Any) -> Tasks:
+    for cls in type(owner).__mro__:
+        library = cls.__module__.partition(".")[0]
+        if tasks_class := _CLASSES.get((library, cls.__name__)):
+            if library == "sqlalchemy":
+                _observe_commits()
+            setattr(owner, _ATTRIBUTE, tasks := tasks_class(owner))
+            return tasks
+    return Tasks(owner)
+
+
+@cache
+def _observe_commits() -> None:
+    from sqlalchemy import event
+    from sqlalchemy.engine import Engine
+
+    event.listen(Engine, "commit", _note_commit)
+
+
+def _note_commit(_: object) -> None:
+    binding = None if in_pool.get() else _binding.get()
+    while binding:
+        binding._has_committed, binding = True, binding._outer
 
 
 def _write_in_orm_thread(app: Any, sends: Sequence[Send]) -> bool:

@@ -10,18 +10,17 @@ task.delay(order.id)`. It joins no later transaction, unless the application has
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
-from relay.celery.joined import Tasks, drop, has_failed, has_written, try_insert
+from relay.celery.joined import ROLLED_BACK, WILL_ROLL_BACK, Tasks, drop, has_failed, has_written, try_insert
 from relay.celery.rows import insert
-from relay.celery.sends import Send, end, log, rows_in, send_alone
+from relay.celery.sends import Send, end, rows_in, send_alone
 from relay.private_parts import private_parts
-from relay.write.sessions import write_connection
+from relay.write.sessions import _connections, write_connection
 
 CHANGE: Final = re.compile(
     r"(?:\s|--[^\n]*+|/\*.*?\*/)*+(?:with\b.*?[()]\s*+)?(?:insert|update|delete|merge|truncate)\b",
@@ -42,15 +41,18 @@ class SessionTasks(Tasks):
         super().__init__(session)
         self._tasks: list[tuple[Send, Any]] = []
         """Each unwritten task, with its transaction or savepoint."""
-        self._changed: bool = session.in_transaction()
-        """True if the transaction has changes. One that began before `bind` may have."""
-        self._ended = self._committed = False
+        self._ended = self.committed = False
         """True if a transaction has ended since the session was bound; and if one has committed."""
         self._committing: Any = None
         self._connections: list[Any] = []
         """The connections of the current transaction."""
-        self._is_wrapped = False
+        self._is_wrapped: bool = hasattr(session.bind, "in_transaction") and session.bind.in_transaction()
         """True if an outer transaction outlasts the commits, as a test's does. The server then reports old changes."""
+        for connection in _connections(session):
+            self._after_begin(session, None, connection)
+        cannot_ask = any(self._is_wrapped or conn.dialect.is_async for conn in self._connections)
+        self._changed: bool = cannot_ask or bool(session.new) or self._server_has_changes()
+        """True if the transaction has changes. One that began before `bind` may have."""
         event.listen(session, "after_begin", self._after_begin)
         event.listen(session, "transient_to_pending", self._note_change)
         event.listen(session, "before_commit", self._before_commit)
@@ -59,18 +61,17 @@ class SessionTasks(Tasks):
         event.listen(session, "after_transaction_end", self._after_transaction_end)
 
     def enter(self) -> None:
-        """Note the start of a `bind` block."""
-        self._ended = self._committed = False
+        self._ended = self.committed = False
 
     def fail(self) -> None:
         """Note an exception that ends the block. Tasks that follow a commit are about what was committed, and stay."""
-        self._changed |= self.conn.in_transaction() and not self._committed
+        self._changed |= self.conn.in_transaction() and not self.committed
 
     def is_open(self) -> bool:
         """Return whether a task would join a transaction. The first one of a block may still have to begin."""
         if self.conn.in_transaction():
             return not self._follows_commit()
-        return not (self._ended or getattr(self.conn, "autocommit", False))
+        return not (self._ended or self.committed or getattr(self.conn, "autocommit", False))
 
     def _follows_commit(self) -> bool:
         """Return whether the open transaction has begun by itself after a commit, and has only read."""
@@ -78,7 +79,7 @@ class SessionTasks(Tasks):
         origin = getattr(session.get_transaction(), "origin", None)
         is_implicit = getattr(origin, "name", None) == "AUTOBEGIN" and not session.in_nested_transaction()
         # A task must not overtake one that has joined the transaction.
-        if not (self._committed and is_implicit) or self._tasks or self._has_changes():
+        if not (self.committed and is_implicit) or self._tasks or self._has_changes():
             return False
         return self._is_wrapped or not any(map(_has_written, self._connections))
 
@@ -86,14 +87,20 @@ class SessionTasks(Tasks):
         session = self.conn
         return self._changed or bool(session.deleted) or any(map(session.is_modified, session.dirty))
 
+    def _server_has_changes(self) -> bool:
+        return not self._is_wrapped and any(_has_written(conn, locks_count=False) for conn in self._connections)
+
     def add(self, sends: Sequence[Send]) -> None:
         session = self.conn
         transaction = session.get_nested_transaction() or session.get_transaction() or self._begin()
-        self._changed = self._has_changes()
+        self._changed = self._has_changes() or self._server_has_changes()
         self._tasks += [(send, transaction) for send in sends]
 
+    def follow(self, sends: Sequence[Send]) -> None:
+        self.add(sends)
+
     def before_wait(self) -> None:
-        if self._committed and not self._changed:
+        if self.committed and not self._changed:
             self._release(dropped=False)
 
     def uncommitted(self) -> set[str | None]:
@@ -141,29 +148,22 @@ class SessionTasks(Tasks):
         self._committing = savepoint
         if savepoint is None or savepoint is earlier:
             session.flush()  # Its listeners may add tasks.
-            if sends := [send for send, _ in self._tasks if send.rows]:
+            if sends := [send for send, _ in self._tasks if rows_in([send])]:
                 conn = write_connection(session, atomic=True)
                 if not try_insert(conn, sends, conn.connection.dbapi_connection):
                     return
-            self._note(self._take(), 0)
+            self._note(self._take(lambda send, _: not send.unfit), 0)
 
     def _after_commit(self, session: Any) -> None:
         if not session.in_nested_transaction():
-            self._changed, self._committed = False, True
+            self._changed, self.committed = False, True
             self._is_wrapped |= any(conn.in_transaction() for conn in self._connections)
             self._end("committed")
 
     def _after_rollback(self, session: Any) -> None:
         savepoint = session.get_nested_transaction()
         sends = self._take(lambda _, transaction: savepoint is None or _is_within(transaction, savepoint))
-        end(sends, "dropped")
-        if rows := rows_in(sends):
-            # Without changes, the application may not have meant the rollback to undo anything.
-            level, text = (
-                logging.INFO if self._changed else logging.WARNING,
-                "a rollback has dropped task %s (%d in all)",
-            )
-            log.log(level, text, rows[0].kind, len(rows), extra={"code": "tasks_dropped"})
+        drop(sends, ROLLED_BACK)
 
     def _after_transaction_end(self, session: Any, transaction: Any) -> None:
         if transaction.parent is None:
@@ -175,21 +175,19 @@ class SessionTasks(Tasks):
     def _release(self, *, dropped: bool) -> None:
         """Drop or send the tasks that no commit has written."""
         sends = self._take()
-        end(sends, "dropped" if dropped else "alone")
-        sends = [send for send in sends if send.rows]
-        if not dropped:
-            for _, alike in groupby(sends, lambda send: send.app):
-                send_alone(list(alike))
-        elif sends:
-            text = "a session was closed with uncommitted changes, so its tasks are dropped: %d"
-            log.warning(text, len(sends), extra={"code": "tasks_dropped"})
+        if dropped:
+            drop(sends, "its session was closed with uncommitted changes, or after an exception")
+            return
+        end(sends, "alone")
+        for _, alike in groupby((send for send in sends if send.rows), lambda send: send.app):
+            send_alone(list(alike))
 
 
-def _has_written(conn: Any) -> bool:
+def _has_written(conn: Any, *, locks_count: bool = True) -> bool:
     """Return whether the server knows of a change that no statement's text shows, such as that of a function."""
     if conn.dialect.is_async or conn.closed or conn.invalidated:
         return False
-    return has_written(conn.connection.dbapi_connection, if_unknown=False)
+    return has_written(conn.connection.dbapi_connection, if_unknown=False, locks_count=locks_count)
 
 
 def _is_within(transaction: Any, outer: Any) -> bool:
@@ -204,10 +202,7 @@ class ConnectionTasks(Tasks):
 
         super().__init__(conn)
         self._unwritten: list[Send] = []
-        self._savepoints: list[int] = []
-        """The numbers of the open savepoints."""
-        self._last_savepoint = 0
-        self._committed = self._only_reads = False
+        self.committed = self._only_reads = False
         """True if a transaction has committed; and if the open one has begun by itself, and has shown no change."""
         for name in "savepoint", "release_savepoint", "commit", "rollback_savepoint", "rollback":
             event.listen(conn, name, getattr(self, f"_on_{name}"))
@@ -220,13 +215,13 @@ class ConnectionTasks(Tasks):
         conn = self.conn
         if not conn.in_transaction() or getattr(conn.connection.dbapi_connection, "autocommit", None) is True:
             return False
-        return not (self._committed and self._only_reads) or bool(self._savepoints) or _has_written(conn)
+        return not (self.committed and self._only_reads) or bool(self._savepoints) or _has_written(conn)
 
     def add(self, sends: Sequence[Send]) -> None:
         if self.conn.dialect.is_async:
             self._unwritten += sends
         elif has_failed(self.conn.connection.dbapi_connection):
-            return drop(sends)
+            return drop(sends, WILL_ROLL_BACK)
         else:
             insert(self.conn, rows_in(sends))
         return self._note(sends, self._last_savepoint)
@@ -259,8 +254,7 @@ class ConnectionTasks(Tasks):
 
     def _on_savepoint(self, *_: object) -> None:
         self._write()
-        self._last_savepoint += 1
-        self._savepoints.append(self._last_savepoint)
+        self._begin_savepoint()
 
     def _on_release_savepoint(self, *_: object) -> None:
         self._write()
@@ -268,7 +262,7 @@ class ConnectionTasks(Tasks):
 
     def _on_commit(self, *_: object) -> None:
         self._write()
-        self._savepoints, self._committed, self._only_reads = [], True, False
+        self._savepoints, self.committed, self._only_reads = [], True, False
         self._end("committed")
 
     def _on_rollback_savepoint(self, *_: object) -> None:

@@ -28,6 +28,7 @@ class RelayConfig(AppConfig):
         connection_created.connect(databases_in_tests.extend_flush)
         django_threads.track_connections()
         if os.environ.get("OUTBOX_RELAY_REPORT"):
-            import relay.report  # noqa: F401
+            import relay.report
         if "celery" in sys.modules:  # A worker has imported Celery before it sets Django up.
+            import relay.celery  # noqa: F401 - it warns of an app that has Celery's own class
             from relay.django import celery_worker  # noqa: F401

@@ -31,6 +31,8 @@ def check_settings(**_: Any) -> list[checks.CheckMessage]:
     if not with_outbox:
         hint = 'Set ENGINE to "django.db.backends.postgresql", and let your routers migrate the app "relay".'
         return [checks.Warning("No database in DATABASES can have the outbox.", hint=hint, id="relay.W001")]
+    if problem := senders.wrong_class():
+        return [checks.Warning(f"Celery bypasses the outbox: {problem}.", id="relay.W010")]
     if problems := senders.celery_problems():
         hint = "Change that, or set Celery's outbox_enabled to False."
         return [checks.Warning(f"Celery cannot send tasks: {one}.", hint=hint, id="relay.W008") for one in problems]
@@ -76,6 +78,8 @@ def _check(connection: Any) -> list[checks.CheckMessage]:
         found = list(_problems(connection))
     except (Error, RelayError) as error:
         found = [("W007", f"The outbox cannot be checked: {str(error).strip()}", "relay doctor")]
+    if not any(code in ("W002", "W007") for code, _, _ in found):
+        found += [("W011", f"Celery's {one}.", "relay doctor") for one in senders.write_problems(connection.alias)]
     other = "" if connection.alias == DEFAULT_DB_ALIAS else f" --database {connection.alias}"
     return [
         checks.Warning(text, hint=f"Run: python manage.py {command}{other}", obj=connection.alias, id=f"relay.{code}")

@@ -14,14 +14,39 @@ from django.db import DEFAULT_DB_ALIAS
 
 from relay.django.task_runner import is_task
 from relay.errors import InvalidMessage
+from relay.private_parts import private_parts
 
 
 def celery_app() -> Any:
     """Return the project's Celery app if its class is that of `relay.celery`, or else None."""
-    if "relay.celery" not in sys.modules:
+    return app if hasattr(app := _current_app(), "outbox_options") else None
+
+
+def _current_app() -> Any:
+    """Return Celery's current app, or None. `current_app` would create one, which would stay that of other threads."""
+    if (state := sys.modules.get("celery._state")) is None:
         return None
-    app = sys.modules["celery"].current_app._get_current_object()
-    return app if isinstance(app, sys.modules["relay.celery"].Celery) else None
+    with private_parts("celery"):
+        return state._tls.current_app or state.default_app
+
+
+def wrong_class() -> str | None:
+    """Return the problem of a project whose Celery app has Celery's own class."""
+    if (app := _current_app()) is None:
+        return None
+    from relay.celery import bypasses
+
+    return bypasses.wrong_class(app)
+
+
+def write_problems(alias: str) -> list[str]:
+    """Write one of Celery's tasks, if they go to this database, and roll it back. Return the problems."""
+    app = celery_app()
+    return list(app.outbox_check()) if _writes_to(app, alias) and app._uses_outbox() else []
+
+
+def _writes_to(app: Any, alias: str) -> bool:
+    return bool(app and not celery_problems() and (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) == alias)
 
 
 def celery_problems() -> list[str]:
@@ -62,11 +87,12 @@ def import_tasks() -> list[ModuleType]:
 def celery_tasks(alias: str) -> dict[Any, str | None]:
     """Return the Celery tasks that are written to this database, each with the sink that it names, if any."""
     app = celery_app()
-    if not app or celery_problems() or (app.conf.get("outbox_database") or DEFAULT_DB_ALIAS) != alias:
+    if not _writes_to(app, alias):
         return {}
     # Celery's built-in tasks are sent only by some workflows.
     own = (task for name, task in app._tasks.items() if not name.startswith(("celery.", "relay.")))
-    return {task: options.get("sink") for task in own if (options := app.outbox_options(task)) is not None}
+    fit = (task for task in own if not app._serializer_problem(task.serializer))
+    return {task: options.get("sink") for task in fit if (options := app.outbox_options(task)) is not None}
 
 
 def routed_kinds(alias: str) -> list[str]:

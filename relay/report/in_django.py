@@ -14,7 +14,7 @@ from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
 from relay.private_parts import private_parts
 from relay.report.lines import Sent, harmless
-from relay.report.sites import SENDING, Site, call_site, callers, is_sent_by_celery, module_of
+from relay.report.sites import SENDING, Site, call_site, call_stack, callers, is_sent_by_celery, module_of
 from relay.write.django_threads import orm_thread, track_connections
 
 running_callback: Final[ContextVar[_Callback | None]] = ContextVar("outbox_running_callback", default=None)
@@ -83,20 +83,26 @@ def judge(sent: Sent, alias: str) -> None:
         sent.record("no_transaction")
 
 
+def with_registration(stack: tuple[Site, ...]) -> tuple[Site, ...]:
+    """Continue a stack that ends in the running callback with the lines that have registered that callback."""
+    callback = running_callback.get()
+    return tuple(dict.fromkeys((*stack, *callback.stack))) if callback else stack
+
+
 class _Callback:
     """A callback of `on_commit` that knows where it was registered. To a test, it looks like the callback itself."""
 
     def __init__(self, conn: Any, function: Any) -> None:
         self.__wrapped__ = function
         outer = running_callback.get()
-        self.site: Site | None = call_site() or (outer.site if outer else None)
+        self.stack: tuple[Site, ...] = with_registration(call_stack())
         self.registered_at = call_site(with_overrides=True)
         self.follows_commit: bool = _has_transaction(conn) or bool(outer and outer.follows_commit)
         self.is_celerys = is_sent_by_celery()
         self.is_recorded = self._has_run = False
         method = getattr(function, "func", function)
         task = getattr(method, "__self__", None)
-        self._sent = Sent(str(getattr(task, "name", "unknown")), self.site)
+        self._sent = Sent(str(getattr(task, "name", "unknown")), self.stack)
         if _would_join(task, function) and not (outer and outer.follows_commit):
             self.is_recorded = True
             if self.follows_commit:  # After a rollback, plain Celery does not send it either.

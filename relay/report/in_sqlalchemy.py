@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from celery import signals
 
-from relay.celery.joined import Tasks
+from relay.celery.joined import PsycopgTasks, Tasks
 from relay.celery.sends import Send
 from relay.celery.transactions import _binding, bound
 from relay.celery.waiting import CHANGE
@@ -71,12 +71,14 @@ def own_binding() -> Any:
 def judge(sent: Sent, tasks: Tasks | None) -> None:
     """Record a send, now or when its transaction ends. `tasks` are those of the bound session or connection."""
     step = "change" if _has_unflushed_changes() else _last_step.get()
-    alone = "after_commit" if step == "commit" else "no_transaction"
+    # SQLAlchemy's events tell nothing of a connection of psycopg.
+    follows_commit = tasks.committed if tasks and type(tasks) in (Tasks, PsycopgTasks) else step == "commit"
+    alone = "after_commit" if follows_commit else "no_transaction"
     if tasks is None:
         sent.record(alone, "unbound" if step else None)
     elif not tasks.is_open():
         sent.record(alone)
-    elif type(tasks) is Tasks:  # psycopg reports no rollback.
+    elif type(tasks) is Tasks:  # psycopg2 reports no rollback.
         sent.record("in_transaction")
     else:
 

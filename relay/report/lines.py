@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import ClassVar
 
-from relay.celery.sends import log
+from relay.celery.bypasses import log
 from relay.report.sites import Site
 
 
@@ -28,17 +28,20 @@ class Sent:
     path: ClassVar[str]
     """The report's file."""
     task: str
-    site: Site | None
+    stack: tuple[Site, ...]
+    """The call site, and the lines that led to it."""
 
     def record(self, outcome: str, reason: str | None = None, callback: Site | None = None) -> None:
         # One unbuffered append keeps the lines of several processes apart.
         with harmless(), open(self.path, "ab", buffering=0) as file:
             line = {
                 "task": self.task,
-                "site": str(self.site or "unknown"),
+                "site": str(self.stack[0]) if self.stack else "unknown",
+                "callers": [str(site) for site in self.stack[1:]],
                 "outcome": outcome,
                 "reason": reason,
                 "callback": str(callback) if callback else None,
-                "accepted": reason == "opted_out" or any(site.is_accepted() for site in (self.site, callback) if site),
+                "accepted": reason == "opted_out"
+                or any(site.is_accepted() for site in (*self.stack, callback) if site),
             }
             file.write(json.dumps(line).encode() + b"\n")

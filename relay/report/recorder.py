@@ -16,7 +16,7 @@ from relay.celery.joined import DjangoTasks
 from relay.private_parts import private_parts
 from relay.report import in_django, in_sqlalchemy
 from relay.report.lines import Sent, harmless
-from relay.report.sites import call_site, celery_functions, is_sent_by_celery
+from relay.report.sites import call_stack, celery_functions, is_sent_by_celery
 
 
 def install(path: str) -> None:
@@ -64,11 +64,11 @@ def _observe_eager_tasks() -> None:
 
 
 def _note(app: Any, name: str, options: Mapping[str, Any]) -> None:
-    site, callback = call_site(), in_django.running_callback.get()
-    if is_sent_by_celery() or (site is None and callback and callback.is_celerys):
+    stack, callback = call_stack(), in_django.running_callback.get()
+    if is_sent_by_celery() or (not stack and callback and callback.is_celerys):
         return
     later_steps = [step["task"] for step in reversed(options.get("chain") or ())]
-    sent = Sent(" | ".join([name, *later_steps]), site or (callback.site if callback else None))
+    sent = Sent(" | ".join([name, *later_steps]), in_django.with_registration(stack))
     choice = options.get("outbox", getattr(app._tasks.get(name), "outbox", None))
     bound, database = in_sqlalchemy.own_binding(), app.conf.get("outbox_database")
     tasks = None if bound is None else transactions.tasks_of(bound)

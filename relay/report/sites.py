@@ -6,6 +6,7 @@ import linecache
 import os
 import sys
 from collections.abc import Iterator
+from itertools import islice
 from types import FrameType
 from typing import Final, NamedTuple
 
@@ -13,12 +14,15 @@ from relay.celery.transactions import awaiting_line
 
 _LIBRARIES: Final = sys.stdlib_module_names | {
     "relay", "celery", "kombu", "vine", "billiard", "celery_once", "celery_singleton", "django", "asgiref", "anyio",
-    "sqlalchemy", "ddtrace", "sentry_sdk", "opentelemetry", "newrelic", "wrapt", "pytest_django",
+    "sqlalchemy", "ddtrace", "sentry_sdk", "opentelemetry", "newrelic", "wrapt", "pytest_django", "_pytest", "pytest",
+    "pluggy", "flask", "werkzeug", "starlette", "fastapi", "rest_framework", "uvicorn", "gunicorn", "gevent", "click",
 }  # fmt: skip
 _OWN_STARTS: Final = ("build_tracer.<locals>.trace_task", "_Callback.__call__")
 """The functions that run a task and a callback."""
 SENDING: Final = frozenset({"delay", "apply_async", "send_task", "delay_on_commit", "apply_async_on_commit"})
 """The methods that send. An application's override of one is not a call site."""
+_DEPTH: Final = 8
+"""The most lines that are recorded for one send."""
 
 
 class Site(NamedTuple):
@@ -47,16 +51,23 @@ def callers() -> Iterator[FrameType]:
 
 
 def call_site(*, with_overrides: bool = False) -> Site | None:
-    """Return the innermost line of the application among `callers`, or else the line that awaits this thread."""
+    return next(_application_lines(with_overrides=with_overrides), None)
+
+
+def call_stack() -> tuple[Site, ...]:
+    """Return the call site and the lines that led to it. The site may be in a wrapper that many callers share."""
+    return tuple(islice(_application_lines(with_overrides=False), _DEPTH))
+
+
+def _application_lines(*, with_overrides: bool) -> Iterator[Site]:
+    """Yield the application's lines among `callers`, and then the line that awaits this thread."""
     frame = None
     for frame in callers():
         is_override = not SENDING.isdisjoint(frame.f_code.co_qualname.split(".")) or frame.f_code.co_name == "apply"
         if module_of(frame).partition(".")[0] not in _LIBRARIES and (with_overrides or not is_override):
-            return Site(frame.f_code.co_filename, frame.f_lineno)
-    awaiting = awaiting_line.get()
-    if awaiting is None or (frame and frame.f_code.co_qualname in _OWN_STARTS):
-        return None
-    return Site(*awaiting)
+            yield Site(frame.f_code.co_filename, frame.f_lineno)
+    if (awaiting := awaiting_line.get()) and not (frame and frame.f_code.co_qualname in _OWN_STARTS):
+        yield Site(*awaiting)
 
 
 def celery_functions() -> set[str]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
-from itertools import groupby
+from itertools import groupby, takewhile
 from textwrap import fill
 from typing import Any, Final
 
@@ -64,12 +64,30 @@ def read(path: str, offset: int = 0) -> Iterator[Line]:
 
 
 def by_site(lines: Iterable[Line]) -> list[Line]:
-    """Return each distinct line with its `count` and its `change`, the most urgent first."""
-    counts = Counter(tuple(line.get(name) for name in _GROUPED_BY) for line in lines)
-    sites: list[Line] = [dict(zip(_GROUPED_BY, key, strict=True), count=count) for key, count in counts.items()]
-    for site in sites:
+    """Return each distinct line with its `count`, its `callers` and its `change`, the most urgent first."""
+    groups: dict[tuple[Any, ...], Counter[tuple[str, ...]]] = defaultdict(Counter)
+    stacks_by_site: dict[str, set[tuple[str, ...]]] = defaultdict(set)
+    for line in lines:
+        stack = tuple(line.get("callers") or ())
+        groups[tuple(line.get(name) for name in _GROUPED_BY)][stack] += 1
+        stacks_by_site[line["site"]].add(stack)
+    sites = []
+    for key, stacks in groups.items():
+        site: Line = dict(zip(_GROUPED_BY, key, strict=True), count=stacks.total())
         site["change"] = CHANGES.get(site["reason"] or site["outcome"])
+        site["callers"] = _callers(stacks, stacks_by_site[site["site"]])
+        sites.append(site)
     return sorted(sites, key=lambda one: ([*OUTCOMES].index(one["outcome"]), one["change"] or "", one["site"]))
+
+
+def _callers(stacks: Counter[tuple[str, ...]], all_of_site: set[tuple[str, ...]]) -> list[Line]:
+    """Count the stacks by two of their lines. The lines that all stacks of the site share are the wrapper's own."""
+    common = takewhile(lambda lines: len({*lines}) == 1, zip(*all_of_site, strict=False))
+    shared = len([*common]) if len(all_of_site) > 1 else 0
+    counts: Counter[tuple[str, ...]] = Counter()
+    for stack, count in stacks.items():
+        counts[stack[shared : shared + 2] or stack[-1:]] += count
+    return [{"lines": [*lines], "count": count} for lines, count in sorted(counts.items()) if lines]
 
 
 def failures(sites: list[Line], forbidden: Collection[str]) -> int:
@@ -78,7 +96,7 @@ def failures(sites: list[Line], forbidden: Collection[str]) -> int:
 
 def text(sites: list[Line], forbidden: Collection[str]) -> str:
     if not sites:
-        return "No send was recorded. The report cannot see a call that a test replaces with a mock."
+        return "No send was recorded. The report cannot see a call that a test replaces with a mock, so try staging."
     protected = sum(site["count"] for site in sites if site["outcome"] == "in_transaction")
     lines = [f"With the outbox on, {protected} of {sum(site['count'] for site in sites)} sends commit with their data."]
     for (outcome, change), alike in groupby(sites, lambda site: (site["outcome"], site["change"])):
@@ -87,6 +105,7 @@ def text(sites: list[Line], forbidden: Collection[str]) -> str:
             notes = f"  (on_commit at {site['callback']})" if site["callback"] not in (None, site["site"]) else ""
             notes += "  (accepted)" if site["accepted"] else ""
             lines.append(f"  {site['site']}  {site['task']}  {site['count']}x{notes}")
+            lines += [f"      from {' < '.join(one['lines'])}  {one['count']}x" for one in site["callers"]]
         if change:
             lines.append(fill(change, 110, initial_indent="  Change: ", subsequent_indent="  "))
     if count := failures(sites, forbidden):

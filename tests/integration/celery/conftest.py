@@ -2,12 +2,15 @@ from __future__ import annotations
 
 from contextlib import ExitStack
 
+import celery
 import pytest
 import sqlalchemy as sa
 from celery.backends.redis import RedisBackend
 from kombu import pools
 
 from relay.celery import Celery
+
+both = pytest.mark.parametrize("app_class", [celery.Celery, Celery], ids=["plain", "ours"])
 
 
 def add(*args, **kwargs):
@@ -50,3 +53,14 @@ def new_app(engine):
 def written(outbox):
     """Gives the first argument of each committed task, in order."""
     return lambda: [row[0] for row in outbox.sql("select payload->0->0 from relay.outbox order by id")]
+
+
+@pytest.fixture
+def app_with(new_app, app_class, redis_url):
+    return lambda **settings: new_app(app_class, broker_url=redis_url, **settings)
+
+
+@pytest.fixture
+def sent(app_class, written, redis_client):
+    """Gives the number of tasks that have left. Ours must all be in the outbox."""
+    return lambda: len(written()) if app_class is Celery else redis_client.llen("celery")

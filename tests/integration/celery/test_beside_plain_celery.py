@@ -1,10 +1,10 @@
 """Programs that run with plain Celery and with ours: the same tasks leave, and the same rows commit."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import closing, nullcontext, suppress
 
-import celery
 import psycopg
+import psycopg2
 import pytest
 import sqlalchemy as sa
 from django.db import IntegrityError, connections, transaction
@@ -12,12 +12,12 @@ from psycopg_pool import ConnectionPool
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
-from relay.celery import Celery, asend, bind, pool
+from relay.celery import asend, bind, pool
 from tests.harness.orm_writers import django_database
+from tests.integration.celery.conftest import both
 from tests.integration.celery.test_transactions import Base, Order
 from tests.servers.base import wait_until
 
-both = pytest.mark.parametrize("app_class", [celery.Celery, Celery], ids=["plain", "ours"])
 IDS = [1, 1, 2, 2, 3, 3, 4, 4, 5, 5]
 """Every second insert fails."""
 
@@ -26,17 +26,6 @@ IDS = [1, 1, 2, 2, 3, 3, 4, 4, 5, 5]
 def _orders(engine, monkeypatch):
     monkeypatch.setattr(pool, "_pools", {})
     Base.metadata.create_all(engine)
-
-
-@pytest.fixture
-def app_with(new_app, app_class, redis_url):
-    return lambda **settings: new_app(app_class, broker_url=redis_url, **settings)
-
-
-@pytest.fixture
-def sent(app_class, written, redis_client):
-    """Gives the number of tasks that have left. Ours must all be in the outbox."""
-    return lambda: len(written()) if app_class is Celery else redis_client.llen("celery")
 
 
 @pytest.fixture
@@ -175,6 +164,55 @@ def test_the_same_in_django_without_autocommit(app_with, sent, outbox):
             except IntegrityError:
                 transaction.rollback()
     assert sent() == 5
+
+
+@both
+@pytest.mark.parametrize("driver", [psycopg, psycopg2])
+def test_the_same_on_a_connection_of_the_driver(app_with, sent, outbox, driver):
+    add = app_with().add
+    with closing(driver.connect(outbox.url)) as conn, bind(conn):
+        for number in IDS:
+            try:
+                conn.cursor().execute("insert into orders values (%s)", [number])
+                conn.commit()
+                add.delay(number)
+            except driver.IntegrityError:
+                conn.rollback()
+    assert sent() == 5
+
+
+@both
+@pytest.mark.parametrize("how", ["another session", "an inner block", "a removed session", "around an inner block"])
+def test_the_commit_may_be_any_in_the_block(app_with, sent, engine, how):
+    add, session = app_with().add, orm.scoped_session(orm.sessionmaker(engine))
+    with bind(session):
+        session.execute(sa.select(Order))
+        writer = orm.Session(engine) if how in ("another session", "an inner block") else session
+        with bind(writer) if how == "an inner block" else nullcontext():
+            writer.add(Order())
+            writer.commit()
+        if how == "a removed session":
+            session.remove()
+        with bind(session) if how == "around an inner block" else nullcontext():
+            session.execute(sa.select(Order))
+            add.delay(1)
+        session.rollback()
+    assert sent() == 1
+
+
+@pytest.mark.parametrize(("sql", "arrives"), [("select * from orders for update", 1), ("select add_order()", 0)])
+@pytest.mark.parametrize("bound_late", [False, True])
+def test_a_closed_session_drops_its_tasks_only_with_changes(new_app, engine, outbox, written, sql, arrives, bound_late):
+    outbox.sql("create function add_order() returns void language sql as 'insert into orders values (2)'")
+    outbox.sql("insert into orders values (1)")
+    with orm.Session(engine) as session:
+        if bound_late:
+            session.execute(sa.text(sql))
+        with bind(session):
+            if not bound_late:
+                session.execute(sa.text(sql))
+            new_app().add.delay(1)
+    assert written() == [1] * arrives
 
 
 def test_in_django_a_task_after_a_change_or_in_a_block_still_rolls_back(new_app, outbox, written):

@@ -60,7 +60,7 @@ def test_opting_in_and_out(new_app, written, redis_url, redis_client):
     ("settings", "named"),
     [
         ({"task_serializer": "pickle"}, "task_serializer"),
-        ({"task_annotations": {"add": {"serializer": "yaml"}}}, "task add"),
+        ({"task_annotations": {"add": {"serializer": "yaml", "outbox": True}}}, "task add"),
         ({"task_protocol": 1}, "task_protocol"),
         ({"broker_url": "filesystem://"}, "broker_url"),
     ],
@@ -70,9 +70,9 @@ def test_what_the_relay_cannot_send_is_refused_at_the_start_and_at_the_call(new_
     with pytest.raises(ConfigError, match=named):
         app.finalize()
     with pytest.raises(InvalidMessage):
-        app.add.delay(1)
+        app.add.apply_async([1], outbox={"key": "k"})
     assert written() == []
-    new_app(**settings, outbox_enabled=False).finalize()
+    new_app(**settings | {"task_annotations": None}, outbox_enabled=False).finalize()
 
 
 @pytest.mark.long
@@ -200,7 +200,9 @@ def test_a_listed_serializer_passes(new_app, outbox):
     assert (pickle.loads(body)[0], header["content_encoding"]) == (({1},), "binary")
 
 
-@pytest.mark.parametrize("setting", [{"outbox_database": "sqlite://"}, {"outbox_timeout": "soon"}])
+@pytest.mark.parametrize(
+    "setting", [{"outbox_database": "sqlite://"}, {"outbox_timeout": "soon"}, {"outbox_message_bytes": "big"}]
+)
 def test_a_bad_setting_is_named_at_the_start_and_at_the_call(new_app, setting):
     app = new_app(**setting)
     for step in app.finalize, app.add.delay:

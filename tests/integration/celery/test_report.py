@@ -115,6 +115,31 @@ assert app.connection().SimpleQueue("celery").qsize() == 2
     assert [site["task"] for site in sites] == ["django_cases.mail | django_cases.deferred"]
 
 
+WRAPPED = """
+import django
+django.setup()
+from django.db.transaction import atomic, on_commit
+from django_cases import mail
+def send(): mail.delay()
+def dispatch(): send()
+def later(): on_commit(lambda: mail.delay())
+dispatch(); dispatch()
+dispatch()
+with atomic(): later()
+with atomic(): later()
+"""
+
+
+def test_the_callers_behind_a_wrapper_are_listed(run):
+    run("-c", WRAPPED, DJANGO_SETTINGS_MODULE="settings", **REPORT)
+    sites = json.loads(run("-m", "relay.report", "sends.jsonl", "--json"))["sites"]
+    assert {site["site"]: {(*one["lines"], one["count"]) for one in site["callers"]} for site in sites} == {
+        "<string>:6": {("<string>:9", 2), ("<string>:10", 1)},
+        "<string>:8": {("<string>:11", 1), ("<string>:12", 1)},
+    }
+    assert "<string>:10" in run("-m", "relay.report", "sends.jsonl")
+
+
 def test_nothing_is_loaded_while_it_is_off(run):
     program = "import django, sys, relay.celery; django.setup(); assert 'relay.report' not in sys.modules"
     run("-c", program, DJANGO_SETTINGS_MODULE="settings")

@@ -97,7 +97,7 @@ def test_without_the_relay_only_its_commands_fail(shop, broker, command, code):
     [
         ({"task_serializer": "own_json", "outbox_content_types": [OWN_JSON]}, "W009", OWN_JSON),
         ({"task_serializer": "own_json"}, "W008", "content_types"),
-        ({"task_annotations": {"note": {"serializer": "pickle"}}}, "W008", "note"),
+        ({"task_annotations": {"note": {"serializer": "pickle", "outbox": True}}}, "W008", "note"),
         ({"task_protocol": 1}, "W008", "task_protocol"),
         ({"broker_url": "filesystem://"}, "W008", "broker_url"),
         ({"broker_url": "placeholder://"}, "W008", "broker_url"),
@@ -113,6 +113,17 @@ def test_check_says_why_no_task_can_be_sent(shop, broker, settings, code, word):
     assert word in found[code]
     shop.settings["OUTBOX_RELAY_COMMAND"] = None
     assert warnings(shop) == found
+
+
+def test_check_finds_what_would_bypass_the_outbox(shop, broker):
+    shop.celery(task_annotations={"note": {"serializer": "pickle"}})
+    shop.install()
+    assert warnings(shop, "--database", "default").keys() == {"W006"}
+    sql(shop, "alter table relay.outbox add constraint closed check (false)")
+    assert "closed" in warnings(shop, "--database", "default")["W011"]
+    shop.settings["CLASS_FROM"] = "celery"
+    assert warnings(shop).keys() == {"W010"}
+    assert "relay.celery.Celery" in shop.call("note.delay(1)").stderr
 
 
 @pytest.mark.long

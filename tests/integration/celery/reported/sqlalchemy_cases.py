@@ -75,6 +75,18 @@ def test_loop(session):
         session.rollback()
 
 
+def test_loop_with_failures():
+    Order.metadata.create_all(engine)
+    with orm.Session(engine) as session, bind(session):
+        for number in -1, -1, -2, -2:
+            try:
+                session.execute(sa.insert(Order).values(id=number))
+                session.commit()
+                mail.delay(session.get(Order, number).id)  # -> after_commit
+            except sa.exc.IntegrityError:
+                session.rollback()
+
+
 def test_listener(session):
     sa.event.listen(session, "after_commit", lambda _: mail.delay())  # -> after_commit
     with bind(session), session.begin():

@@ -1,0 +1,202 @@
+"""Our own connections. They have the application's driver, settings and hooks, but take no place in its pool.
+
+An engine's `creator` may still borrow them from a pool. So nothing is set on a connection beyond its transaction.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from contextlib import closing
+from contextvars import ContextVar, copy_context
+from copy import copy
+from functools import partial
+from typing import Any, Final, Literal
+
+from relay.private_parts import private_parts
+from relay.statements import statement
+
+_IDLE: Final = 0
+_connect_timeout_s: Final[ContextVar[int | None]] = ContextVar("outbox_connect_timeout_s", default=None)
+"""The time limit for connecting. It is set only in the pool's threads."""
+_is_own: Final = ContextVar("outbox_connection_is_own", default=False)
+"""True if SQLAlchemy has opened the connection itself, and not got it from a function of the application."""
+
+
+class OwnConnection(ABC):
+    """The connection of one thread. A transaction calls `acquire`, `begin`, maybe `commit`, and `release`."""
+
+    conn: Any = None
+    """The library's connection, after `acquire`."""
+    is_borrowed = False
+    """True if it may belong to a pool of the application, which then waits for it."""
+
+    @abstractmethod
+    def acquire(self, timeout_s: float) -> int:
+        """Connect if that is needed, and return the descriptor of the socket."""
+
+    @abstractmethod
+    def begin(self) -> None:
+        """Begin a transaction at READ COMMITTED, which cancelling and merging tasks need."""
+
+    @abstractmethod
+    def commit(self) -> None: ...
+
+    @abstractmethod
+    def release(self) -> None:
+        """Roll back what has not committed."""
+
+    @abstractmethod
+    def close(self) -> None: ...
+
+
+class DjangoConnection(OwnConnection):
+    def __init__(self, model: Any) -> None:
+        self._model = model
+
+    def acquire(self, timeout_s: float) -> int:
+        from django.db import connections
+
+        if self.conn is None:
+            settings, alias = self._model.settings_dict, self._model.alias
+            options = {**settings["OPTIONS"], "connect_timeout": _for_libpq(timeout_s)}
+            options.pop("pool", None)
+            self.conn = type(self._model)({**settings, "OPTIONS": options, "AUTOCOMMIT": True}, alias)
+            # Receivers of `connection_created` look the connection up by its alias. The entry is this thread's alone.
+            connections[alias] = self.conn
+            self.conn.ensure_connection()
+        return int(self.conn.connection.fileno())
+
+    def begin(self) -> None:
+        self._run("begin")
+
+    def commit(self) -> None:
+        self._run("commit")
+
+    def release(self) -> None:
+        if not _is_idle(self.conn.connection):
+            self._run("rollback")
+
+    def close(self) -> None:
+        self.conn.close()
+
+    def _run(self, name: str) -> None:
+        with self.conn.wrap_database_errors:
+            _run(self.conn.connection, name)
+
+
+class SqlAlchemyConnection(OwnConnection):
+    """A connection from a private copy of the engine's pool. Each transaction checks it out, so all events fire."""
+
+    def __init__(self, engine: Any) -> None:
+        self._engine = engine
+        self._pool: Any = None
+        self._origin: list[object] = []
+        """What the pool was made from."""
+
+    def acquire(self, timeout_s: float) -> int:
+        from sqlalchemy.pool import NullPool
+
+        model = self._engine.pool
+        pools_nothing = isinstance(model, NullPool)
+        origin = [model, *model.dispatch.connect, *model.dispatch.checkout]
+        if pools_nothing:  # The hooks may take each connection for that of one request. A loop in it connects once.
+            origin += copy_context().values()
+        if [*map(id, origin)] != [*map(id, self._origin)]:
+            self.close()
+            self._pool, self._origin = self._copy(model, pools_nothing=pools_nothing), origin
+        _connect_timeout_s.set(_for_libpq(timeout_s))
+        self.conn = _with_pool(self._engine, self._pool).connect()
+        self._dbapi, self._driver = self.conn.connection.dbapi_connection, self.conn.connection.driver_connection
+        is_asyncpg = self.conn.dialect.driver == "asyncpg"
+        return int((self._driver._transport.get_extra_info("socket") if is_asyncpg else self._driver).fileno())
+
+    def begin(self) -> None:
+        conn, dbapi = self.conn, self._dbapi
+        chosen = getattr(dbapi, "isolation_level", None) or getattr(self._driver, "isolation_level", None)
+        is_usual = not chosen and getattr(conn.dialect, "default_isolation_level", None) == "READ COMMITTED"
+        # These go past SQLAlchemy, because they must precede the statements of the event `begin`.
+        if dbapi.autocommit:
+            _run(dbapi, "begin")
+        elif not is_usual and _is_idle(self._driver):
+            _run(dbapi, "read_committed")
+        if not conn.in_transaction():
+            conn.begin()
+
+    def commit(self) -> None:
+        self._end("commit")
+
+    def release(self) -> None:
+        if self.conn is not None:
+            try:
+                self._end("rollback")
+            finally:
+                conn, self.conn = self.conn, None
+                conn.close()
+
+    def close(self) -> None:
+        if self._pool is not None:
+            self._pool.dispose()
+
+    def _end(self, ending: Literal["commit", "rollback"]) -> None:
+        if transaction := self.conn.get_transaction():
+            getattr(transaction, ending)()
+        # SQLAlchemy ends no transaction in autocommit mode, and none whose commit a listener has prevented.
+        if not (self.conn.invalidated or _is_idle(self._driver)):
+            _run(self._dbapi, ending) if self._dbapi.autocommit else getattr(self._dbapi, ending)()
+
+    def _copy(self, model: Any, *, pools_nothing: bool) -> Any:
+        """Return an empty pool with the `connect_args`, the `creator` and the listeners of `model`."""
+        from sqlalchemy import event
+        from sqlalchemy.pool import AsyncAdaptedQueuePool, QueuePool
+
+        def on_connect(dbapi: Any, _: object) -> None:
+            self.is_borrowed = pools_nothing and not _is_own.get()
+            dbapi.commit()  # A listener may have set a role, and left its transaction open.
+
+        if pools_nothing:
+            pool_class = AsyncAdaptedQueuePool if self._engine.dialect.is_async else QueuePool
+            with private_parts("sqlalchemy"):
+                pool = pool_class(model._creator, dialect=model._dialect, _dispatch=model.dispatch)
+        else:
+            pool = model.recreate()
+        event.listen(pool, "connect", on_connect)
+        return pool
+
+
+def limit_connecting(dialect: Any) -> None:
+    """Give our connections a time limit for connecting. A listener of `do_connect` would skip those that follow it."""
+    if getattr(dialect.connect, "func", None) is not _connect:
+        dialect.connect = partial(_connect, dialect.connect, dialect.driver)
+
+
+def _connect(connect: Any, driver: str, /, *args: Any, **params: Any) -> Any:
+    if (seconds := _connect_timeout_s.get()) is not None:
+        _is_own.set(True)
+        params["timeout" if driver == "asyncpg" else "connect_timeout"] = seconds
+    return connect(*args, **params)
+
+
+def _with_pool(engine: Any, pool: Any) -> Any:
+    """Return a copy of an engine that shares its listeners and options, but has another pool."""
+    from sqlalchemy.engine.base import OptionEngineMixin
+
+    twin = copy(engine)
+    if isinstance(engine, OptionEngineMixin):  # `execution_options` makes one, whose pool is that of its parent.
+        with private_parts("sqlalchemy"):
+            twin._proxied = _with_pool(engine._proxied, pool)
+    else:
+        twin.pool = pool
+    return twin
+
+
+def _is_idle(driver: Any) -> bool:
+    return bool(driver.info.transaction_status == _IDLE if hasattr(driver, "info") else not driver.is_in_transaction())
+
+
+def _run(dbapi: Any, name: str) -> None:
+    with closing(dbapi.cursor()) as cursor:
+        cursor.execute(statement(f"celery/{name}"))
+
+
+def _for_libpq(timeout_s: float) -> int:
+    return max(2, int(timeout_s))

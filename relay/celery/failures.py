@@ -1,0 +1,86 @@
+"""Why a write on our own connection has failed: an outage, the database's refusal, or an error in Python."""
+
+from __future__ import annotations
+
+from traceback import format_tb, walk_tb
+from typing import Final, Literal
+
+from relay.errors import DatabaseUnavailable
+
+Cause = Literal["unavailable", "refused", "error"]
+
+_DRIVERS: Final = ("psycopg", "asyncpg")
+_ABOUT_VALUES: Final = ("22", "23", "54", "P0")
+"""The classes of SQLSTATE that blame the values in one statement."""
+_ABOUT_OBJECTS: Final = ("3F000", "42501", "42703", "42704", "42883", "42P01")
+"""The SQLSTATEs of a missing privilege or object. Their messages quote only names."""
+_TEXTS: Final = {
+    "unavailable": "the database is unavailable",
+    "refused": "the database refuses the write",
+    "error": "the outbox's connection has raised an error",
+}
+
+
+class NoAnswer(TimeoutError):
+    """The time for a step has run out."""
+
+
+class Unreachable(DatabaseUnavailable):
+    """A statement outside any transaction of the application has failed."""
+
+    cause: Cause = "unavailable"
+    may_quote_task = True
+    """True if the text of the original error may have a task's arguments."""
+
+
+class Skipped(Unreachable):
+    """The database was not asked, because it has failed a moment ago."""
+
+
+def unreachable(error: BaseException, *, may_quote_task: bool) -> Unreachable:
+    """Return the exception for the caller. Its text has nothing of the original's."""
+    cause, state = cause_of(error), sqlstate_of(error)
+    failure = Unreachable(f"{_TEXTS[cause]} ({type(error).__name__}{f', SQLSTATE {state}' if state else ''})")
+    failure.cause, failure.may_quote_task, failure.__cause__ = cause, may_quote_task, error
+    return failure
+
+
+def cause_of(error: BaseException) -> Cause:
+    classes = {cls.__name__ for cls in type(error).__mro__}
+    if isinstance(error, OSError):
+        # asyncpg passes the network's errors on. But a hook that fetches a password may raise one too.
+        modules = (str(frame.f_globals.get("__name__")) for frame, _ in walk_tb(error.__traceback__))
+        return "unavailable" if isinstance(error, NoAnswer) or any(m.startswith(_DRIVERS) for m in modules) else "error"
+    if not is_database_error(error):
+        return "error"
+    if state := sqlstate_of(error):
+        return "refused" if state.startswith(_ABOUT_VALUES + _ABOUT_OBJECTS) else "unavailable"
+    is_mistake = "ProgrammingError" in classes or ("SQLAlchemyError" in classes and "DBAPIError" not in classes)
+    return "error" if is_mistake else "unavailable"
+
+
+def is_database_error(error: BaseException) -> bool:
+    """Return whether the error comes from the database, its libraries or the network."""
+    libraries = (*_DRIVERS, "sqlalchemy", "django.db")
+    return isinstance(error, OSError) or any(cls.__module__.startswith(libraries) for cls in type(error).__mro__)
+
+
+def sqlstate_of(error: BaseException | None) -> str:
+    """Return the SQLSTATE of an error or its cause, or an empty text."""
+    if error is None:
+        return ""
+    return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None) or sqlstate_of(error.__cause__)
+
+
+def summary_of(error: BaseException) -> str:
+    """Return the class of an error and the first line of its text. Further lines quote statements and rows."""
+    first_line = str(error).strip().partition("\n")[0]
+    return f"{type(error).__name__}: {first_line}"
+
+
+def traceback_of(failure: Unreachable) -> str:
+    """Return the traceback of the original error, with its text only if that cannot quote a task."""
+    error = failure.__cause__ or failure
+    is_safe = not failure.may_quote_task or (failure.cause == "refused" and sqlstate_of(error) in _ABOUT_OBJECTS)
+    last_line = summary_of(error) if is_safe else type(error).__name__
+    return "".join(["Traceback (most recent call last):\n", *format_tb(error.__traceback__), last_line])
