@@ -7,10 +7,11 @@ import sys
 
 from django.apps import AppConfig
 from django.core.checks import Tags, register
+from django.core.signals import request_finished
 from django.db.backends.signals import connection_created
 from django.db.models.signals import post_migrate, pre_migrate
 
-from relay.django import checks, databases_in_tests, schema
+from relay.django import checks, databases_in_tests, schema, senders
 from relay.write import django_threads
 
 
@@ -26,6 +27,7 @@ class RelayConfig(AppConfig):
         pre_migrate.connect(schema.upgrade_early, sender=self)
         post_migrate.connect(databases_in_tests.prepare, sender=self)
         connection_created.connect(databases_in_tests.extend_flush)
+        request_finished.connect(senders.warn_of_late_celery)
         django_threads.track_connections()
         if os.environ.get("OUTBOX_RELAY_REPORT"):
             import relay.report

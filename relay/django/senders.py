@@ -39,6 +39,15 @@ def wrong_class() -> str | None:
     return bypasses.wrong_class(app)
 
 
+def warn_of_late_celery(**_: Any) -> None:
+    """Warn once of a Celery app with the wrong class, if the project has imported Celery only after its set-up."""
+    if "relay.celery" not in sys.modules and (app := _current_app()):
+        from relay.celery import bypasses
+
+        if app.finalized:  # Otherwise the import has arranged for the warning.
+            bypasses.warn_of_wrong_class(app)
+
+
 def write_problems(alias: str) -> list[str]:
     """Write one of Celery's tasks, if they go to this database, and roll it back. Return the problems."""
     app = celery_app()

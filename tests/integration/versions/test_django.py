@@ -123,7 +123,8 @@ def test_check_finds_what_would_bypass_the_outbox(shop, broker):
     assert "closed" in warnings(shop, "--database", "default")["W011"]
     shop.settings["CLASS_FROM"] = "celery"
     assert warnings(shop).keys() == {"W010"}
-    assert "relay.celery.Celery" in shop.call("note.delay(1)").stderr
+    request = "note.delay(1); django.core.signals.request_finished.send(None);"
+    assert shop.call(request * 2).stderr.count("relay.celery.Celery") == 1
 
 
 @pytest.mark.long
