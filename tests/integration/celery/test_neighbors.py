@@ -97,7 +97,9 @@ def test_an_application_that_configures_current_app(engine, written, mode):
 @pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")
 def test_alembic_leaves_our_tables_alone_with_the_manuals_filter(engine):
     scope = {}
-    exec(re.search(r"^def include_name.*?(?=```)", (ROOT / "docs/writing/python.md").read_text(), re.M | re.S)[0], scope)
+    exec(
+        re.search(r"^def include_name.*?(?=```)", (ROOT / "docs/writing/python.md").read_text(), re.M | re.S)[0], scope
+    )
     with engine.begin() as conn:
         conn.exec_driver_sql("create schema shop; create table shop.relay ()")
         options = {"include_schemas": True, "include_name": scope["include_name"]}
