@@ -17,7 +17,7 @@ from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
-from relay.celery import backends, bypasses, control, locks, transactions
+from relay.celery import backends, control, locks, plain_apps, transactions
 from relay.celery.addresses import BROKERS
 from relay.celery.databases import database_for, database_of, uses_django
 from relay.celery.failures import Unreachable, summary_of
@@ -31,8 +31,6 @@ from relay.write.django_threads import track_connections
 from relay.write.messages import Event, row_of
 
 with private_parts("celery"):
-    from celery._state import connect_on_app_finalize
-
     # These two are recognized by their names on the stack.
     _ = celery.group._apply_tasks, BaseBackend.on_chord_part_return
 
@@ -283,5 +281,5 @@ def _note_worker(sender: Any, **_: Any) -> None:
 
 signals.worker_init.connect(_note_worker)
 signals.beat_init.connect(_note_worker)
-connect_on_app_finalize(bypasses.warn_of_wrong_class)
+plain_apps.watch()
 control.extend_purge_command()

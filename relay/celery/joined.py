@@ -233,7 +233,7 @@ def drop(sends: Sequence[Send], reason: str) -> None:
 def _log_drop(names: list[str], reason: str, level: int) -> None:
     if names:
         text = "task %s is dropped, because %s. To send it anyway, give it outbox=False"
-        log.log(level, text, first_of(names), reason, extra={"code": "tasks_dropped", "tasks": len(names)})
+        log.log(level, text, first_of(names), reason, extra={"code": "tasks_dropped"})
 
 
 def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:

@@ -27,10 +27,10 @@ class RelayConfig(AppConfig):
         pre_migrate.connect(schema.upgrade_early, sender=self)
         post_migrate.connect(databases_in_tests.prepare, sender=self)
         connection_created.connect(databases_in_tests.extend_flush)
-        request_finished.connect(senders.warn_of_late_celery)
+        request_finished.connect(senders.watch_celery)
+        senders.watch_celery()
         django_threads.track_connections()
         if os.environ.get("OUTBOX_RELAY_REPORT"):
-            import relay.report
+            import relay.report  # noqa: F401
         if "celery" in sys.modules:  # A worker has imported Celery before it sets Django up.
-            import relay.celery  # noqa: F401 - it warns of an app that has Celery's own class
             from relay.django import celery_worker  # noqa: F401

@@ -14,7 +14,6 @@ from django.db import DEFAULT_DB_ALIAS
 
 from relay.django.task_runner import is_task
 from relay.errors import InvalidMessage
-from relay.private_parts import private_parts
 
 
 def celery_app() -> Any:
@@ -23,29 +22,18 @@ def celery_app() -> Any:
 
 
 def _current_app() -> Any:
-    """Return Celery's current app, or None. `current_app` would create one, which would stay that of other threads."""
-    if (state := sys.modules.get("celery._state")) is None:
-        return None
-    with private_parts("celery"):
-        return state._tls.current_app or state.default_app
+    return import_module("relay.celery.plain_apps").current_app() if "celery._state" in sys.modules else None
 
 
 def wrong_class() -> str | None:
     """Return the problem of a project whose Celery app has Celery's own class."""
-    if (app := _current_app()) is None:
-        return None
-    from relay.celery import bypasses
-
-    return bypasses.wrong_class(app)
+    return import_module("relay.celery.plain_apps").problem_of(app) if (app := _current_app()) else None
 
 
-def warn_of_late_celery(**_: Any) -> None:
-    """Warn once of a Celery app with the wrong class, if the project has imported Celery only after its set-up."""
-    if "relay.celery" not in sys.modules and (app := _current_app()):
-        from relay.celery import bypasses
-
-        if app.finalized:  # Otherwise the import has arranged for the warning.
-            bypasses.warn_of_wrong_class(app)
+def watch_celery(**_: Any) -> None:
+    """Have a Celery app with the wrong class reported, as soon as the project has imported Celery."""
+    if "celery" in sys.modules and "relay.celery" not in sys.modules:
+        import_module("relay.celery")
 
 
 def write_problems(alias: str) -> list[str]:

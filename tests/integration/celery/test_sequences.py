@@ -1,6 +1,7 @@
 """Random sequences of an application's steps, with plain Celery and with ours. A model says which tasks must arrive."""
 
 import asyncio
+import re
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from random import Random
@@ -270,4 +271,6 @@ def test_random_sequences(new_app, engine, outbox, written, redis_url, redis_cli
         assert model.kept & sends <= {*arrived} <= sends - model.lost, story
         assert len(arrived) == len({*arrived}), story
         if name != "psycopg2":  # It reports no rollback.
-            assert sum(getattr(record, "tasks", 0) for record in caplog.records) == len(sends) - len(arrived), story
+            names = [record.args[0] for record in caplog.records if getattr(record, "code", "") == "tasks_dropped"]
+            logged = sum(1 + int(re.sub(r"\D", "", first_and_more) or 0) for first_and_more in names)
+            assert logged == len(sends) - len(arrived), story
