@@ -158,8 +158,9 @@ class Celery(celery.Celery):
         try:
             task = Event(kind="relay.check", payload=[[], {}, {}], sink=self.conf.get("outbox_sink") or None)
             write = partial(insert, rows=[row_of(task)], require_transaction=False)
-            if database := database_for(database_of(self)):
-                pool_of(database).run(database, [write], timeout_of(self), insist=True, commit=False)
+            if (database := database_for(database_of(self))) is None:
+                return ["outbox_database: expected an Engine, got a session or connection, which we never commit"]
+            pool_of(database).run(database, [write], timeout_of(self), insist=True, commit=False)
         except ConfigError as error:
             return error.problems
         except Unreachable as error:

@@ -15,6 +15,7 @@ import pytest
 import sqlalchemy as sa
 from django.db.backends.signals import connection_created
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
 
 from relay.celery import pool
 from tests.harness.orm_writers import django_database
@@ -222,6 +223,10 @@ def test_a_hook_that_needs_the_callers_thread_is_found_by_the_check(new_app, eng
     (local := threading.local()).tenant = "a"
     sa.event.listen(engine, "begin", lambda _: local.tenant)
     assert "AttributeError" in new_app().outbox_check()[0]
+
+
+def test_a_session_in_place_of_the_engine_is_found_by_the_check(new_app, engine):
+    assert "outbox_database" in new_app(outbox_database=Session(engine)).outbox_check()[0]
 
 
 def test_a_missing_privilege_and_an_outage_are_told_apart(new_app, login, redis_url, caplog):
