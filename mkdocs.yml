@@ -85,6 +85,7 @@ nav:
       - Kubernetes: operations/kubernetes.md
       - PostgreSQL: operations/postgres.md
       - Managed Kafka and Redis: operations/managed-brokers.md
+      - Security: operations/security.md
       - Monitoring: operations/monitoring.md
       - Dashboard: operations/dashboard.md
       - Troubleshooting and runbooks: operations/troubleshooting.md
