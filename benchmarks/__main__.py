@@ -19,6 +19,7 @@ NAMES = (
     "meltdown",
     "latency",
     "memory",
+    "sizing",
     "order",
     "fairness",
     "wal",

@@ -78,5 +78,12 @@ class Reaper(Job):
                 return Result(freed)
             freed += claim.messages
             self._metrics.reaped.labels(claim.sink).inc(claim.messages)
-            log.warning("claim reaped", code="claim_reaped", sink=claim.sink, owner=claim.worker, count=claim.messages)
+            log.warning(
+                "claim reaped: its relay was killed, for example for memory, or lost the database",
+                code="claim_reaped",
+                sink=claim.sink,
+                owner=claim.worker,
+                count=claim.messages,
+                see="relay docs operations/troubleshooting.md#relayclaimslost",
+            )
         return Result(freed, next_run_s=0)

@@ -37,6 +37,7 @@ from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.health import Health
 from relay.process.listener import Listener
+from relay.process.memory import warn_of_small_container
 from relay.process.processes import ABORT_SIGNAL, EXIT_TIMEOUT_S, STOP_SIGNALS, Parent, ParentLink, Report
 from relay.process.registration import Registrar
 from relay.process.scheduler import Scheduler
@@ -99,6 +100,7 @@ class Service:
         self._link = role if isinstance(role, ParentLink) else None
         self._drain = drain
         self._grace = grace
+        self._only = only
         self._context = Context(settings)
         self._database = self._context.database("maintenance")
         self._supervisor = Supervisor(settings, load, self._context, self._database, only)
@@ -215,6 +217,8 @@ class Service:
         for warning in self._context.settings.sources.warnings:
             log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
         context, supervisor = self._context, self._supervisor
+        if not self._link:
+            warn_of_small_container(context.settings, self._only, 1 + len(self._parent.children))
         # The heartbeat reports them, because it goes on while a shutdown waits for jobs.
         jobs = RunningJobs(context.relay_name, self._schedulers)
         heartbeat = Heartbeat(

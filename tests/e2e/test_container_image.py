@@ -18,6 +18,7 @@ from uuid import uuid4
 import pytest
 
 from release.version import ROOT, released
+from tests.harness.cutover import PATIENT
 from tests.harness.outbox import Outbox
 from tests.servers.base import free_port, port_open, wait_until
 from tests.servers.certificates import certificate
@@ -177,3 +178,24 @@ def test_becomes_healthy_and_unhealthy(
         wait_until(lambda: health() == "unhealthy", timeout=60, interval=0.5, what="it being unhealthy")
         docker("exec", name, "sh", "-c", f"kill -CONT {its_process}")
         assert stop(docker, name) == 0
+
+
+def test_a_small_container_warns_and_survives_with_the_advised_limit(
+    docker: Engine, relay_image: str, outbox: Outbox, redis_url: str
+) -> None:
+    def codes() -> list[str]:
+        return [json.loads(line)["code"] for line in docker.run("logs", name).stderr.splitlines()]
+
+    options, keys = ("--memory", "256m", "--memory-swap", "256m"), {"type": "redis-stream", "url": redis_url, **PATIENT}
+    outbox.configure(**keys)
+    with running(docker, relay_image, outbox, *options, command=("run",)) as name:
+        wait_until(lambda: "memory_too_small" in codes(), timeout=60, interval=0.5, what="the warning")
+        assert "message_bytes to 22MiB" in docker.run("logs", name).stderr
+        assert stop(docker, name) == 0
+    outbox.configure(**keys, message_bytes="22MiB")
+    for mib in (60, 21):
+        outbox.sql("insert into relay.outbox (kind, payload) select 'a', to_json(repeat('x', %s))", mib * 2**20)
+    with running(docker, relay_image, outbox, *options, command=("run",)) as name:
+        outbox.wait_until_empty()
+        assert (stop(docker, name), outbox.count(table="dead")) == (0, 1)
+        assert "memory_too_small" not in codes()

@@ -75,7 +75,7 @@ def serve(port: str, file: str | None = None) -> None:
         count += 1
         return web.Response(status=204)
 
-    app = web.Application()
+    app = web.Application(client_max_size=2**27)
     app.router.add_route("*", "/{path:.*}", answer)
     web.run_app(app, host=LOCALHOST, port=int(port), access_log=None, shutdown_timeout=0.1)
 

@@ -50,10 +50,10 @@ service: { annotations: {} }
 
 # Ignored with autoscaling.
 replicas: 2
-# Raise the memory limit when you raise a sink's workers or batch_bytes.
+# The memory limit fits 11 workers with the default byte limits. See: relay docs operations/deploy.md#how-much-memory
 resources:
   requests: { cpu: 100m, memory: 256Mi }
-  limits: { memory: 512Mi }
+  limits: { memory: 768Mi }
 
 # Where the relays (port 8080) and the dashboard (port 8090) listen. In an IPv6 cluster: "[::]".
 listenHost: 0.0.0.0

@@ -1,0 +1,70 @@
+"""Warns at a relay's start if its container has too little memory for the byte limits of its sinks and adoptions.
+
+The kernel kills such a relay without a word, and the next relay then reads the same message.
+docs/operations/deploy.md has the sizing rule, and benchmarks/sizing.py measures its two numbers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+import structlog
+
+from relay.config.settings import Settings
+from sinks.quantities import about_size
+
+log = structlog.get_logger("relay")
+
+IDLE_BYTES: Final = 100 * 2**20
+"""The memory of a process without messages."""
+COPIES: Final = 6
+"""The bytes of memory for each byte that is being sent. The database driver, the sink and its client all copy it."""
+
+
+def warn_of_small_container(settings: Settings, only: Collection[str], processes: int, root: Path = Path("/")) -> None:
+    """Log a warning if full batches and one largest message would exceed the memory limit.
+
+    Args:
+        only: the names of the sinks that the relay serves; empty for all.
+        root: the folder that has `proc` and `sys`.
+    """
+    sinks = [sink for sink in settings.sinks.values() if not only or sink.name in only]
+    adoptions = [one for one in settings.adopt.values() if not only or one.sink in only]
+    batches = sum(sink.workers * sink.batch_bytes for sink in sinks) + sum(one.batch_bytes for one in adoptions)
+    largest = max([0, *(sink.message_bytes for sink in sinks), *(one.message_bytes for one in adoptions)])
+    for_batches = processes * (IDLE_BYTES + COPIES * batches)
+    needed, limit = for_batches + COPIES * largest, min(_memory_limits(root), default=None)
+    if limit is None or needed <= limit:
+        return
+    fitting_mib = (limit - for_batches) // COPIES // 2**20
+    remedy = f"message_bytes to {fitting_mib}MiB" if fitting_mib > 0 else "message_bytes, batch_bytes and workers"
+    log.warning(
+        f"the relay may be killed for memory: raise its limit, or lower {remedy}",
+        code="memory_too_small",
+        limit=about_size(limit),
+        needed=about_size(needed),
+        see="relay docs operations/deploy.md#how-much-memory",
+    )
+
+
+def _memory_limits(root: Path) -> Iterator[int]:
+    """Yield the limits of this process's control group and of those above it, in bytes."""
+    try:
+        groups = [line.split(":", 2) for line in (root / "proc/self/cgroup").read_text(errors="replace").splitlines()]
+    except OSError:  # This is not Linux.
+        return
+    for _, controllers, name in groups:
+        if not controllers:  # Version 2 has one tree for all controllers.
+            mount, file = root / "sys/fs/cgroup", "memory.max"
+        elif "memory" in controllers.split(","):
+            mount, file = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+        else:
+            continue
+        # A container may see the host's name of its group, but the group itself at the top of the mount.
+        group = PurePosixPath(name.lstrip("/"))
+        for folder in (group, *group.parents):
+            with suppress(OSError, ValueError):  # "max" means no limit.
+                yield int((mount / folder / file).read_text())
