@@ -56,13 +56,15 @@ update relay.outbox
 -- name: next_due
 -- Seconds until the next scheduled message, tick, stuck key or probe is due; and the rows of relay.destinations, as JSON. Relays keep
 -- far fewer than 1,000 rows for a sink, but earlier releases had no limit.
+-- With min(), the planner reads all rows if it expects that none passes the filter, as it does for an outbox with one sink.
 select extract(epoch from least(
-         (select min(run_at) from relay.outbox
-           where run_at is not null and run_at < 'infinity'
-             and sink <> all(array(select name from relay.sinks where resharding))),
+         (select run_at from relay.outbox
+           where run_at < 'infinity' and sink <> all(array(select name from relay.sinks where resharding))
+           order by run_at limit 1),
          ({schedules/next_due}),
-         (select min(retry_at) from relay.stuck_keys
-           where retry_at is not null and sink <> all(array(select name from relay.sinks where resharding))),
+         (select retry_at from relay.stuck_keys
+           where retry_at is not null and sink <> all(array(select name from relay.sinks where resharding))
+           order by retry_at limit 1),
          (select min(retry_at) from relay.destinations
            where sink = any(array(select name from relay.sinks where paused_at is null and not resharding)))
        ) - now())::float8,
