@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -18,6 +19,8 @@ LONGEST_KEY = 200
 """The most characters of a message's key that are printed."""
 PROGRESS_INTERVAL_S = 5.0
 """Seconds between progress lines when standard error is not a terminal."""
+STOPWATCH_INTERVAL_S = 1.0
+"""Seconds until a stopwatch appears, and between its updates."""
 
 
 def shown(text: str) -> str:
@@ -94,6 +97,32 @@ def progress(what: str, total: int | None) -> Iterator[Callable[[int], None]]:
     with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
         task = bar.add_task(what, total=total)
         yield lambda more: bar.advance(task, more)
+
+
+@contextmanager
+def stopwatch(what: str) -> Iterator[None]:
+    """Count the seconds of a long block on standard error, which must be a terminal. The line is erased at the end."""
+    ended, started = threading.Event(), time.monotonic()
+
+    def count() -> None:
+        line = ""
+        while not ended.wait(STOPWATCH_INTERVAL_S):
+            line = f"{what}: {time.monotonic() - started:,.0f} s"
+            click.echo(f"\r{line}", nl=False, err=True)
+        if line:
+            click.echo(f"\r{' ' * len(line)}\r", nl=False, err=True)
+
+    # A progress bar or a live table replaces the stream while it is on the screen.
+    if sys.stderr is not sys.__stderr__:
+        yield
+        return
+    thread = threading.Thread(target=count, name="stopwatch", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
 
 
 def _progress_lines(what: str, total: int | None) -> Callable[[int], None]:

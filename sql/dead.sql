@@ -120,15 +120,15 @@ select (select array_agg(id order by id) from gone), blocked.sink, convert_to(bl
  order by blocked.sink, blocked.key
 
 -- name: still_pending
--- The requeued messages that are still in the outbox. They all have `due_at`, so each is in one of three small indexes:
--- outbox_returned, outbox_scheduled or outbox_waiting.
+-- The requeued messages that are still in the outbox. They all have `due_at` and `last_error`, so each is in outbox_returned, among the
+-- retries of outbox_by_state, or in outbox_waiting.
 select o.id
   from relay.outbox o
  where o.sink = any(%(sinks)s) and o.run_at is null and o.due_at is not null and o.id = any(%(ids)s)
 union all
 select o.id
   from relay.outbox o
- where o.run_at < 'infinity' and o.id = any(%(ids)s)
+ where o.sink = any(%(sinks)s) and (o.run_at is not null) is true and {messages/waiting_state} = 'retrying' and o.id = any(%(ids)s)
 union all
 select o.id
   from relay.outbox o

@@ -210,8 +210,9 @@ select d.sink,
 -- ready messages. Of too many destinations, each sink's oldest are listed, so that no sink hides another. A null limit is none.
 select d.sink, d.destination, d.reason, extract(epoch from clock_timestamp() - d.since)::float8,
        case when d.retry_at is null
-            then (select count(*) from (select from relay.outbox o
-                                         where o.sink = d.sink and o.run_at is null limit %(most)s) ready)
+            then coalesce((%(ready)s::text::jsonb ->> d.sink)::bigint,
+                          (select count(*) from (select from relay.outbox o
+                                                  where o.sink = d.sink and o.run_at is null limit %(most)s) ready))
             else (select count(*) from (select from relay.outbox o
                                          where o.sink = d.sink and o.destination = d.destination and o.run_at = 'infinity'
                                          limit %(most)s) parked)

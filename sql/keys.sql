@@ -46,6 +46,8 @@ select k.sink, convert_to(k.key, getdatabaseencoding()), min(h.id)
  where exists (select from relay.holds)
    and (%(sink)s::text is null or k.sink = %(sink)s)
    and (%(digests)s::bytea[] is null or k.key_digest = any(%(digests)s))
-   and (%(keys)s::text[] is null and k.retry_at is null or k.key = any(%(keys)s::text[]))
+   and (%(keys)s::text[] is null and k.retry_at is null
+        or k.key_hash = any(array(select relay.hash_of(named, null) from unnest(%(keys)s::text[]) named))
+           and k.key = any(%(keys)s::text[]))
  group by k.sink, k.key
  order by k.sink, k.key

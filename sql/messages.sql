@@ -46,15 +46,35 @@ and (%(newer_than)s::timestamptz is null or m.created_at >= %(newer_than)s::time
 and (%(older_than)s::timestamptz is null or m.created_at < %(older_than)s::timestamptz)
 and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
 
+-- name: wants_ready
+(%(states)s::text[] is null or %(states)s::text[] && '{due,claimed}')
+
+-- name: scanned
+-- The matching messages, without the ready ones up to the id `read`. No index has all ids. The parts fit the partial indexes, among them
+-- outbox_by_state, which has the sink. A part that the states rule out is not read.
+select m.id, m.place from relay.messages m
+ where m.run_at is null and m.id > %(read)s and %(read)s::bigint < %(last)s and {messages/wants_ready} and {messages/matches}
+ union all
+select m.id, m.place from relay.messages m
+ where m.run_at < 'infinity' and (m.run_at is not null) is true
+   and (%(states)s::text[] is null or %(states)s::text[] && '{later,retrying}') and {messages/matches}
+ union all
+select m.id, m.place from relay.messages m
+ where m.run_at = 'infinity' and (%(states)s::text[] is null or %(states)s::text[] && '{held,keys}') and {messages/matches}
+
+-- name: count
+-- A scan for the number of matching messages, and their highest id.
+select count(*), coalesce(max(id), 0) from ({messages/scanned}) m
+
 -- name: find
--- The ids and ctids of the next page of matching messages in id order; with `count`, also the total and the highest id. No index
--- has all ids. Ready messages are read shard by shard, at most a page of each; all other messages are scanned.
-with recursive chosen as not materialized (
-  select m.place, m.id, m.sink, m.shard, m.run_at
-    from relay.messages m
-   where {messages/matches}
-), shards as (
-  (select o.sink, o.shard from relay.outbox o where o.run_at is null order by o.sink, o.shard limit 1)
+-- A scan for the ids and ctids of the next page of matching messages, in id order.
+select id, place from ({messages/scanned}) m order by id limit %(messages)s
+
+-- name: find_ready
+-- Like `find`, among the first ready messages of each shard. It reads enough to find `expected` ones if most match. Each row also
+-- has the id up to which all ready messages were read. If none matches, one row has only that.
+with recursive shards as (
+  (select o.sink, o.shard from relay.outbox o where o.run_at is null and {messages/wants_ready} order by o.sink, o.shard limit 1)
   union all
   select later.sink, later.shard
     from shards
@@ -63,29 +83,26 @@ with recursive chosen as not materialized (
           where o.run_at is null and (o.sink, o.shard) > (shards.sink, shards.shard)
           order by o.sink, o.shard
           limit 1) later
-), total as (
-  select count(*) as messages, max(c.id) as last
-    from (select id from chosen where run_at is null
-          union all select id from chosen where run_at < 'infinity'
-          union all select id from chosen where run_at = 'infinity') c
-   where %(count)s
-), page as materialized (
-  select ready.place, ready.id
-    from shards
+), first as materialized (
+  select slice.*, ready.*
+    from (select sink, shard, least(%(expected)s, 100) + (2 * %(expected)s::bigint + 1000) / count(*) over () as share
+            from shards
+           where sink = coalesce(%(sink)s, sink)) slice
    cross join lateral (
-         select c.place, c.id from chosen c
-          where c.sink = shards.sink and c.shard = shards.shard and c.run_at is null
-          order by c.id
-          limit %(messages)s) ready
-  union all
-  select place, id from chosen where run_at < 'infinity'
-  union all
-  select place, id from chosen where run_at = 'infinity'
+         select m.id, m.place, {messages/matches} as matches
+           from relay.messages m
+          where m.sink = slice.sink and m.shard = slice.shard and m.run_at is null and m.id > %(after)s and m.id <= %(last)s
+            and (%(ids)s::bigint[] is null or %(message_ids)s::uuid[] is not null or m.id = any(%(ids)s))
+          order by m.id
+          limit slice.share) ready
+), read as (
+  select coalesce(min(id), %(last)s) as id
+    from (select max(id) as id from first group by sink, shard, share having count(*) = share) cut_short
 )
-select first.id, first.place, total.messages, total.last
-  from (select id, place from page order by id limit %(messages)s) first
- cross join total
- order by first.id
+select page.id, page.place, read.id
+  from read
+  left join lateral (select id, place from first where matches and id <= read.id order by id limit %(messages)s) page on true
+ order by page.id
 
 -- name: describe
 -- The messages that still have the ctids from `find`, without headers and payload. Text is returned as bytes, as in dead/page.

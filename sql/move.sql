@@ -8,22 +8,21 @@ select coalesce(bool_or(shards > 0) filter (where name = %(sink)s), false),
   from relay.sinks
 
 -- name: page
--- The next matching messages in id order. Each has its stored size in bytes and, if it must keep its place in its key, the key's
--- hash. A scheduled message has no place.
-select o.id, o.place,
+-- A scan for the next matching messages in id order. Each has its stored size in bytes and, if it must keep its place in its key, the
+-- key's hash. A scheduled message has no place.
+select m.id, m.place,
        case when %(keeps_order)s and o.key is not null and coalesce(o.run_at, 'infinity') = 'infinity'
             then relay.hash_of(o.key, null) end,
        coalesce(pg_column_size(o.payload), pg_column_size(o.body))::bigint + coalesce(pg_column_size(o.headers), 0)
-  from ({messages/of_sink}) o
- where o.id > %(after)s and o.id <= %(last)s
-   and exists (select from relay.messages m where m.place = o.place and {messages/matches} offset 0)
-   and (not %(as_routed)s
+  from ({messages/scanned}) m
+ cross join lateral (select * from relay.outbox o where o.ctid = m.place offset 0) o
+ where (not %(as_routed)s
         or {messages/failure_source} is null
            and (select bool_or(r.sink = %(to_sink)s) and not bool_or(r.sink = %(sink)s)
                   from relay.routes r
                  where o.kind like r.kind_like
                    and relay.bucket_of(o.key, o.dedupe_key, o.message_id) between r.lo and r.hi - 1))
- order by o.id
+ order by m.id
  limit %(messages)s
 
 -- name: verdicts

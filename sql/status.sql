@@ -1,39 +1,61 @@
 -- `relay status`: the backlog of each sink, the running relays, and the counters behind `--watch`.
 
+-- name: counts
+-- A scan for the numbers of ready messages of each sink, and of those in each of the waiting states.
+select sink, 'ready', count(*) from relay.outbox where run_at is null group by sink
+ union all
+select sink, {messages/waiting_state}, count(*) from relay.outbox where (run_at is not null) is true group by 1, 2
+
+-- name: due_at
+-- Since when the ready row `o` is due: from its insert or, with track_commit_timestamp, from the commit.
+greatest(coalesce(o.due_at, o.created_at),
+         case when (select current_setting('track_commit_timestamp')::boolean) then pg_xact_commit_timestamp(o.xmin) end)
+
+-- name: is_unclaimed
+o.id not in (select unnest(array(select unnest(c.ids) from relay.claims c where c.sink >= '')))
+
+-- name: oldest
+-- A scan for the age of the oldest due message of each of these sinks.
+select o.sink, extract(epoch from clock_timestamp() - min({status/due_at}))::float8
+  from relay.outbox o
+ where o.run_at is null and o.sink = any(%(sinks)s) and {status/is_unclaimed}
+ group by o.sink
+
 -- name: sinks
--- The message counts of each sink, including sinks that only messages name. Claimed messages are subtracted from the ready ones.
--- The oldest due message is searched among the first 1000 by id, split over the shards that have messages. All are read only if
--- an unread one may be older; see `oldest` in stats.sql. Its age counts from the insert or, with track_commit_timestamp, the commit.
--- Messages that are parked for a slow destination count as due.
-with slices as (
-  select sink, shard, count(*) as messages from relay.outbox where run_at is null group by sink, shard
+-- The message counts of each sink, including sinks that only messages name. The parameters are the columns of `counts`. Claimed messages
+-- are subtracted from the ready ones. Messages that are parked for a slow destination count as due, and those of a key on hold as held.
+-- The oldest due message is searched among the first 1000 by id, split over the shards that have messages. The third column from the end
+-- is true if an unread one may be older; see `oldest` in stats.sql.
+with recursive counts as (
+  select * from unnest(%(sinks)s::text[], %(states)s::text[], %(numbers)s::bigint[]) as c (sink, state, messages)
 ), ready as (
-  select sink, sum(messages) as messages, array_agg(shard) as shards from slices group by sink
+  select sink, messages from counts where state = 'ready'
 ), surplus as (
   select sink, count(*) as messages, sum(is_keyed) as keyed
     from (select sink, 0 as is_keyed from ({destinations/surplus}) s union all select sink, 1 from ({destinations/keyed_surplus}) s) parked
    group by sink
 ), scheduled as (
-  select sink, count(*) as messages, sum(later) as later, sum(retrying) as retrying, sum(held) as held, sum(keys) as keys
-    from (select sink, (last_error is null)::int as later, (last_error is not null)::int as retrying, 0 as held, 0 as keys
-            from relay.outbox where run_at < 'infinity'
-          union all
-          select sink, 0, 0, (state = 'held')::int, (state = 'keys')::int
-            from relay.messages where run_at = 'infinity') later
+  select sink, sum(messages) as messages, sum(messages) filter (where state = 'later') as later,
+         sum(messages) filter (where state = 'retrying') as retrying, sum(messages) filter (where state = 'held') as held,
+         sum(messages) filter (where state = 'keyed') as keys
+    from counts
+   where state <> 'ready'
    group by sink
+), on_hold as (
+  select k.sink, count(*) as keyed
+    from relay.stuck_keys k
+   cross join lateral (
+         select from relay.outbox o
+          where o.sink = k.sink and relay.hash_of(o.key, null) = k.key_hash and o.key = k.key and o.run_at = 'infinity'
+            and o.hold is null and o.destination is null
+         offset 0) parked
+   where k.hold is not null
+   group by k.sink
 ), claimed as (
   select sink, sum(cardinality(ids)) as messages from relay.claims group by sink
-), held as materialized (
-  select array(select unnest(ids) from relay.claims) as ids
 ), dead as (
   select sink, count(*) as messages, (select count(*) from relay.dead e where e.sink = d.sink and e.expired) as expired
     from relay.dead d group by sink
-), due as not materialized (
-  select o.sink, o.shard, o.id, o.created_at,
-         greatest(coalesce(o.due_at, o.created_at),
-                  case when current_setting('track_commit_timestamp')::boolean then pg_xact_commit_timestamp(o.xmin) end) as due_at
-    from relay.outbox o
-   where o.run_at is null and o.id not in (select unnest(held.ids) from held)
 ), unknown as (
   select sink, count(*) over () - 100 as unlisted
     from (select sink from ready union select sink from scheduled union select sink from dead) named
@@ -47,41 +69,52 @@ with slices as (
   union all
   -- Writers may name any number of unknown sinks, so the list is limited. The last column counts the others.
  (select sink, null, false from unknown order by sink limit 100)
+), shards (sink, shard) as (
+  select name, (-1)::smallint from names
+  union all
+  select shards.sink, next.shard
+    from shards
+   cross join lateral (
+         select o.shard from relay.outbox o
+          where o.sink = shards.sink and o.run_at is null and o.shard > shards.shard
+          order by o.shard limit 1) next
+), oldest as (
+  select slice.sink, min(first.due_at) as due_at, min(first.due_at) - interval '1 second' > min(first.unread_from) as may_be_unread
+    from (select sink, shard, 1000 / count(*) over (partition by sink) as share from shards where shard >= 0) slice
+   cross join lateral (
+         select min(d.due_at) as due_at, case when count(*) > slice.share then max(d.created_at) end as unread_from
+           from (select {status/due_at} as due_at, o.created_at
+                   from relay.outbox o
+                  where o.sink = slice.sink and o.shard = slice.shard and o.run_at is null and {status/is_unclaimed}
+                  order by o.id
+                  limit slice.share + 1) d) first
+   group by slice.sink
 )
 select names.name,
        greatest(coalesce(ready.messages, 0) - coalesce(claimed.messages, 0), 0)::bigint + coalesce(surplus.messages, 0),
-       coalesce(scheduled.messages, 0) - coalesce(surplus.messages, 0),
+       (coalesce(scheduled.messages, 0) - coalesce(surplus.messages, 0))::bigint,
        coalesce(claimed.messages, 0)::bigint,
        coalesce(dead.messages - dead.expired, 0),
-       (select extract(epoch from clock_timestamp()
-                 - least(case when min(first.due_at) - interval '1 second' > min(first.unread_from)
-                              then (select min(d.due_at) from due d where d.sink = names.name)
-                              else min(first.due_at) end,
-                         (select min(s.due_at) from ({destinations/oldest_surplus}) s where s.sink = names.name)))::float8
-          from unnest(ready.shards) as slice (shard)
-         cross join lateral (
-               select min(d.due_at) as due_at,
-                      case when count(*) > 1000 / cardinality(ready.shards) then max(d.created_at) end as unread_from
-                 from (select d.due_at, d.created_at
-                         from due d
-                        where d.sink = names.name and d.shard = slice.shard
-                        order by d.id
-                        limit 1000 / cardinality(ready.shards) + 1) d) first),
+       extract(epoch from clock_timestamp()
+               - least(oldest.due_at, (select min(s.due_at) from ({destinations/oldest_surplus}) s where s.sink = names.name)))::float8,
        names.paused_reason,
        (select min(r.circuits ->> names.name) from relay.live_relays r),
        names.known,
        exists (select from relay.live_relays r
                 where r.sinks is null or r.sinks -> names.name -> 'waits' = 'null'),
        coalesce(scheduled.later, 0)::bigint, coalesce(scheduled.retrying, 0)::bigint,
-       (coalesce(scheduled.held, 0) - coalesce(surplus.messages - surplus.keyed, 0))::bigint,
-       (coalesce(scheduled.keys, 0) - coalesce(surplus.keyed, 0))::bigint,
+       (coalesce(scheduled.held, 0) + coalesce(on_hold.keyed, 0) - coalesce(surplus.messages - surplus.keyed, 0))::bigint,
+       (coalesce(scheduled.keys, 0) - coalesce(on_hold.keyed, 0) - coalesce(surplus.keyed, 0))::bigint,
        (select extract(epoch from clock_timestamp() - s.paused_at)::float8 from relay.sinks s where s.name = names.name),
        coalesce(dead.expired, 0),
+       oldest.may_be_unread,
        (select count(*) from relay.destinations d where d.sink = names.name and d.failures > 0 and names.known),
        (select greatest(max(unlisted), 0) from unknown)
   from names
   left join ready on ready.sink = names.name
   left join scheduled on scheduled.sink = names.name
+  left join oldest on oldest.sink = names.name
+  left join on_hold on on_hold.sink = names.name
   left join surplus on surplus.sink = names.name
   left join claimed on claimed.sink = names.name
   left join dead on dead.sink = names.name

@@ -18,6 +18,7 @@ from relay.admin.apply_plan import Difference, difference
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
 from relay.maintenance.rerouting import route_again
@@ -90,7 +91,7 @@ def left_behind(database: Database, changes: Difference) -> Iterator[LeftBehind]
     params = {"old": json.dumps(old, ensure_ascii=False), "new": json.dumps(new, ensure_ascii=False)}
     for sink in changes.narrowed:
         try:
-            rows = database.query(statement("apply/left_behind"), {**params, "sink": sink})
+            rows = query_by_scan(database, statement("apply/left_behind"), {**params, "sink": sink})
         except DatabaseTooSlow:
             yield LeftBehind(sink)
             continue
@@ -140,7 +141,7 @@ def remove_drained(
     """
 
     def messages(sink: str) -> tuple[Any, ...]:
-        return database.query(statement("apply/sink_messages"), {"sink": sink})[0]
+        return query_by_scan(database, statement("apply/sink_messages"), {"sink": sink})[0]
 
     changes = difference(database.query, settings)
     leaving = {old.name for old, new in changes.sinks if old and not new}

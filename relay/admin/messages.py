@@ -24,6 +24,7 @@ from relay.admin.dead import headers_at
 from relay.claims.ctid import Ctids, Ids
 from relay.database.connection import Database
 from relay.database.decoding import text_of, time_of
+from relay.database.scans import query_by_scan, scan, snapshot
 from relay.errors import RelayError
 from relay.statements import statement
 
@@ -152,8 +153,9 @@ def header_values(value: Any) -> list[str]:
 
 def count(database: Database, filters: Filters) -> tuple[int, Filters]:
     """Return the number of matching messages, and a copy of `filters` that excludes messages written later."""
-    rows = _find(database, filters, after=0, messages=1, count=True)
-    messages, last = rows[0][2:] if rows else (0, 0)
+    ((messages, last),) = query_by_scan(
+        database, statement("messages/count"), {**asdict(filters), "after": 0, "read": 0}
+    )
     return messages, replace(filters, last=last)
 
 
@@ -267,18 +269,26 @@ def _result(operation: Operation, is_free: bool, in_doubt: bool, in_order: bool)
 
 
 def _pages(database: Database, filters: Filters, after: int, messages: int) -> Iterator[CtidsById]:
-    while rows := _find(database, filters, after=after, messages=messages):
-        yield {id: ctid for id, ctid, *_ in rows}
-        if len(rows) < messages:
+    expected = min(messages, BATCH_MESSAGES)  # The filters may match nothing, and then only a scan ends the search.
+    while page := _find(database, filters, after=after, messages=messages, expected=expected):
+        yield dict(page)
+        if len(page) < messages:
             return
-        after, messages = rows[-1][0], min(GROWTH * messages, PAGE_MESSAGES)
+        after = page[-1][0]
+        expected = messages = min(GROWTH * messages, PAGE_MESSAGES)
 
 
-def _find(database: Database, filters: Filters, *, count: bool = False, **page: int) -> list[tuple[Any, ...]]:
-    with database.transaction() as conn:
+def _find(database: Database, filters: Filters, *, after: int, messages: int, expected: int) -> list[tuple[Any, ...]]:
+    """Return the ids and ctids of up to `messages` matching messages behind the id `after`, in id order."""
+    asked = {**asdict(filters), "after": after, "messages": messages, "expected": expected}
+    # In one snapshot, or both statements could miss a message that changes its state between them.
+    with snapshot(database) as conn:
         # Not prepared: only a plan for these values leaves out the filters that are not given.
-        asked = {**asdict(filters), **page, "count": count}
-        return conn.execute(statement("messages/find"), asked, binary=True, prepare=False).fetchall()
+        rows = conn.execute(statement("messages/find_ready"), asked, binary=True, prepare=False).fetchall()
+        page = [(id, ctid) for id, ctid, _ in rows if id is not None]
+        bounds = {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
+        page += scan(conn, statement("messages/find"), asked | bounds)
+    return sorted(page)[:messages]
 
 
 def _batches(page: CtidsById) -> Iterator[CtidsById]:

@@ -21,6 +21,7 @@ from relay.admin.messages import BATCH_MESSAGES, PAGE_MESSAGES, RETRY_S, TRIES, 
 from relay.claims.ctid import Ctids, Ids
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, in_pieces
+from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired
 from relay.statements import statement
@@ -207,11 +208,9 @@ class Move:
         results |= decided
 
     def _pages(self, filters: Filters) -> Iterator[list[Found]]:
-        asked = {**asdict(filters), **self._params, "after": 0, "messages": PAGE_MESSAGES}
+        asked = {**asdict(filters), **self._params, "after": 0, "read": 0, "messages": PAGE_MESSAGES}
         while True:
-            with self._database.transaction() as conn:
-                # Not prepared: only a plan for these values leaves out the filters that are not given.
-                page = [*map(Found._make, conn.execute(statement("move/page"), asked, binary=True, prepare=False))]
+            page = [*map(Found._make, query_by_scan(self._database, statement("move/page"), asked))]
             yield page
             if len(page) < PAGE_MESSAGES:
                 return

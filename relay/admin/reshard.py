@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from relay.admin import audit
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
+from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired
 from relay.maintenance.claim_reaper import reap
@@ -40,7 +41,7 @@ def shards_and_messages(database: Database, sink: str) -> tuple[int, int] | None
     shards = {name: shards for name, shards, *_ in database.query(statement("apply/configured_sinks"))}
     if sink not in shards:
         return None
-    live, dead = database.query(statement("apply/sink_messages"), {"sink": sink})[0]
+    live, dead = query_by_scan(database, statement("apply/sink_messages"), {"sink": sink})[0]
     return shards[sink], live + dead
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -13,6 +14,7 @@ from relay.admin.schedules import ScheduleStatus, read_schedules
 from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
+from relay.database.scans import scan, snapshot
 from relay.errors import DatabaseUnavailable, RelayError
 from relay.rate_limits.state import LimitState, read_limit_states
 from relay.statements import statement, statement_names
@@ -193,13 +195,20 @@ def read_status(database: Database) -> Status:
 
     Counting takes about a second for a few million pending messages.
     """
-    found = database.query(statement("status/sinks"))
-    rows = [SinkStatus(*row[:-2]) for row in found]
+    with snapshot(database) as conn:
+        counts = scan(conn, statement("status/counts"))
+        columns = {name: [row[nth] for row in counts] for nth, name in enumerate(("sinks", "states", "numbers"))}
+        found = conn.execute(statement("status/sinks"), columns, binary=True).fetchall()
+        unsure = [row[0] for row in found if row[-3]]
+        ages = dict(scan(conn, statement("status/oldest"), {"sinks": unsure})) if unsure else {}
+    rows = [_aged(SinkStatus(*row[:-3]), ages) for row in found]
     unrouted = next(row for row in rows if row.name == UNROUTED)
     relays = read_relays(database)
     sinks = [row for row in rows if row.name != UNROUTED]
     standings = read_limit_states(database, [sink.name for sink in sinks])
-    unavailable = count_waiting(database, messages=None)
+    unavailable = count_waiting(
+        database, messages=None, ready={name: n for name, state, n in counts if state == "ready"}
+    )
     return Status(
         sinks,
         unrouted.due + unrouted.scheduled,
@@ -214,6 +223,13 @@ def read_status(database: Database) -> Status:
         version_warnings=read_version_warnings(database),
         schedules=read_schedules(database),
     )
+
+
+def _aged(sink: SinkStatus, ages: Mapping[str, float]) -> SinkStatus:
+    """Return `sink` with the seconds that `ages` has for it, if they exceed those of its oldest due message."""
+    if sink.name not in ages:
+        return sink
+    return sink._replace(oldest_due_seconds=max(ages[sink.name], sink.oldest_due_seconds or 0.0))
 
 
 def read_version_warnings(database: Database) -> list[VersionWarning]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
@@ -38,9 +39,10 @@ def open_database(
         needs: the role whose privileges are needed; a permission error names it.
     """
     # Imported here because psycopg takes longer than `--help` may.
+    from relay.commands.slow_statements import TimedDatabase
     from relay.database.connection import Database
 
-    return Database(
+    return (TimedDatabase if sys.stderr.isatty() else Database)(
         settings.database_url,
         timeout=timeout or settings.database.timeout,
         name=name,

@@ -149,3 +149,14 @@ def test_interrupted_half_way_it_keeps_what_is_done_and_can_go_on(relay: Command
         conn.execute("drop function hang cascade")
         assert relay("dead", "requeue", "--all", "--yes") == "requeued 500 messages\n"
         assert conn.execute("select count(*), count(distinct id) from relay.outbox").fetchone() == (2500, 2500)
+
+
+@pytest.mark.parametrize("command", ["status", "messages list --key none"])
+def test_a_long_statement_shows_its_seconds_until_it_ends(relay: Command, command: str) -> None:
+    with psycopg.connect(relay.url) as conn:
+        conn.execute("lock table relay.outbox")
+        with on_a_terminal(relay, *command.split()) as terminal:
+            terminal.read_until(" s\r")
+            conn.rollback()
+            assert terminal.read_to_the_end() == 0
+    assert re.search(r"(\r[^\r]+: \d+ s){2,}\r +\r", terminal.text)

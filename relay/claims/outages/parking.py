@@ -6,6 +6,7 @@ and finds the messages by a later statement. So nothing is parked without a row 
 
 from __future__ import annotations
 
+import json
 import random
 from collections.abc import Mapping
 from typing import Any, NamedTuple
@@ -107,9 +108,15 @@ def unpark_surplus(database: Database, sink: str, name: str, messages: int) -> l
     return ids
 
 
-def count_waiting(database: Database, destinations: int = 100, messages: int | None = 100_000) -> list[Unavailable]:
-    """Return up to `destinations` unavailable destinations. The count of each backlog stops at `messages`, if given."""
-    limits = {"destinations": destinations, "most": messages}
+def count_waiting(
+    database: Database, destinations: int = 100, messages: int | None = 100_000, ready: Mapping[str, int] | None = None
+) -> list[Unavailable]:
+    """Return up to `destinations` unavailable destinations. The count of each backlog stops at `messages`, if given.
+
+    Args:
+        ready: the numbers of ready messages by sink that the caller has counted already.
+    """
+    limits = {"destinations": destinations, "most": messages, "ready": json.dumps(ready or {})}
     return [Unavailable(*row) for row in database.query(statement("destinations/counts"), limits)]
 
 

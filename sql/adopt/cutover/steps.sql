@@ -19,7 +19,8 @@ select found.place::text
        select o.ctid from relay.outbox o
         where o.sink = %(sink)s and o.run_at is null and o.id = given.id
           and o.shard = any (array(select generate_series(0, coalesce(max(s.shards), 0))::smallint
-                                     from relay.sinks s where s.name = %(sink)s))) as found (place)
+                                     from relay.sinks s where s.name = %(sink)s))
+       offset 0) as found (place)
 
 -- name: lock
 -- Waits for all batches under way, which hold this lock in shared mode (`begin` in transfer.sql). The server ends the transaction

@@ -1,0 +1,25 @@
+"""The progress of a command's long statements on a terminal. The server tells no share, so it is the time so far."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+
+import psycopg
+
+from relay.database.connection import Database
+from relay.terminal import stopwatch
+
+
+class _TimedCursor(psycopg.Cursor[Any]):
+    def execute(self, *args: Any, **kwargs: Any) -> Self:
+        with stopwatch("the database is working on it"):
+            return super().execute(*args, **kwargs)
+
+
+class TimedDatabase(Database):
+    """A `Database` that shows on standard error for how long a statement has been running."""
+
+    def connection(self) -> Any:
+        conn = super().connection()
+        conn.cursor_factory = _TimedCursor
+        return conn

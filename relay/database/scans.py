@@ -1,0 +1,45 @@
+"""Scans: statements whose answer needs a whole backlog. They read each page of a table at most once."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from typing import Any, LiteralString
+
+import psycopg
+
+from relay.database.connection import Database
+from relay.statements import statement
+
+
+@contextmanager
+def snapshot(database: Database) -> Iterator[psycopg.Connection[Any]]:
+    """A transaction whose statements all see the same rows. Raises as `Database.query` does."""
+    session = database.connection()
+    usual, session.isolation_level = session.isolation_level, psycopg.IsolationLevel.REPEATABLE_READ
+    try:
+        with database.transaction() as conn:
+            yield conn
+    finally:
+        if not session.closed:
+            session.isolation_level = usual
+
+
+def scan(
+    conn: psycopg.Connection[Any], sql: LiteralString, params: Mapping[str, Any] | None = None
+) -> list[tuple[Any, ...]]:
+    """Return the rows of a statement that only reads, in PostgreSQL's binary format.
+
+    It must not look up rows through an index one by one, because each lookup might become a scan.
+    """
+    # The rollback restores the planner's settings.
+    with conn.transaction(force_rollback=True):
+        conn.execute(statement("scans/begin"))
+        # Not prepared: only a plan for these values leaves out the filters that are not given.
+        return conn.execute(sql, params, binary=True, prepare=False).fetchall()
+
+
+def query_by_scan(database: Database, sql: LiteralString, params: Mapping[str, Any]) -> list[tuple[Any, ...]]:
+    """Like `scan`, in a transaction of its own. Raises as `Database.query` does."""
+    with database.transaction() as conn:
+        return scan(conn, sql, params)

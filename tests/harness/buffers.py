@@ -1,0 +1,100 @@
+"""The buffers that each statement of `sql/` takes in the growing tables, whichever code of this process runs it."""
+
+import re
+from collections import Counter
+from contextlib import contextmanager, nullcontext
+from functools import cache
+from unittest.mock import patch
+
+import psycopg
+from psycopg.pq import TransactionStatus
+from psycopg.rows import tuple_row
+
+from relay.statements import folder, statement, statement_names
+
+GROWING = ("outbox", "dead", "stuck_keys", "history_batches", "audit")
+"""The tables that an outage or a few years make large."""
+
+# A backend's own counters include what functions, triggers and the planner read, and leave out the catalog.
+FETCHED = b"""
+select sum(pg_stat_get_xact_blocks_fetched(oid))::bigint from pg_class
+ where relname >= 'audit' and relname < 'stuck_keyt' and relname ~ '^(outbox|dead|stuck_keys|history|audit)'
+"""
+
+
+@cache
+def pieces_by_name():
+    """Each statement's text, split at the placeholders that its caller fills."""
+    files = [file for file in folder().rglob("*.sql") if file.parent.name not in ("migrations", "functions")]
+    topics = [file.relative_to(folder()).with_suffix("").as_posix() for file in files]
+    names = [name for topic in topics for name in statement_names(topic)]
+    return {name: re.split(r"\{+\w*\}+|[{}]+", statement(name)) for name in names}
+
+
+@cache
+def growing_objects():
+    """The names of the growing tables, and of the functions and views that use one, directly or not."""
+    schema = (folder() / "schema.sql").read_text()
+    bodies = re.findall(r"^CREATE (?:FUNCTION|VIEW) relay\.(\w+)(.*?)(?=^(?:CREATE|COMMENT) )", schema, re.S | re.M)
+    found = set(GROWING)
+    while more := {name for name, body in bodies if _objects_in(body) & found} - found:
+        found |= more
+    return found
+
+
+def _objects_in(text):
+    return set(re.findall(r"relay\.(\w+)", re.sub(r"--.*", "", text)))
+
+
+@cache
+def may_grow():
+    """The statements that use a growing table. All others are flat by construction."""
+    return {name for name in pieces_by_name() if _objects_in(statement(name)) & growing_objects()}
+
+
+@cache
+def names_in(query):
+    """The statements of `may_grow` that a query consists of, the outermost first."""
+    found = [name for name in may_grow() if all(piece in query for piece in pieces_by_name()[name])]
+    return sorted(
+        found, key=lambda name: (not query.startswith(pieces_by_name()[name][0]), -len(statement(name)), name)
+    )
+
+
+class Meter:
+    def __init__(self):
+        self.most = Counter()
+        """The most buffers of one call, by statement."""
+        self.total = 0
+        self.ran = set()
+        """The statements that have run, also as part of another."""
+
+    def note(self, names, buffers):
+        self.most[names[0]] = max(self.most[names[0]], buffers)
+        self.total += buffers
+        self.ran.update(names)
+
+
+@contextmanager
+def metered():
+    """Gives a `Meter` of the block. Parallel workers have counters of their own, so the database must have none."""
+    meter, execute = Meter(), psycopg.Cursor.execute
+
+    def fetched(conn):
+        return execute(psycopg.Cursor(conn, row_factory=tuple_row), FETCHED, prepare=False).fetchone()[0]
+
+    def measure(cursor, query, *args, **options):
+        conn = cursor.connection
+        names = [] if isinstance(query, bytes) else names_in(query if isinstance(query, str) else query.as_string(conn))
+        if not names:
+            return execute(cursor, query, *args, **options)
+        # The counters start over between transactions.
+        is_alone = conn.autocommit and conn.info.transaction_status == TransactionStatus.IDLE
+        with conn.transaction() if is_alone else nullcontext():
+            before = fetched(conn)
+            execute(cursor, query, *args, **options)
+            meter.note(names, fetched(conn) - before)
+        return cursor
+
+    with patch.object(psycopg.Cursor, "execute", measure):
+        yield meter
