@@ -13,7 +13,7 @@ class Log:
     """A structlog logger. Until `relay.telemetry.logs.configure` has set `target`, it follows the global set-up."""
 
     def __init__(self) -> None:
-        self.target: Any = structlog.get_logger("relay")
+        self.target: Any = structlog.get_logger("relay")  # noqa: TID251
         self.is_debug = False
         """True if debug lines are written. Callers skip the work for them otherwise."""
 

@@ -16,7 +16,8 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator, PlainSerializer
 
-from sinks.durations import DAY, LONGEST, NUMBER, SECONDS, parse_duration, parse_number, trimmed
+from sinks.durations import DAY as _DAY
+from sinks.durations import LONGEST, NUMBER, SECONDS, parse_duration, parse_number, trimmed
 
 __all__ = [
     "LARGEST",
@@ -54,7 +55,7 @@ _DATE_FORMATS: Final = {4: ("%Y",), 6: ("%Y%m", "%y%m%d"), 8: ("%Y%m%d", "%d%m%Y
 """The ways to write a date with digits alone, by their number."""
 
 
-def ambiguity(value: object, *, max_days: int = LONGEST // DAY) -> str | None:
+def ambiguity(value: object, *, max_days: int = LONGEST // _DAY) -> str | None:
     """Return a sentence with both readings of a duration that people often mean differently, or None for any other.
 
     `"6M"` gives `"6M" means 6 minutes (write 6m), not 6 months (write 180d)`. A number without a unit is seconds, but

@@ -78,7 +78,7 @@ class RunningJobs:
             return
         self._numbers = {call: self._numbers.get(call) or next(self._counter) for call in owners}
         cancelled = self._write(database, [sink for sink, _ in owners.values()])
-        for call, (sink, scheduler) in owners.items():
+        for call, (_, scheduler) in owners.items():
             if self._numbers[call] in cancelled and not call.is_cancelled:
                 scheduler.cancel(call)
 

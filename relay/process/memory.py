@@ -11,12 +11,9 @@ from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-import structlog
-
 from relay.config.settings import Settings
+from relay.log import log
 from sinks.quantities import about_size
-
-log = structlog.get_logger("relay")
 
 IDLE_BYTES: Final = 100 * 2**20
 """The memory of a process without messages."""

@@ -11,20 +11,18 @@ from collections.abc import Callable, Mapping
 from importlib.metadata import version
 from typing import Any, NamedTuple
 
-import structlog
 from psycopg.types.json import Jsonb
 
 from relay.adopt.adoptions import Adoptions
 from relay.database.connection import Database
 from relay.database.migrations import newest_version
 from relay.errors import RelayError
+from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.process.context import Context
 from relay.process.sleep import Watch
 from relay.statements import statement
 from relay.timers import Interval
-
-log = structlog.get_logger("relay")
 
 RENEW_INTERVAL_S = 10.0
 """Seconds between writes of an unchanged registration. Readers ignore one that is 30 seconds old."""

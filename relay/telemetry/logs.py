@@ -67,9 +67,6 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     processors = [structlog.stdlib.filter_by_level, *shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter]
     log.target = structlog.stdlib.BoundLogger(own, processors, {})
     log.is_debug = settings.level == "debug"
-    structlog.configure(
-        processors=processors, logger_factory=structlog.stdlib.LoggerFactory(), cache_logger_on_first_use=True
-    )
     root = logging.getLogger()
     root.handlers[:] = [new_handler(["code"])]
     root.setLevel(logging.WARNING)

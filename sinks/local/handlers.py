@@ -78,7 +78,7 @@ def _of_job(job: JobDefinition) -> Handler:
     return Handler(job.run, iscoroutinefunction(job.function), job.limits)
 
 
-def _jobs(modules: list[str]) -> Iterator[JobDefinition]:
+def _jobs(modules: tuple[str, ...]) -> Iterator[JobDefinition]:
     for name in modules:
         # `isinstance` would evaluate lazy objects, such as Django's settings and Flask's proxies.
         found = [one for one in vars(_imported("jobs", name)).values() if issubclass(type(one), JobDefinition)]

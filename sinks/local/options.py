@@ -17,13 +17,13 @@ MAX_TIMEOUT_S: Final = 30 * 86_400.0
 HOOKS: Final = {"on_start": 0, "on_stop": 0, "on_error": 2, "on_dead": 2}
 """The number of arguments of each hook, by its key."""
 
-Modules = Annotated[list[str], BeforeValidator(lambda value: [value] if isinstance(value, str) else value)]
+Modules = Annotated[tuple[str, ...], BeforeValidator(lambda value: [value] if isinstance(value, str) else value)]
 
 
 class LocalOptions(base.SinkOptions):
     """The keys of a sink that calls Python functions. See docs/sinks/local.md."""
 
-    jobs: Modules = Field(default_factory=list)
+    jobs: Modules = ()
     """The modules that have functions with `@job`, such as `["shop.jobs"]`."""
     handlers: dict[str, str] = Field(default_factory=dict, validate_default=True)
     """The handler of each kind, as `module:function`. A sink needs `jobs` or `handlers`, and may have both.
@@ -73,7 +73,7 @@ class LocalOptions(base.SinkOptions):
 
     @field_validator("jobs")
     @classmethod
-    def _modules(cls, modules: list[str]) -> list[str]:
+    def _modules(cls, modules: tuple[str, ...]) -> tuple[str, ...]:
         if not all(MODULE.fullmatch(name) and not name.endswith(".py") for name in modules):
             raise ValueError('a list of modules as Python imports them, such as ["shop.jobs"] for shop/jobs.py')
         return modules
@@ -81,7 +81,7 @@ class LocalOptions(base.SinkOptions):
     @field_validator("handlers")
     @classmethod
     def _references(cls, handlers: dict[str, str], known: ValidationInfo) -> dict[str, str]:
-        if not handlers and known.data.get("jobs") == []:
+        if not handlers and known.data.get("jobs") == ():
             raise ValueError('a table such as { "Kind" = "module:name" }, or else the key jobs = ["module"]')
         for kind, name in handlers.items():
             if not kind or not REFERENCE.fullmatch(name):

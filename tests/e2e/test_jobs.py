@@ -316,6 +316,7 @@ def test_an_application_s_set_up_of_logs_and_signals_leaves_the_relay_s_alone(ou
         relay.signal(signal.SIGTERM)
         assert relay.exit_code() == 0
         assert relay.events("relay_stopped")
+        assert "a line of its own" in relay.server.log.read_text()
     assert int((outbox.folder / "own.log").read_text().removeprefix("threshold ")) <= 2000
 
 
