@@ -78,8 +78,11 @@ class RunningJobs:
             return
         self._numbers = {call: self._numbers.get(call) or next(self._counter) for call in owners}
         cancelled = self._write(database, [sink for sink, _ in owners.values()])
-        for call, (_, scheduler) in owners.items():
+        for call, (sink, scheduler) in owners.items():
             if self._numbers[call] in cancelled and not call.is_cancelled:
+                message = call.messages[0]
+                facts = {"sink": sink, "kind": _text(message.kind), "message_id": str(message.message_id)}
+                log.warning("job was cancelled by an operator", code="job_cancelled", **facts)
                 scheduler.cancel(call)
 
     def _write(self, database: Database, sinks: list[str]) -> set[int]:

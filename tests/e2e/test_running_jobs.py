@@ -55,6 +55,7 @@ def test_a_job_that_hangs_is_found_and_ended_and_its_key_goes_on(outbox, cli, ki
         (outbox.folder / "go").touch()
         outbox.wait_until_empty()
         wait_until(lambda: not outbox.count(table="running_jobs"), what="the last report")
+        assert [event["kind"] for event in relay.events("job_cancelled")] == [kind]
         assert relay.events("message_dead") == []
     assert (ids(outbox, "begun").count(hangs), ids(outbox, "done")) == (1, [behind, other])
     assert (outbox.count(table="dead"), outbox.count(table="stuck_keys")) == (0, 0)
