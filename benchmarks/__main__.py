@@ -12,6 +12,7 @@ NAMES = (
     "application",
     "releases",
     "calls",
+    "consuming",
     "uneven",
     "delay",
     "horizon",

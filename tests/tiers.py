@@ -32,9 +32,9 @@ CORE = (
     *FAST,
     *(
         f"integration/{name}/"
-        for name in ("history", "http", "maintenance", "messages", "order", "process", "sqs", "write")
+        for name in ("consuming", "history", "http", "maintenance", "messages", "order", "process", "sqs", "write")
     ),
-    *_files("contract", "http_contract kafka_contract sqs_contract third_party"),
+    *_files("contract", "consuming_contract http_contract kafka_contract sqs_contract third_party"),
     *_files("contract/adopt", "delayed_job good_job procrastinate solid_queue"),
     *_files("integration", "plans"),
     *_files("integration/admin", "apply"),

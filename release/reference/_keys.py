@@ -54,6 +54,9 @@ _QUANTITIES: Final = {
 
 _SHORT_FORMS: Final[dict[str, Any]] = {
     "AwsOptions.attributes": str,
+    "Consume.destinations": str,
+    "Consume.kinds": str,
+    "LocalOptions.jobs": str,
     "RequestOptions.signing_secrets": str,
     "Properties.priority": int,
     "LogSettings.level": Literal["warn"],

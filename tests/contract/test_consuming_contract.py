@@ -17,8 +17,8 @@ FOR_EVER = 1000
 
 def brokers(*names, core=BROKERS):
     """Run a test for these brokers. Those that are not in `core` are for the long tier."""
-    marks = {name: [pytest.mark.full] * (name != "redis") + [pytest.mark.long] * (name not in core) for name in BROKERS}
-    return pytest.mark.parametrize("broker", [pytest.param(name, marks=marks[name]) for name in names or BROKERS])
+    cases = [pytest.param(name, marks=[] if name in core else pytest.mark.long) for name in names or BROKERS]
+    return pytest.mark.parametrize("broker", cases)
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def assert_same_as_from_the_table(shop, outbox):
     assert list(Counter(json.dumps(note, sort_keys=True) for note in notes).values()) == [2, 2, 2]
 
 
-@brokers()
+@brokers(core=("sqs",))
 def test_a_handler_gets_the_same_message_as_from_the_table(shop, outbox):
     assert_same_as_from_the_table(shop(), outbox)
 
@@ -96,7 +96,7 @@ def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox
     assert "message_id" in dead[3][4]
 
 
-@brokers()
+@brokers(core=("redis", "kafka"))
 def test_later_messages_of_a_key_wait_behind_its_failure_also_after_a_restart(shop, outbox):
     shop = shop(ordered=True, max_attempts=FOR_EVER)
     shop.write({"n": 0}, {"n": 1, "fails": FOR_EVER}, {"n": 2}, key="stuck")
