@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator
+from contextvars import Context
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -53,8 +54,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
             maker = RequestMaker(config, endpoint)
             self._targets[name] = Target(name, maker, state_of(config.name, name, str(maker.url.origin)))
         self._client: HttpClient | None = None
-        self._claimed_us = 0
-        """The time of the latest call's claim."""
+        self._context: Context | None = None
+        """That of the latest call. It stands for a claim, and the TLS files are checked once for each."""
         self._lock = threading.RLock()
         if config.options.ca_file or config.options.cert_file:
             tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
@@ -88,8 +89,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
     def start(self, call: Call) -> None:
         with self._lock:
             client = self._client
-            if client is None or call.origin.claimed_us != self._claimed_us:  # `_open` reads the TLS files' times.
-                client, self._claimed_us = self._open(), call.origin.claimed_us
+            if client is None or call.origin.context is not self._context:
+                client, self._context = self._open(), call.origin.context
             client.start(call, self._post)
 
     def longest_send(self, batch: Batch) -> float:
