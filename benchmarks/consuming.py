@@ -31,8 +31,8 @@ JOBS = Path(__file__).with_name("handlers") / "counted_jobs.py"
 RELAY = Path(sys.executable).with_name("relay")
 FASTSTREAM = "0.7.8"
 CONCURRENCY = 16
-MESSAGES = {"kafka": 60_000, "redis": 60_000, "sqs": 8000}
-FASTSTREAM_SHARE = 1 / 6
+MESSAGES = {"kafka": 40_000, "redis": 40_000, "sqs": 5000}
+FASTSTREAM_SHARE = 1 / 8
 """The part of the backlog that FastStream is timed for, to keep the benchmark short."""
 TRANSACTIONS = "select xact_commit + xact_rollback from pg_stat_database where datname = current_database()"
 WINDOW_S = 10

@@ -60,6 +60,8 @@ and the exceptions of every outage until then."""
 INTERRUPT_WAIT_S = 0.7
 """Seconds for an interrupt to reach a job, and for the settle after its end. With the default grace period, a relay
 whose jobs cannot be interrupted still exits within the ten seconds that Docker gives it."""
+LEAVE_WAIT_S = 1.0
+"""Seconds for consumers to acknowledge what has ended, and to give the rest back, after the grace period."""
 
 
 def tune_garbage_collector() -> None:
@@ -289,7 +291,10 @@ class Service:
             WATCHER.kill()
             self._give_back()
         self._shutdown.abort()
+        left_by = time.monotonic() + LEAVE_WAIT_S
         WATCHER.finish(is_hurried=is_hurried)
+        for consumer in self._supervisor.consumers:
+            consumer.ended.wait(left_by - time.monotonic())
         self._maintenance_thread.join(2.0)
         self._stats_thread.join(0.2)
         self._context.metrics.traces.close()

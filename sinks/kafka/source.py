@@ -342,7 +342,8 @@ def _regex(pattern: str) -> str:
 
 
 def _record_of(item: Any, lease: Lease, position: Any) -> Record:
-    fields, headers = dict[str, Any](), dict[str, Any]()
+    fields: dict[str, Any] = {}
+    headers: dict[str, Any] = {}
     key, value = item.key(), item.value()
     try:
         for name, content in item.headers() or ():

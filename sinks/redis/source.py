@@ -9,9 +9,13 @@ The turn is a key with a lease. Every command checks it in the same script, so a
 
 from __future__ import annotations
 
+import json
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from itertools import accumulate, pairwise
+from pathlib import Path
 from typing import Any, Final
 from uuid import uuid4
 
@@ -35,9 +39,8 @@ SHORTEST_BLOCK_S: Final = 0.01
 MOST_COUNTED: Final = 100_000
 """The most unread entries that are counted, where Redis does not know their number."""
 
-_IN_TURN: Final = """
-if redis.call('GET', KEYS[2]) ~= ARGV[1] then return redis.error_reply('NOTURN another consumer reads the stream') end
-return redis.call(unpack(ARGV, 2))"""
+_SCRIPT: Final = re.sub(r"(?m)^--.*\n", "", Path(__file__).with_name("source.lua").read_text("utf-8"))
+"""It is sent whole with each command, so it needs no loading after a restart or a fail-over."""
 _COUNT: Final = """
 local count, after = 0, ARGV[1]
 repeat
@@ -77,7 +80,6 @@ class StreamSource(Source):
         self._released: list[bytes] = []
         self._abandoned_after: bytes | None = None
         """The id after which the search for abandoned entries goes on; None between two searches."""
-        self._last_read = b"$"
         self._check_at = self._renew_at = 0.0
 
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
@@ -200,19 +202,14 @@ class StreamSource(Source):
                 self._abandoned_after = self._abandoned_after or b"0-0"
         if self._abandoned_after is not None:
             return self._claim_abandoned(lease, most, self._abandoned_after)
-        block_s = min(wait_s, self._longest_block_s)
-        block = ("BLOCK", round(1000 * block_s)) if block_s >= SHORTEST_BLOCK_S else ()
-        options: tuple[Argument, ...] = ("COUNT", most, *(() if self._ordered else block))
-        if reply := self._call("XREADGROUP", "GROUP", self._group, CONSUMER, *options, "STREAMS", self._stream, ">"):
-            entries = reply[self._stream.encode()] if isinstance(reply, dict) else reply[0][1]
-            self._last_read = entries[-1][0]
-            return [self._record_of(lease, position, flat, 1) for position, flat in entries]
-        if not block:
+        reply = self._call("XREADGROUP", "GROUP", self._group, CONSUMER, "COUNT", most, "STREAMS", self._stream, ">")
+        if isinstance(reply, list):
+            return [self._record_of(lease, position, flat, 1) for position, flat in _unpacked(*reply)]
+        # A script cannot wait, so a command that takes nothing does.
+        if (block_s := min(wait_s, self._longest_block_s)) >= SHORTEST_BLOCK_S:
+            self._plain("XREAD", "COUNT", 1, "BLOCK", round(1000 * block_s), "STREAMS", self._stream, reply)
+        else:
             self._owner.wake.wait(wait_s)
-        elif self._ordered:
-            # A script cannot wait, so this does, and takes nothing. The next entries may be another turn's already.
-            has_more = self._plain("XREAD", "COUNT", 1, *block, "STREAMS", self._stream, self._last_read)
-            self._last_read = b"$" if has_more else self._last_read
         return []
 
     def _claim_abandoned(self, lease: Lease, most: int, after: bytes) -> list[Record]:
@@ -232,7 +229,9 @@ class StreamSource(Source):
 
     def _record_of(self, lease: Lease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
         self._held[position] = deliveries
-        entry, fields, headers = pairs(flat), dict[str, Any](), dict[str, Any]()
+        fields: dict[str, Any] = {}
+        headers: dict[str, Any] = {}
+        entry = dict(zip(flat[::2], flat[1::2], strict=True))
         data, key = entry.pop(b"payload", None), entry.pop(b"key", None)
         for name, value in entry.items():
             if name in _FIELDS:
@@ -272,12 +271,21 @@ class StreamSource(Source):
         return next((one for one in groups if one[b"name"] == self._group.encode()), None)
 
     def _call(self, *command: Argument) -> Any:
-        """Return the reply to a command that only the member with the turn may send, if the sink is ordered."""
-        in_turn = ("EVAL", _IN_TURN, 2, self._stream, self._turn, self._token) if self._ordered else ()
-        return self._plain(*in_turn, *command)
+        """Return the reply of `source.lua`. In an ordered sink, only the member with the turn may send this."""
+        keys = (self._stream, self._turn) if self._ordered else (self._stream,)
+        return self._plain("EVAL", _SCRIPT, len(keys), *keys, self._token, *command)
 
     def _plain(self, *command: Argument) -> Any:
         return self._servers().read(self._stream, request(*command))
+
+
+def _unpacked(counts: bytes, sizes: bytes, joined: bytes) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Yield the id of each entry in a packed reply, with its fields and values."""
+    parts = [joined[start:end] for start, end in pairwise(accumulate(json.loads(sizes), initial=0))]
+    at = 0
+    for count in json.loads(counts):
+        yield parts[at], parts[at + 1 : at + 1 + count]
+        at += 1 + count
 
 
 def _chunks(ids: list[bytes]) -> Iterator[list[bytes]]:

@@ -103,7 +103,7 @@ class Consumer:
         try:
             while not self._shutdown.wait_for_abort(0) and (self._backlog.taken or not self._shutdown.is_set()):
                 self._round()
-            self._collect()
+            self._collect(early=True)
         finally:
             self._leave()
         self.ended.set()
@@ -267,10 +267,10 @@ class Consumer:
 
     # End.
 
-    def _collect(self) -> None:
+    def _collect(self, *, early: bool = False) -> None:
         self._engine.slots.give_back_unwanted()
         backlog, delivered = self._backlog, []
-        jobs = cast("list[Fetched]", self.scheduler.collect(early=True))
+        jobs = cast("list[Fetched]", self.scheduler.collect(early=early))
         if calls := [job.call for job in jobs if job.call is not None]:
             self._metrics.took_calls(self.name, [(call.origin.context, call.started, call.ended) for call in calls])
         for job in jobs:
