@@ -217,7 +217,8 @@ class SqsSource(Source):
         except Unreadable as error:
             place = f"queue {self._queue}, message {message['MessageId']}"
             return unreadable(error, place, key, data, headers | fields, lease, handle)
-        record.crashes = int(system.get("ApproximateReceiveCount", 1)) - 1
+        # SQS also counts a message that a stopping consumer gives back. One such stop is allowed for.
+        record.crashes = max(int(system.get("ApproximateReceiveCount", 1)) - 2, 0)
         return record
 
     # Keeping and ending.
