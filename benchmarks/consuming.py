@@ -150,6 +150,7 @@ def compare(report, rounds, name, shop, peer):
     for number in range(rounds):
         for contestant in list(runs)[:: (-1) ** number]:
             if name == "sqs":
+                time.sleep(2)  # The long polls of the last contestant would swallow messages.
                 shop.fill_broker()
             rates[contestant].append(runs[contestant]())
     for ours in ("async functions", "plain functions"):
