@@ -115,6 +115,8 @@ async def awaited(do="nothing", secret=""):
     if do == "block":
         plain(do)
         return
+    if do.startswith("in a thread: "):
+        await asyncio.to_thread(plain, do.removeprefix("in a thread: "))
     say("done")
 
 

@@ -1,6 +1,7 @@
 """The programs that a job in the relay's own process has started. They must not run on beside the job's next attempt.
+Neither may the threads of an async job, which go on when its task is cancelled.
 
-Only Linux can tell them, in /proc. Elsewhere none are found. A job in a child process has a process group instead.
+Only Linux can tell the programs, in /proc. Elsewhere none are found. A job in a child process has a process group instead.
 """
 
 from __future__ import annotations
@@ -8,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -22,11 +25,13 @@ POLL_INTERVAL_S: Final = 0.02
 class Programs:
     """The programs of one job."""
 
-    __slots__ = ("_starts",)
+    __slots__ = ("_starts", "threads")
 
     def __init__(self) -> None:
         self._starts: dict[int, float] = {}
         """The start time of each program, by its process id. It tells the program from a later one with that id."""
+        self.threads: dict[int, float] = {}
+        """The threads that work for an async job, by native id, each with the `time.monotonic()` since when."""
 
     def add(self, pid: int, since: float = 0.0) -> None:
         """Add a process, unless it has ended or was started before `since`, in seconds since the machine's start."""
@@ -43,6 +48,8 @@ class Programs:
 
     def signal(self, number: int) -> None:
         """Send a signal to the programs, and to all that these have started."""
+        for native_id, since in list(self.threads.items()):
+            self.add_of_thread(native_id, time.monotonic() - since)
         pids = self._running()
         for pid in pids:
             for child in (one for task in _tasks(pid) for one in _children(task) if one not in pids):
@@ -53,10 +60,12 @@ class Programs:
                 os.kill(pid, number)
 
     def end(self, deadline: float) -> None:
-        """Wait until the programs have ended. At `deadline`, a `time.monotonic()`, kill them."""
+        """Wait until the programs and threads have ended. At `deadline`, a `time.monotonic()`, kill the programs."""
         while self._running() and time.monotonic() < deadline:
             time.sleep(POLL_INTERVAL_S)
         self.signal(signal.SIGKILL)
+        while self.threads:
+            time.sleep(POLL_INTERVAL_S)
 
     def _running(self) -> list[int]:
         return [pid for pid, start in list(self._starts.items()) if _start_of(pid) == start]
@@ -66,10 +75,30 @@ PROGRAMS: Final[ContextVar[Programs | None]] = ContextVar("programs of the runni
 
 
 def record_programs(loop: asyncio.AbstractEventLoop) -> None:
-    """Make a loop add each program that a task starts to `PROGRAMS`. All tasks share a thread, so /proc cannot tell."""
-    for name in ("subprocess_exec", "subprocess_shell"):
+    """Make a loop add what a task starts to `PROGRAMS`. All tasks share a thread, so /proc cannot tell them apart."""
+    recorders: dict[str, Callable[..., Any]] = {
+        "subprocess_exec": _start_recorded,
+        "subprocess_shell": _start_recorded,
+        "run_in_executor": _submit_recorded,
+    }
+    for name, recorder in recorders.items():
         with suppress(AttributeError):  # An application may have installed a loop that cannot be changed.
-            setattr(loop, name, partial(_start_recorded, getattr(loop, name)))
+            setattr(loop, name, partial(recorder, getattr(loop, name)))
+
+
+def _submit_recorded(submit: Callable[..., Any], /, executor: object, func: Callable[..., Any], *args: Any) -> Any:
+    programs = PROGRAMS.get()
+    if programs is None or not isinstance(executor, ThreadPoolExecutor | None):
+        return submit(executor, func, *args)
+
+    def run() -> Any:
+        programs.threads[threading.get_native_id()] = time.monotonic()
+        try:
+            return func(*args)
+        finally:
+            del programs.threads[threading.get_native_id()]
+
+    return submit(executor, run)
 
 
 async def _start_recorded(start: Callable[..., Awaitable[tuple[Any, Any]]], /, *args: Any, **kwargs: Any) -> Any:

@@ -188,6 +188,18 @@ def test_a_thread_that_cannot_be_interrupted_keeps_its_key_and_too_many_fail_liv
     assert ids(outbox, "done") == [other, behind]
 
 
+def test_an_async_job_has_not_ended_while_its_thread_works(outbox):
+    configure(outbox, timeout="2s", cleanup_timeout="3s", max_attempts=1)
+    blocked, with_program = (job(outbox, "awaited", f"in a thread: {do}") for do in ("block", "program"))
+    with outbox.relay() as relay:
+        wait_until(lambda: relay.events("handler_stuck") and dead(outbox), what="one job being stuck, and one dead")
+        assert list(dead(outbox)) == [with_program]
+        assert not any(map(is_running, numbers(outbox, "program")))
+        release(*numbers(outbox, "port"))
+        outbox.wait_until_empty()
+    assert dead(outbox)[blocked] == (1, "timed out after 2 s")
+
+
 def test_a_stuck_job_gets_no_second_copy_after_a_lost_lease(outbox):
     configure(outbox, lease="3s", cleanup_timeout="200ms")
     stuck = job(outbox, "plain", "block")
