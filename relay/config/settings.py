@@ -134,8 +134,8 @@ class SinkKeys(Frozen):
     batch_messages: Count = 1000
     """The most messages in one batch.
 
-    The default is 5000 for `kafka`, and 1000 more than `concurrency` for `local`. For `http`, it is the most requests
-    of one worker that a crash repeats.
+    The default is 5000 for `kafka`, 500 for `http`, and 1000 more than `concurrency` for `local`. For `http`, it is
+    the most requests of one worker that a crash repeats.
     """
     batch_bytes: Size = 4 * 2**20
     """The most bytes in one batch. A single larger message is still sent, up to `message_bytes`."""

@@ -14,6 +14,10 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
+APPLICATION_THRESHOLD: Final = 2000
+"""The garbage collector's threshold once an application is imported: Python 3.13's default. The relay's own is far
+higher, which suits its many small objects. An application's garbage may be few and large ones."""
+
 
 class MainThread:
     """Lends the main thread to the application. Outside `serving`, the application's code runs in the caller's."""
@@ -21,7 +25,7 @@ class MainThread:
     def __init__(self) -> None:
         self._wake: Callable[[], None] | None = None
         self._signals: Collection[int] = ()
-        self._thresholds: tuple[int, int, int] | None = None
+        self._has_application = False
         self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._lock = threading.Lock()
         self.is_lent = False
@@ -35,7 +39,7 @@ class MainThread:
             signals: the signals whose handlers stay the relay's.
             wake: makes the main thread call `run_pending` soon.
         """
-        self._wake, self._signals, self._thresholds = wake, signals, gc.get_threshold()
+        self._wake, self._signals = wake, signals
         try:
             yield
         finally:
@@ -59,10 +63,9 @@ class MainThread:
         """Run the calls that wait. Only the main thread may call this."""
         while self._pending:
             function, result = self._pending.popleft()
-            if self._thresholds is not None:
-                # The relay's thresholds suit its own objects. An application's garbage may be few and large objects.
-                gc.set_threshold(*self._thresholds)
-                self._thresholds = None
+            if not self._has_application:  # Only once, because the application may set its own.
+                self._has_application = True
+                gc.set_threshold(APPLICATION_THRESHOLD)
             handlers = {number: signal.getsignal(number) for number in self._signals}
             try:
                 self.is_lent = True

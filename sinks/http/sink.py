@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextvars import Context
 from hashlib import sha256
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from sinks.base import DELIVERED, Batch, Defer, Message, Reject, SinkConfig, Unsendable
 from sinks.concurrency import Call, Capacity, Doubt, Result
@@ -59,6 +59,10 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         self._lock = threading.RLock()
         if config.options.ca_file or config.options.cert_file:
             tls_context(config.options.ca_file, config.options.cert_file, config.options.key_file)
+
+    @classmethod
+    def defaults(cls, options: HttpOptions) -> Mapping[str, Any]:
+        return {"batch_messages": 500}
 
     def capacity(self, destination: str | None = None) -> Capacity:
         in_flight = self.config.options.in_flight

@@ -1,7 +1,7 @@
 """The programs that a job in the relay's own process has started. They must not run on beside the job's next attempt.
 Neither may the threads of an async job, which go on when its task is cancelled.
 
-Only Linux can tell the programs, in /proc. Elsewhere none are found. A job in a child process has a process group instead.
+Only Linux can tell the programs, in /proc. Elsewhere none are found. A child process has a process group instead.
 """
 
 from __future__ import annotations

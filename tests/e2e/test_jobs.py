@@ -11,6 +11,7 @@ import pytest
 
 from tests import hosted_jobs
 from tests.e2e.test_local import ROOT, both_executors, dead, ids, wait_for
+from tests.facts import Facts
 from tests.harness.outbox import LONG_LEASE
 from tests.local_handlers import FOLDER, notes
 from tests.servers.base import is_running, wait_until
@@ -65,7 +66,7 @@ def test_jobs_run_with_arguments_by_name_or_position_beside_handlers(outbox, exe
         ("former_name", "{}"),
         ("Work", "[{}]"),
     ]
-    assert dead(outbox) == dict.fromkeys(misfits, (1, "the payload does not fit the arguments (do, secret): 1 unknown"))
+    assert dead(outbox) == dict.fromkeys(misfits, (1, Facts("do, secret ... 1 unknown")))
 
 
 def test_a_job_s_own_limits_apply_however_it_was_written(outbox):
