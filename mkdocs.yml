@@ -38,6 +38,7 @@ nav:
       - An existing application: start/existing-application.md
       - Tasks to Celery: start/tasks-to-celery.md
       - Events to Kafka: start/events-to-kafka.md
+      - From the table to Kafka: start/table-to-kafka.md
       - Guarantees: start/guarantees.md
       - Alternatives: start/alternatives.md
   - Writing messages:

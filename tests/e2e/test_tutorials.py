@@ -3,10 +3,12 @@
 import re
 from uuid import uuid4
 
+import psycopg
 import pytest
 
 from tests.harness.examples import REDIS_URL, Example
 from tests.servers.base import wait_until
+from tests.servers.postgres import new_database
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(300)]
 
@@ -34,3 +36,21 @@ def test_the_topic_gets_the_committed_event(database_url, kafka, tmp_path):
     (record,) = kafka.read(topic)
     assert (record.key, record.value) == (b"42", b'{"id": 42}')
     assert record.headers.keys() == {"message_id", "kind", "created_at"}
+
+
+def test_jobs_move_to_kafka_and_a_second_service_replays_them(database_url, postgres, kafka, tmp_path):
+    with new_database(postgres) as billing_url:
+        addresses = {"localhost:9092": kafka.bootstrap, "shop-": f"shop-{uuid4().hex}-"}
+        addresses |= {"postgresql:///shop_orders": database_url, "postgresql:///shop_billing": billing_url}
+        example = Example("table-to-kafka", tmp_path, addresses)
+        # One shell, because the commands export variables.
+        outputs = example.run(*(f"{command} 2>&1; echo '$'" for command in example.commands)).split("$\n")
+        with psycopg.connect(database_url) as conn:
+            waiting = conn.execute("select sink, kind, count(*) from relay.outbox group by 1, 2").fetchall()
+    said = re.findall(r"^\$ .*\n((?:[^$`].*\n)*)", example.readme, re.MULTILINE)
+    for command, expected, output in zip(example.commands, said, outputs, strict=False):
+        if command.startswith("relay run"):
+            assert sorted(output.splitlines()) == sorted(expected.splitlines())
+        else:
+            assert set(expected.splitlines()) <= {line.strip() for line in output.splitlines()}, command
+    assert waiting == [("events", "order.review", 8)]

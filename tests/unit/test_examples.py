@@ -18,6 +18,7 @@ IN_CI = {
     "rails-sidekiq": (
         "rails.test_application:test_quick_start_sends_the_committed_mail_with_only_ruby_also_after_a_reset"
     ),
+    "table-to-kafka": "e2e.test_tutorials:test_jobs_move_to_kafka_and_a_second_service_replays_them",
 }
 LONG = {
     "go": "e2e.test_framework_pages:test_go",
@@ -27,6 +28,7 @@ LONG = {
 }
 TUTORIALS = {
     "start/events-to-kafka.md": "events-to-kafka",
+    "start/table-to-kafka.md": "table-to-kafka",
     "start/tasks-to-celery.md": "fastapi-and-flask",
     "migrating/tutorial.md": "leave-a-table-queue",
 }
