@@ -51,7 +51,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "dead requeue": ["relay dead requeue --sink orders --error timeout --wait", f"relay dead retry {_MESSAGE_ID}"],
     "dead discard": ["relay dead discard --expired --until 30d --dry-run"],
     "replay": ["relay replay --sink orders --from 2h --rate 500/s", "relay replay --sink orders --to-sink search"],
-    "rewind": ["relay rewind billing --to 2h", "relay rewind billing --to yesterday --yes"],
+    "rewind": ["relay rewind billing --to 2h", "relay rewind billing --to 2026-01-31 --yes"],
     "erase": [f"relay erase {_MESSAGE_ID}", "relay erase --header customer_id=4711 --dry-run"],
     "pause": ["relay pause orders --reason 'broker upgrade'"],
     "resume": ["relay resume orders"],
