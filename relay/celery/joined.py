@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -47,7 +46,7 @@ class Tasks:
         self._savepoints: list[int] = []
         """The numbers of the open savepoints, unless the library has numbers of its own."""
         self._last_savepoint = 0
-        self._drop_level = logging.WARNING
+        self._in_test = False
 
     def enter(self) -> None:
         """Note the start of a `bind` block."""
@@ -91,7 +90,7 @@ class Tasks:
             ended.append(self._joined.pop())
         ended.reverse()
         if ending == "dropped":
-            _log_drop([task.name for task in ended if task.name], ROLLED_BACK, self._drop_level)
+            _log_drop([task.name for task in ended if task.name], ROLLED_BACK, in_test=self._in_test)
         for task in ended:
             if task.on_end:
                 task.on_end(ending)
@@ -185,9 +184,7 @@ class DjangoTasks(Tasks):
         return None if self._is_doomed() or _seems_read_only(self.conn.connection) else super().cancel(message_id)
 
     def _note(self, sends: Sequence[Send], savepoint: int) -> None:
-        # Each of Django's tests ends with a rollback.
-        in_test = any(getattr(block, "_from_testcase", False) for block in self.conn.atomic_blocks)
-        self._drop_level = logging.INFO if in_test else logging.WARNING
+        self._in_test = any(getattr(block, "_from_testcase", False) for block in self.conn.atomic_blocks)
         super()._note(sends, savepoint)
 
     def _is_doomed(self) -> bool:
@@ -226,14 +223,16 @@ def has_written(driver: Any, *, if_unknown: bool, locks_count: bool = True) -> b
 
 
 def drop(sends: Sequence[Send], reason: str) -> None:
-    _log_drop(names_in(sends), reason, logging.WARNING)
+    _log_drop(names_in(sends), reason)
     end(sends, "dropped")
 
 
-def _log_drop(names: list[str], reason: str, level: int) -> None:
-    if names:
-        text = "task %s is dropped, because %s. To send it anyway, give it outbox=False"
-        log.log(level, text, first_of(names), reason, extra={"code": "tasks_dropped"})
+def _log_drop(names: list[str], reason: str, *, in_test: bool = False) -> None:
+    text = "task %s is dropped, because %s. To send it anyway, give it outbox=False"
+    if names and in_test:  # Each of Django's tests ends with a rollback.
+        log.info(text, first_of(names), reason, extra={"code": "tasks_dropped"})
+    elif names:
+        log.warning(text, first_of(names), reason, extra={"code": "tasks_dropped"})
 
 
 def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
