@@ -47,6 +47,8 @@ NEED_BULLMQ = [
 ]
 """Tests in the folders of other extras that run only in the environment of bullmq."""
 
+CONSUMING = "tests/contract/test_consuming_contract.py::test_only_failures_reach_the_outbox_and_end_as_they_would_there"
+
 TESTS = {
     "relay": [
         "tests/unit/commands",
@@ -62,6 +64,7 @@ TESTS = {
     ],
     "redis": [
         "tests/unit/redis",
+        f"{CONSUMING}[redis]",
         "tests/contract/test_contract.py",
         "tests/contract/test_redis_cluster_contract.py",
         "tests/integration/redis/test_connection.py",
@@ -69,6 +72,7 @@ TESTS = {
     ],
     "kafka": [
         "tests/unit/kafka",
+        f"{CONSUMING}[kafka]",
         "tests/contract/test_kafka_contract.py",
         "tests/integration/kafka/test_exactly_once.py",
         "tests/integration/kafka/test_records.py",
@@ -82,7 +86,12 @@ TESTS = {
     "aws-iam": ["tests/integration/test_rds_iam.py", "tests/integration/kafka/test_msk_iam.py"],
     "rabbitmq": ["tests/contract/test_rabbitmq_contract.py", "tests/integration/pipelined/test_rabbitmq.py"],
     "nats": ["tests/contract/test_nats_contract.py", "tests/integration/pipelined/test_nats.py"],
-    "sqs": ["tests/unit/sqs", "tests/contract/test_sqs_contract.py", "tests/integration/doctor/test_sqs.py"],
+    "sqs": [
+        "tests/unit/sqs",
+        f"{CONSUMING}[sqs]",
+        "tests/contract/test_sqs_contract.py",
+        "tests/integration/doctor/test_sqs.py",
+    ],
     "http": ["tests/unit/http", "tests/contract/test_http_contract.py", "tests/integration/http"],
     "sns": ["tests/unit/sinks/test_sns_options.py", "tests/integration/sns"],
     "s3": ["tests/integration/large_payloads/test_storage.py"],
