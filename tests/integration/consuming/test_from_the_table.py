@@ -7,7 +7,8 @@ from tests.harness.consuming import FOLDER, Shop, new_broker
 KEYS = 20
 WRITE = """
 insert into relay.outbox (kind, key, payload)
-select 'order.made', n %% %s, json_build_object('n', n, 'fails', (n %% 7 = 0)::int) from generate_series(%s::int, %s::int) n
+select 'order.made', n %% %s, json_build_object('n', n, 'fails', (n %% 7 = 0)::int)
+  from generate_series(%s::int, %s::int) n
 """
 
 
