@@ -51,20 +51,24 @@ and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
 
 -- name: scanned
 -- The matching messages, without the ready ones up to the id `read`. No index has all ids. The parts fit the partial indexes, among them
--- outbox_by_state, which has the sink. A part that the states rule out is not read.
+-- outbox_by_state, which has the sink. A part that the states rule out is not read. The id is tested first, as the cheapest column.
 select m.id, m.place from relay.messages m
  where m.run_at is null and m.id > %(read)s and %(read)s::bigint < %(last)s and {messages/wants_ready} and {messages/matches}
  union all
 select m.id, m.place from relay.messages m
- where m.run_at < 'infinity' and (m.run_at is not null) is true
-   and (%(states)s::text[] is null or %(states)s::text[] && '{later,retrying}') and {messages/matches}
+ where {messages/matches} and m.run_at < 'infinity' and (m.run_at is not null) is true
+   and (%(states)s::text[] is null or %(states)s::text[] && '{later,retrying}')
  union all
 select m.id, m.place from relay.messages m
- where m.run_at = 'infinity' and (%(states)s::text[] is null or %(states)s::text[] && '{held,keys}') and {messages/matches}
+ where {messages/matches} and m.run_at = 'infinity' and (%(states)s::text[] is null or %(states)s::text[] && '{held,keys}')
 
 -- name: count
 -- A scan for the number of matching messages, and their highest id.
 select count(*), coalesce(max(id), 0) from ({messages/scanned}) m
+
+-- name: find_any
+-- A scan for the ids and ctids of any matching messages. It stops once it has enough.
+select id, place from ({messages/scanned}) m limit %(messages)s
 
 -- name: find
 -- A scan for the ids and ctids of the next page of matching messages, in id order.

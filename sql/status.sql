@@ -1,10 +1,21 @@
 -- `relay status`: the backlog of each sink, the running relays, and the counters behind `--watch`.
 
--- name: counts
--- A scan for the numbers of ready messages of each sink, and of those in each of the waiting states.
-select sink, 'ready', count(*) from relay.outbox where run_at is null group by sink
- union all
-select sink, {messages/waiting_state}, count(*) from relay.outbox where (run_at is not null) is true group by 1, 2
+-- name: totals
+-- A scan for the numbers of each sink's ready, scheduled and parked messages, which indexes have too. They are one JSON text for
+-- `sinks`, because writers may name any number of sinks.
+select json_agg(c)::text
+  from (select sink, count(*) as ready, 0 as waiting, 0 as parked from relay.outbox where run_at is null group by sink
+        union all
+        select sink, 0, count(*), count(*) filter (where run_at = 'infinity')
+          from relay.outbox where (run_at is not null) is true group by sink) c
+
+-- name: troubled
+-- Like `totals`, for the retrying and held messages among them. Those cannot be counted without their rows.
+select json_agg(c)::text
+  from (select sink, count(*) filter (where run_at < 'infinity') as retrying, count(*) filter (where run_at = 'infinity') as held
+          from relay.outbox
+         where (run_at is not null) is true and {messages/waiting_state} in ('retrying', 'held')
+         group by sink) c
 
 -- name: due_at
 -- Since when the ready row `o` is due: from its insert or, with track_commit_timestamp, from the commit.
@@ -22,24 +33,19 @@ select o.sink, extract(epoch from clock_timestamp() - min({status/due_at}))::flo
  group by o.sink
 
 -- name: sinks
--- The message counts of each sink, including sinks that only messages name. The parameters are the columns of `counts`. Claimed messages
--- are subtracted from the ready ones. Messages that are parked for a slow destination count as due, and those of a key on hold as held.
+-- The message counts of each sink, including sinks that only messages name. Claimed messages are subtracted from the ready ones.
+-- Messages that are parked for a slow destination count as due, and those of a key on hold as held. `counts` has the two texts above.
 -- The oldest due message is searched among the first 1000 by id, split over the shards that have messages. The third column from the end
 -- is true if an unread one may be older; see `oldest` in stats.sql.
 with recursive counts as (
-  select * from unnest(%(sinks)s::text[], %(states)s::text[], %(numbers)s::bigint[]) as c (sink, state, messages)
-), ready as (
-  select sink, messages from counts where state = 'ready'
+  select sink, sum(ready) as ready, sum(waiting) as waiting, sum(parked) as parked,
+         coalesce(sum(retrying), 0) as retrying, coalesce(sum(held), 0) as held
+    from unnest(%(counts)s::text[]) as part
+   cross join json_to_recordset(part::json) as c (sink text, ready bigint, waiting bigint, parked bigint, retrying bigint, held bigint)
+   group by sink
 ), surplus as (
   select sink, count(*) as messages, sum(is_keyed) as keyed
     from (select sink, 0 as is_keyed from ({destinations/surplus}) s union all select sink, 1 from ({destinations/keyed_surplus}) s) parked
-   group by sink
-), scheduled as (
-  select sink, sum(messages) as messages, sum(messages) filter (where state = 'later') as later,
-         sum(messages) filter (where state = 'retrying') as retrying, sum(messages) filter (where state = 'held') as held,
-         sum(messages) filter (where state = 'keyed') as keys
-    from counts
-   where state <> 'ready'
    group by sink
 ), on_hold as (
   select k.sink, count(*) as keyed
@@ -58,7 +64,7 @@ with recursive counts as (
     from relay.dead d group by sink
 ), unknown as (
   select sink, count(*) over () - 100 as unlisted
-    from (select sink from ready union select sink from scheduled union select sink from dead) named
+    from (select sink from counts union select sink from dead) named
    where sink <> 'unrouted' and not exists (select from relay.sinks s where s.name = named.sink)
 ), names as (
   select name, case when resharding then 'its messages are being moved: relay reshard' else paused_reason end
@@ -91,8 +97,8 @@ with recursive counts as (
    group by slice.sink
 )
 select names.name,
-       greatest(coalesce(ready.messages, 0) - coalesce(claimed.messages, 0), 0)::bigint + coalesce(surplus.messages, 0),
-       (coalesce(scheduled.messages, 0) - coalesce(surplus.messages, 0))::bigint,
+       greatest(coalesce(counts.ready, 0) - coalesce(claimed.messages, 0), 0)::bigint + coalesce(surplus.messages, 0),
+       (coalesce(counts.waiting, 0) - coalesce(surplus.messages, 0))::bigint,
        coalesce(claimed.messages, 0)::bigint,
        coalesce(dead.messages - dead.expired, 0),
        extract(epoch from clock_timestamp()
@@ -102,17 +108,16 @@ select names.name,
        names.known,
        exists (select from relay.live_relays r
                 where r.sinks is null or r.sinks -> names.name -> 'waits' = 'null'),
-       coalesce(scheduled.later, 0)::bigint, coalesce(scheduled.retrying, 0)::bigint,
-       (coalesce(scheduled.held, 0) + coalesce(on_hold.keyed, 0) - coalesce(surplus.messages - surplus.keyed, 0))::bigint,
-       (coalesce(scheduled.keys, 0) - coalesce(on_hold.keyed, 0) - coalesce(surplus.keyed, 0))::bigint,
+       coalesce(counts.waiting - counts.parked - counts.retrying, 0)::bigint, coalesce(counts.retrying, 0)::bigint,
+       (coalesce(counts.held, 0) + coalesce(on_hold.keyed, 0) - coalesce(surplus.messages - surplus.keyed, 0))::bigint,
+       (coalesce(counts.parked - counts.held, 0) - coalesce(on_hold.keyed, 0) - coalesce(surplus.keyed, 0))::bigint,
        (select extract(epoch from clock_timestamp() - s.paused_at)::float8 from relay.sinks s where s.name = names.name),
        coalesce(dead.expired, 0),
        oldest.may_be_unread,
        (select count(*) from relay.destinations d where d.sink = names.name and d.failures > 0 and names.known),
        (select greatest(max(unlisted), 0) from unknown)
   from names
-  left join ready on ready.sink = names.name
-  left join scheduled on scheduled.sink = names.name
+  left join counts on counts.sink = names.name
   left join oldest on oldest.sink = names.name
   left join on_hold on on_hold.sink = names.name
   left join surplus on surplus.sink = names.name

@@ -281,14 +281,17 @@ def _pages(database: Database, filters: Filters, after: int, messages: int) -> I
 def _find(database: Database, filters: Filters, *, after: int, messages: int, expected: int) -> list[tuple[Any, ...]]:
     """Return the ids and ctids of up to `messages` matching messages behind the id `after`, in id order."""
     asked = {**asdict(filters), "after": after, "messages": messages, "expected": expected}
-    # In one snapshot, or both statements could miss a message that changes its state between them.
+    # In one snapshot, or the statements could miss a message that changes its state between them.
     with snapshot(database) as conn:
         # Not prepared: only a plan for these values leaves out the filters that are not given.
         rows = conn.execute(statement("messages/find_ready"), asked, binary=True, prepare=False).fetchall()
         page = [(id, ctid) for id, ctid, _ in rows if id is not None]
-        bounds = {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
-        page += scan(conn, statement("messages/find"), asked | bounds)
-    return sorted(page)[:messages]
+        asked |= {"read": rows[0][-1], "last": page[-1][0] if len(page) == messages else filters.last}
+        others = scan(conn, statement("messages/find_any"), asked)
+        if len(others) == messages:
+            # They may not be the first ones, but their highest id spares the server the sorting of all later ones.
+            others = scan(conn, statement("messages/find"), asked | {"last": max(others)[0]})
+    return sorted(page + others)[:messages]
 
 
 def _batches(page: CtidsById) -> Iterator[CtidsById]:

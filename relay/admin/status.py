@@ -196,9 +196,9 @@ def read_status(database: Database) -> Status:
     Counting takes about a second for a few million pending messages.
     """
     with snapshot(database) as conn:
-        counts = scan(conn, statement("status/counts"))
-        columns = {name: [row[nth] for row in counts] for nth, name in enumerate(("sinks", "states", "numbers"))}
-        found = conn.execute(statement("status/sinks"), columns, binary=True).fetchall()
+        ((totals,),) = scan(conn, statement("status/totals"), is_index_only=True)
+        ((troubled,),) = scan(conn, statement("status/troubled"))
+        found = conn.execute(statement("status/sinks"), {"counts": [totals, troubled]}, binary=True).fetchall()
         unsure = [row[0] for row in found if row[-3]]
         ages = dict(scan(conn, statement("status/oldest"), {"sinks": unsure})) if unsure else {}
     rows = [_aged(SinkStatus(*row[:-3]), ages) for row in found]
@@ -206,9 +206,7 @@ def read_status(database: Database) -> Status:
     relays = read_relays(database)
     sinks = [row for row in rows if row.name != UNROUTED]
     standings = read_limit_states(database, [sink.name for sink in sinks])
-    unavailable = count_waiting(
-        database, messages=None, ready={name: n for name, state, n in counts if state == "ready"}
-    )
+    unavailable = count_waiting(database, messages=None, ready={sink.name: sink.due + sink.claimed for sink in sinks})
     return Status(
         sinks,
         unrouted.due + unrouted.scheduled,

@@ -26,15 +26,22 @@ def snapshot(database: Database) -> Iterator[psycopg.Connection[Any]]:
 
 
 def scan(
-    conn: psycopg.Connection[Any], sql: LiteralString, params: Mapping[str, Any] | None = None
+    conn: psycopg.Connection[Any],
+    sql: LiteralString,
+    params: Mapping[str, Any] | None = None,
+    *,
+    is_index_only: bool = False,
 ) -> list[tuple[Any, ...]]:
     """Return the rows of a statement that only reads, in PostgreSQL's binary format.
 
     It must not look up rows through an index one by one, because each lookup might become a scan.
+
+    Args:
+        is_index_only: True if indexes of the outbox have all the columns that it needs.
     """
     # The rollback restores the planner's settings.
     with conn.transaction(force_rollback=True):
-        conn.execute(statement("scans/begin"))
+        conn.execute(statement("scans/begin"), {"is_index_only": is_index_only})
         # Not prepared: only a plan for these values leaves out the filters that are not given.
         return conn.execute(sql, params, binary=True, prepare=False).fetchall()
 

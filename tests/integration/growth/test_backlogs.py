@@ -45,12 +45,21 @@ def test_a_command_reads_each_page_once(work, shape, analyzed):
     assert {line: number for line, number in found.items() if number > 4} == {}
 
 
+def test_the_status_counts_a_vacuumed_backlog_in_its_index(work):
+    fill(work.stage.conn, "all due", MESSAGES, analyzed=False)
+    work.stage.sql("vacuum analyze relay.outbox")
+    with metered() as meter:
+        sink = json.loads(work.command("status --json"))["sinks"]["keys"]
+    assert sink["due"] == MESSAGES
+    assert meter.most["status/totals"] + meter.most["status/troubled"] < MESSAGES / 100
+
+
 def test_the_first_page_of_due_messages_needs_no_scan(work):
     fill(work.stage.conn, "all due", MESSAGES, analyzed=True)
     for line in ("list", "list --kind bulk", f"list --after {MESSAGES // 2}", f"show {MESSAGES}"):
         with metered() as meter:
             work.command(f"messages {line}")
-        assert meter.most["messages/find"] < 50, line
+        assert meter.most["messages/find_any"] + meter.most["messages/find"] < 50, line
 
 
 def test_a_list_has_every_match_in_order_wherever_the_scan_begins(work):
