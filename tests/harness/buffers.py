@@ -4,6 +4,7 @@ import re
 from collections import Counter
 from contextlib import contextmanager, nullcontext
 from functools import cache
+from operator import sub
 from unittest.mock import patch
 
 import psycopg
@@ -16,8 +17,9 @@ GROWING = ("outbox", "dead", "stuck_keys", "history_batches", "audit")
 """The tables that an outage or a few years make large."""
 
 # A backend's own counters include what functions, triggers and the planner read, and leave out the catalog.
-FETCHED = b"""
-select sum(pg_stat_get_xact_blocks_fetched(oid))::bigint from pg_class
+COUNTERS = b"""
+select sum(pg_stat_get_xact_blocks_fetched(oid))::bigint, sum(pg_stat_get_xact_tuples_updated(oid))::bigint
+  from pg_class
  where relname >= 'audit' and relname < 'stuck_keyt' and relname ~ '^(outbox|dead|stuck_keys|history|audit)'
 """
 
@@ -65,11 +67,14 @@ class Meter:
     def __init__(self):
         self.most = Counter()
         """The most buffers of one call, by statement."""
+        self.most_updated = Counter()
+        """The most rows that one call has updated, by statement."""
         self.total = 0
         self.ran = set()
         """The statements that have run, also as part of another."""
 
-    def note(self, names, buffers):
+    def note(self, names, buffers, updated):
+        self.most_updated[names[0]] = max(self.most_updated[names[0]], updated)
         self.most[names[0]] = max(self.most[names[0]], buffers)
         self.total += buffers
         self.ran.update(names)
@@ -80,8 +85,8 @@ def metered():
     """Gives a `Meter` of the block. Parallel workers have counters of their own, so the database must have none."""
     meter, execute = Meter(), psycopg.Cursor.execute
 
-    def fetched(conn):
-        return execute(psycopg.Cursor(conn, row_factory=tuple_row), FETCHED, prepare=False).fetchone()[0]
+    def counters(conn):
+        return execute(psycopg.Cursor(conn, row_factory=tuple_row), COUNTERS, prepare=False).fetchone()
 
     def measure(cursor, query, *args, **options):
         conn = cursor.connection
@@ -91,9 +96,9 @@ def metered():
         # The counters start over between transactions.
         is_alone = conn.autocommit and conn.info.transaction_status == TransactionStatus.IDLE
         with conn.transaction() if is_alone else nullcontext():
-            before = fetched(conn)
+            before = counters(conn)
             execute(cursor, query, *args, **options)
-            meter.note(names, fetched(conn) - before)
+            meter.note(names, *map(sub, counters(conn), before))
         return cursor
 
     with patch.object(psycopg.Cursor, "execute", measure):

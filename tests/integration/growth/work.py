@@ -105,14 +105,8 @@ BY_HAND = [
     *("adopt/cutover/gates/sink", "doctor/common/first_in_line", "doctor/common/estimate_due"),
     *("adopt/cutover/verify/undelivered", "apply/history", "erase/owners", "replay/undelivered", "replay/count_copies"),
     *("dead/not_requeued", "dead/requeued_in_history", "dead/requeued_sink", "settle/postpone_keys"),
-    *(
-        "settle/write_ledger",
-        "consuming/keys",
-        "consuming/waiting",
-        "running/lock_message",
-        "dashboard/blockers",
-        "dashboard/sample_dead_groups",
-    ),
+    *("settle/write_ledger", "consuming/keys", "consuming/waiting", "running/lock_message", "history/prune"),
+    *("dashboard/blockers", "dashboard/sample_dead_groups"),
 ]
 """Statements whose callers need a broker, a framework or a rare event. They get `VALUES`, and else null."""
 VALUES = {
@@ -187,9 +181,6 @@ class Work:
 
     def deliver(self):
         """Claim and settle in every way, among some thousand ordinary messages."""
-        self.stage.sql(REQUEUED)
-        self.command("status")
-        self.stage.sql("delete from relay.outbox where sink = 'other'")
         self.stage.sql(ORDINARY)
         walk(self.database, self.settings)
         self.command("status")
@@ -208,6 +199,7 @@ class Work:
         ((dead,),) = self.stage.sql("select max(id) from relay.dead")
         for line in (
             "messages show --dedupe-key 'chosen 2' --sink rows --payload",
+            "messages list --state later --limit 1",
             "messages cancel --key 'chosen 2' --dry-run",
             "messages cancel --key 'chosen 2' --yes",
             "messages now --key 'chosen 4' --yes",
@@ -254,7 +246,7 @@ class Work:
         self.command("cutover rollback jobs --yes")
 
     def reconfigure(self):
-        """Give the ordered sink's kinds to another one, seed a new sink, and change the shards."""
+        """Give the ordered sink's kinds to another one, and change the shards."""
         file = self.stage.folder / "commands" / "relay.toml"
         self.stage.sql("insert into relay.outbox (sink, kind, payload) values ('unrouted', 'made', '1')")
         file.write_text(file.read_text().replace('"keyed.*"\nsink = "keys"', '"keyed.*"\nsink = "other"'))
@@ -264,6 +256,12 @@ class Work:
         claims.release(taken(claims), unknown=False, reason=None)
         sink_switches.advance(self.database)
         self.command("reshard other 0 --yes")
+
+    def find_oldest(self):
+        """Ask for the status of a sink whose first messages do not show which is the oldest."""
+        self.stage.sql("delete from relay.outbox where sink = 'other'")
+        self.stage.sql(REQUEUED)
+        self.command("status")
 
 
 OTHER = """
