@@ -20,6 +20,7 @@ NAMES = (
     "meltdown",
     "latency",
     "memory",
+    "backlog",
     "sizing",
     "order",
     "fairness",
