@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Generator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -199,6 +200,26 @@ class DjangoTasks(Tasks):
         if number.isdigit():
             self._end("committed" if commits else "dropped", int(number))
         self._can_write &= bool(self._joined)
+
+
+def watch_for_end(conn: Any) -> Callable[[], bool] | None:
+    """Return a function that tells whether a connection of psycopg2 has ended a transaction since this call.
+
+    psycopg2 has no hook there, but it invalidates a named cursor. An empty statement never reaches the server.
+    """
+    extensions = sys.modules.get("psycopg2.extensions")
+    if extensions is None or not isinstance(conn, extensions.connection) or conn.closed:
+        return None
+    cursor = extensions.cursor(conn, "outbox_watch")
+
+    def has_ended() -> bool:
+        try:
+            cursor.execute("")
+        except conn.Error as error:
+            return "empty query" not in str(error)
+        return True
+
+    return has_ended
 
 
 def is_in_transaction(conn: Any) -> bool:

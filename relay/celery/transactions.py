@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextvars import ContextVar, Token, copy_context
 from functools import cache, partial
@@ -15,7 +15,7 @@ from relay.celery import waiting
 from relay.celery.bypasses import log
 from relay.celery.databases import database_of, is_alias, uses_django
 from relay.celery.failures import Unreachable as Unreachable  # noqa: PLC0414 - applications may catch it by this name
-from relay.celery.joined import DjangoTasks, PsycopgTasks, Tasks, is_in_transaction
+from relay.celery.joined import DjangoTasks, PsycopgTasks, Tasks, is_in_transaction, watch_for_end
 from relay.celery.pool import in_pool
 from relay.celery.sends import Send, send_alone, timeout_of
 from relay.errors import UsageError
@@ -53,6 +53,8 @@ class bind:
         self._outer: bind | None = None
         self._has_committed = False
         """True if any connection of SQLAlchemy has committed in the block. A task may be about its data."""
+        self._has_ended: Callable[[], bool] | None = None
+        """For psycopg2, returns whether a transaction has ended in the block."""
 
     def __enter__(self) -> Any:
         if iscoroutinefunction(getattr(_owner(self._given), "execute", None)):
@@ -62,6 +64,9 @@ class bind:
         self._has_committed = False
         if self._outer is None or self._outer.conn is not self._given:
             tasks.enter()
+            self._has_ended = watch_for_end(tasks.conn) if type(tasks) is Tasks else None
+        else:
+            self._has_ended = self._outer._has_ended
         self.conn, self._token = self._given, _binding.set(self)
         return self._given
 
@@ -158,6 +163,8 @@ def tasks_of(conn: Any) -> Tasks:
     # The block remembers the commit, because a scoped session may have been replaced since.
     if (binding := _binding.get()) and binding.conn is conn and binding._has_committed:
         tasks.committed = True
+    elif binding and binding.conn is conn and binding._has_ended is not None:
+        tasks.committed = binding._has_ended()
     return tasks
 
 

@@ -181,6 +181,20 @@ def test_the_same_on_a_connection_of_the_driver(app_with, sent, outbox, driver):
     assert sent() == 5
 
 
+@pytest.mark.parametrize("driver", [psycopg, psycopg2])
+def test_a_task_ahead_of_a_block_s_first_change_rolls_back_with_it(new_app, outbox, driver):
+    app = new_app(Celery)
+    with closing(driver.connect(outbox.url)) as conn:
+        conn.cursor().execute("select 1")
+        conn.commit()
+        with bind(conn), bind(conn):
+            app.add.delay(1)
+            app.add.delay(2)
+            assert outbox.count() == 0
+            conn.rollback()
+    assert outbox.count() == 0
+
+
 @both
 @pytest.mark.parametrize("how", ["another session", "an inner block", "a removed session", "around an inner block"])
 def test_the_commit_may_be_any_in_the_block(app_with, sent, engine, how):
