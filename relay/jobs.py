@@ -98,7 +98,7 @@ class JobFunction(JobDefinition, Generic[P, R]):
         try:
             self.signature.bind(*args, **kwargs)
         except TypeError as error:
-            raise TypeError(f"{self.kind}(): {error}") from None
+            raise TypeError(f"{self.kind}(): {error} (after the connection, pass the job's own arguments)") from None
         return dict(zip(self.signature.parameters, args, strict=False), **kwargs)
 
     def __reduce__(self) -> str:

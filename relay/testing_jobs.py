@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from pathlib import Path
@@ -54,6 +54,9 @@ class LocalSinks:
 @contextmanager
 def local_sinks(config: str | os.PathLike[str] | None) -> Iterator[LocalSinks]:
     """Import the local sinks of a configuration. Call `on_start` before the block, and `on_stop` after it."""
+    with suppress(RuntimeError):
+        asyncio.get_running_loop()
+        raise UsageError("run_jobs needs an event loop of its own: call await asyncio.to_thread(outbox.run_jobs)")
     # The test's connection stands in for the database, whose URL may be a secret that tests lack.
     env = {**os.environ, "RELAY_DATABASE_URL": "postgresql://"}
     settings = load_settings(None if config is None else Path(config), env, brokers=False)

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Final
+
+RELAY_HANDLER: Final = "outbox-relay"
+"""The name of the handler that a relay gives the root logger, unless an application gives it one of its own."""
 
 
 class Events(logging.LoggerAdapter[logging.Logger]):

@@ -17,7 +17,7 @@ from relay.claims.settlement import Settlement
 from relay.config.settings import LogSettings
 from relay.log import log
 from relay.terminal import shown
-from sinks.events import Events
+from sinks.events import RELAY_HANDLER, Events
 
 MOST_FAILURE_LINES: Final = 10
 """The most lines for the failures of one settle. A broker's reasons may differ for each message."""
@@ -52,7 +52,8 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         shared.append(_on_one_line)
         # The default tracebacks show local variables, and so payloads.
         renderer = structlog.dev.ConsoleRenderer(
-            colors=sys.stderr.isatty(), exception_formatter=structlog.dev.plain_traceback
+            colors=sys.stderr.isatty() and not os.environ.get("NO_COLOR"),
+            exception_formatter=structlog.dev.plain_traceback,
         )
 
     def new_handler(fields: Sequence[str] | None) -> logging.Handler:
@@ -69,6 +70,7 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     log.is_debug = settings.level == "debug"
     root = logging.getLogger()
     root.handlers[:] = [new_handler(["code"])]
+    root.handlers[0].name = RELAY_HANDLER
     root.setLevel(logging.WARNING)
     for ours in ("relay", "sinks"):
         logging.getLogger(ours).setLevel(settings.level.upper())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import signal
 import threading
 from collections import deque
@@ -11,6 +12,8 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from contextvars import Context
 from typing import Any, Final, TypeVar
+
+from sinks.events import RELAY_HANDLER
 
 T = TypeVar("T")
 
@@ -66,15 +69,23 @@ class MainThread:
             if not self._has_application:  # Only once, because the application may set its own.
                 self._has_application = True
                 gc.set_threshold(APPLICATION_THRESHOLD)
-            handlers = {number: signal.getsignal(number) for number in self._signals}
             try:
-                self.is_lent = True
-                value = Context().run(function)
-                self.is_lent = False
-                result.set_result(value)
+                result.set_result(self._run(function))
             except BaseException as error:  # noqa: BLE001 - passed on through the future
-                self.is_lent = False
                 result.set_exception(error)
+
+    def _run(self, function: Callable[[], T]) -> T:
+        handlers = {number: signal.getsignal(number) for number in self._signals}
+        # `logging.basicConfig` does nothing while the root logger has a handler.
+        root = logging.getLogger()
+        ours = [one for one in root.handlers if one.name == RELAY_HANDLER]
+        root.handlers = [one for one in root.handlers if one not in ours]
+        try:
+            self.is_lent = True
+            return Context().run(function)
+        finally:
+            self.is_lent = False
+            root.handlers = root.handlers or ours
             for number, handler in handlers.items():
                 signal.signal(number, handler)
 

@@ -14,7 +14,8 @@ from pathlib import Path
 from symtable import symtable
 from typing import Final
 
-from sinks.doctor import BuiltInKind, Finding
+from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
+from sinks.local.handlers import NO_JOBS
 from sinks.local.options import LocalOptions
 
 HANDLER_NOT_FOUND: Final = BuiltInKind.on_page(
@@ -31,26 +32,33 @@ HANDLER_NOT_FOUND: Final = BuiltInKind.on_page(
 def examine(options: LocalOptions) -> Iterator[Finding]:
     """Yield a finding for each module or function of the options that cannot be found."""
     for reference in dict.fromkeys([*options.jobs, *options.handlers.values(), *options.hooks().values()]):
-        module, _, function = reference.partition(":")
-        if fault := _fault(module, function.partition(".")[0]):
-            yield HANDLER_NOT_FOUND.found(f"{reference}: {fault}")
+        yield from _examine(reference)
 
 
-def _fault(module: str, name: str) -> str | None:
-    if (spec := _find(module)) is None:
-        return None if module in sys.modules else f"there is no module {module} in {os.getcwd()} or on Python's path"
-    if not (spec.origin or "").endswith(".py"):
-        return None
+def _examine(reference: str) -> Iterator[Finding]:
+    module, _, function = reference.partition(":")
+    name = function.partition(".")[0]
+
+    def fault(text: str) -> Finding:
+        return HANDLER_NOT_FOUND.found(f"{reference}: {text}")
+
+    if (spec := _find(module)) is None and module not in sys.modules:
+        yield fault(f"there is no module {module} in {os.getcwd()} or on Python's path")
+    if spec is None or not (file := spec.origin or "").endswith(".py"):
+        return
     try:
-        source = decode_source(Path(str(spec.origin)).read_bytes())
-        names = symtable(source, str(spec.origin), "exec").get_identifiers()
+        source = decode_source(Path(file).read_bytes())
+        names = list(symtable(source, file, "exec").get_identifiers())
     except (SyntaxError, ValueError, OSError) as error:
-        return f"{type(error).__name__}: {error}"
-    has_unknown_names = any(words in source for words in ("import *", "__getattr__", "globals()"))
-    if not name or name in names or has_unknown_names:
-        return None
-    nearest = "".join(f' (the nearest is "{one}")' for one in get_close_matches(name, list(names), 1))
-    return f"{spec.origin} defines no {name}{nearest}"
+        yield fault(f"{type(error).__name__}: {error}")
+        return
+    if not name and "import" not in source:
+        yield fault(NO_JOBS)
+    elif name and name not in names and any(words in source for words in ("import *", "__getattr__", "globals()")):
+        yield NOT_CHECKED.found(f"{reference}: {file} gets some of its names only when it runs")
+    elif name and name not in names:
+        nearest = "".join(f' (the nearest is "{one}")' for one in get_close_matches(name, names, 1))
+        yield fault(f"{file} defines no {name}{nearest}")
 
 
 def _find(module: str) -> ModuleSpec | None:

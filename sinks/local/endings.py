@@ -45,9 +45,10 @@ class Failures(NamedTuple):
         Args:
             stop_outcome: the outcome of a job that was stopped. Only the job's own `Reject` overrides it.
         """
+        request = _request_in(error)
         try:
-            if stop_outcome is None or isinstance(error, Reject):
-                return self._conclude(error, message)
+            if stop_outcome is None or isinstance(request, Reject):
+                return self._conclude(request or error, message)
             if _is_counted(stop_outcome):
                 return self._conclude(TimedOut(stop_outcome.reason).with_traceback(error.__traceback__), message)
             return Ending(stop_outcome)
@@ -79,6 +80,14 @@ def no_handler(kind: str) -> Ending:
         _missing.add(kind)
         log.warning("no handler for kind %s", kind, code="handler_missing")
     return Ending(base.Defer("no handler for this kind", kind))
+
+
+def _request_in(error: BaseException) -> BaseException | None:
+    """Return the exception that asks for an outcome. A `TaskGroup` wraps it in a group, which must have no others."""
+    if isinstance(error, BaseExceptionGroup):
+        requests = [_request_in(one) for one in error.exceptions]
+        return None if None in requests else requests[0]
+    return error if isinstance(error, Retry | Snooze | Reject | Defer) else None
 
 
 def _is_counted(outcome: base.Outcome) -> TypeGuard[base.Retry]:

@@ -8,7 +8,8 @@ import pkgutil
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
-from typing import Any, Generic, NamedTuple, TypeVar
+from types import FunctionType
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from sinks.local.definition import JobDefinition, Limits
 from sinks.local.message import Message
@@ -17,6 +18,8 @@ from sinks.local.tracebacks import describe_error
 from sinks.patterns import matches
 
 T = TypeVar("T")
+
+NO_JOBS: Final = "expected a module with functions that have @job; of a package, list each module"
 
 
 class NotImportable(Exception):
@@ -81,9 +84,13 @@ def _of_job(job: JobDefinition) -> Handler:
 def _jobs(modules: tuple[str, ...]) -> Iterator[JobDefinition]:
     for name in modules:
         # `isinstance` would evaluate lazy objects, such as Django's settings and Flask's proxies.
-        found = [one for one in vars(_imported("jobs", name)).values() if issubclass(type(one), JobDefinition)]
+        values = list(vars(_imported("jobs", name)).values())
+        found = [one for one in values if issubclass(type(one), JobDefinition)]
+        for inner in (vars(one).get("__wrapped__") for one in values if type(one) is FunctionType):
+            if isinstance(inner, JobDefinition) and inner not in found:
+                raise NotImportable(f"jobs {name}: expected @job above the other decorators of {inner.kind}")
         if not found:
-            raise NotImportable(f"jobs {name}: expected a module with functions whose outermost decorator is @job")
+            raise NotImportable(f"jobs {name}: {NO_JOBS}")
         yield from found
 
 

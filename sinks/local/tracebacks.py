@@ -35,7 +35,8 @@ def format_error(error: BaseException, *, with_text: bool) -> str:
     for heading, one in list(_chain(error))[:MOST_EXCEPTIONS]:
         text = f": {_text(one)}" if with_text or isinstance(one, JobFailure) else ""
         parts.append(f"{heading} (most recent call last):\n{''.join(format_list(_frames(one)))}{_name(one)}{text}")
-    return "\n\n".join(parts)
+    hint = "" if with_text or isinstance(error, JobFailure) else "\n(log_error_text = true adds the exception's text)"
+    return "\n\n".join(parts) + hint
 
 
 def release_frames(error: BaseException) -> None:

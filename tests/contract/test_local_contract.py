@@ -10,7 +10,7 @@ from typing import Literal
 import pytest
 
 from sinks.base import Message, Reject, Retry, Sink, SinkConfig
-from sinks.local.handlers import LocalOptions
+from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
 from sinks.testing import Received, SinkContract, batch, message
 from tests import local_handlers

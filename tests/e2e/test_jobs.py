@@ -333,6 +333,18 @@ def test_an_application_s_set_up_of_logs_and_signals_leaves_the_relay_s_alone(ou
     assert int((outbox.folder / "own.log").read_text().removeprefix("threshold ")) <= 2000
 
 
+def test_basic_config_takes_effect(outbox):
+    (outbox.folder / "basic.py").write_text(
+        "import logging\nfrom tests.hosted_jobs import plain\n"
+        "logging.basicConfig(level='INFO', format='own %(message)s')\n"
+        "logging.getLogger('shop').info('line')"
+    )
+    configure(outbox, jobs=["basic"])
+    job(outbox, "plain")
+    said = outbox.run_relay("run", "--drain").stderr
+    assert [line for line in said.splitlines() if not line.startswith("{")] == ["own line"]
+
+
 def test_an_import_that_hangs_does_not_keep_the_relay_from_stopping(outbox):
     (outbox.folder / "hanging.py").write_text(
         "import pathlib, time\npathlib.Path('importing').touch()\ntime.sleep(3600)"
@@ -366,7 +378,7 @@ def test_a_kind_without_a_handler_leaves_the_relay_ready(outbox, executor):
 
 def test_the_doctor_finds_misspelt_names_and_runs_no_code(outbox):
     (outbox.folder / "shop").mkdir()
-    (outbox.folder / "shop" / "__init__.py").write_text("raise SystemExit('imported')")
+    (outbox.folder / "shop" / "__init__.py").write_text("raise SystemExit('run')")
     (outbox.folder / "shop" / "jobs.py").write_text("from os import getcwd\ndef send_receipt(message): ...")
     (outbox.folder / "shop" / "broken.py").write_text("def f(:")
     wrong = ["shop.jobs:send_reciept", "shop.jbos:send_receipt", "shpo.jobs:send_receipt", "shop.broken:f"]
@@ -377,9 +389,9 @@ def test_the_doctor_finds_misspelt_names_and_runs_no_code(outbox):
         "builtins:repr",
         "os.path:join",
     ]
-    configure(outbox, handlers={name: name for name in wrong + right}, jobs=["shop.jobs", "shop.mails"])
+    configure(outbox, handlers={name: name for name in wrong + right}, jobs=["shop.jobs", "shop.mails", "shop"])
     done = outbox.run_relay("doctor", "--json")
     found = [one["what"] for one in json.loads(done.stdout)["findings"] if one["code"] == "handler_not_found"]
-    assert [what.partition(": ")[0] for what in found] == ["shop.mails", *wrong]
-    assert '"send_receipt"' in found[1]
+    assert [what.partition(": ")[0] for what in found] == ["shop.mails", "shop", *wrong]
+    assert '"send_receipt"' in found[2]
     assert done.returncode != 0

@@ -1,5 +1,6 @@
 """The way from an empty folder to a finished job, and the tests of an application's jobs."""
 
+import asyncio
 import json
 import sys
 import tomllib
@@ -90,6 +91,18 @@ def test_a_test_runs_what_was_enqueued_through_the_real_configuration(shop):
     assert [message.kind for message in Outbox(conn).run_jobs()] == ["shop_order", "shop_mail"]
     assert module.SEEN[1:] == [1, ("shop_mail", True), "stopped"]
     assert [message.kind for message in Outbox(conn).published()] == ["order.created"]
+
+
+def test_an_async_test_is_told_how_to_run_jobs(shop):
+    module, conn = shop
+    module.shop_mail.enqueue(conn, 1)
+
+    async def test():
+        with pytest.raises(UsageError, match="to_thread"):
+            Outbox(conn).run_jobs()
+        return await asyncio.to_thread(Outbox(conn).run_jobs)
+
+    assert len(asyncio.run(test())) == 1
 
 
 def test_the_same_test_passes_after_the_jobs_have_moved_to_a_broker(shop, tmp_path):

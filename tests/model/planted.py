@@ -146,7 +146,10 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "merge with a claimed message": Plant(
         [
-            (DEDUPE, "cardinality(relay.unclaimed(v_old, false)) < cardinality(v_old)", "false"),
+            *[
+                (DEDUPE, f"{before}\n  if v_old = '{{}}' or ", f"{before}\n  if v_old = '{{}}' or false and ")
+                for before in ("before the lock.", "skip locked);")
+            ],
             (DEDUPE, "not relay.is_claimed(live.sink, live.id)", "true"),
         ],
         frozenset({"lost"}),

@@ -25,7 +25,7 @@ DATABASE = '[database]\nurl = "postgresql://relay@db/app"\n'
         ("sinks.base:never_lost", "sinks.base:never"),
         ("sinks.base:never_stopping", "sinks.base:never"),
         ("sinks.local:LocalSink", "sinks.local.sink:LocalSink"),
-        ("sinks.local:LocalOptions", "sinks.local.handlers:LocalOptions"),
+        ("sinks.local:LocalOptions", "sinks.local.options:LocalOptions"),
         ("sinks.testing_fenced:FencedSinkContract", "sinks.testing:FencedSinkContract"),
         ("sinks.kafka:KafkaSink", "sinks.kafka.sink:KafkaSink"),
         ("sinks.kafka:KafkaOptions", "sinks.kafka.options:KafkaOptions"),

@@ -15,6 +15,7 @@ IN_CI = {
     "fastapi-and-flask": "e2e.test_tutorials:test_a_worker_runs_the_committed_task",
     "leave-a-table-queue": "e2e.test_afternoon:test_page_can_be_followed",
     "plain-drivers": "e2e.test_write_examples:test_node",
+    "python-jobs": "e2e.test_python_jobs:test_the_example_runs_its_job",
     "rails-sidekiq": (
         "rails.test_application:test_quick_start_sends_the_committed_mail_with_only_ruby_also_after_a_reset"
     ),

@@ -183,7 +183,7 @@ def test_the_same_on_a_connection_of_the_driver(app_with, sent, outbox, driver):
 
 @pytest.mark.parametrize("driver", [psycopg, psycopg2])
 def test_a_task_ahead_of_a_block_s_first_change_rolls_back_with_it(new_app, outbox, driver):
-    app = new_app(Celery)
+    app = new_app()
     with closing(driver.connect(outbox.url)) as conn:
         conn.cursor().execute("select 1")
         conn.commit()

@@ -15,7 +15,7 @@ from relay import liveness
 from relay.database.connection import Database
 from relay.shutdown import Shutdown
 from sinks.base import SinkConfig
-from sinks.local.handlers import LocalOptions
+from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
 from tests.harness.outbox import Outbox, Relay
 from tests.harness.scripted import ScriptedBroker

@@ -44,7 +44,7 @@ from sinks.base import (
     SinkUnavailable,
 )
 from sinks.concurrency import Capacity, Concurrent
-from sinks.local.handlers import LocalOptions
+from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
 from tests.facts import Facts
 from tests.harness.functions import rewrite

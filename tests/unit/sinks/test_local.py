@@ -68,6 +68,7 @@ def test_handler_of_a_kind(kind: str, expected: str | None) -> None:
         ("leaving:f", "handler leaving:f: SystemExit at leaving.py:1"),
         ("tests.hosted_jobs:_generator", "without yield"),
         ("tests.local_handlers", "jobs tests.local_handlers: expected a module with functions"),
+        ("hidden", "above the other decorators of hidden_job"),
         ("tests.nowhere", "jobs tests.nowhere: ModuleNotFoundError"),
     ],
 )
@@ -75,6 +76,10 @@ def test_what_cannot_be_imported_is_named(
     name: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "raising.py").write_text("raise RuntimeError('secret')")
+    (tmp_path / "hidden.py").write_text(
+        "import functools, relay.jobs\ndef hidden_job(): ...\n"
+        "hidden_job = functools.wraps(relay.jobs.job(hidden_job))(lambda: 0)"
+    )
     (tmp_path / "leaving.py").write_text("raise SystemExit")
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
@@ -133,8 +138,9 @@ def test_message_is_parsed_when_asked() -> None:
         (Retry("busy", timedelta(minutes=1)), base.Retry("busy", 60.0)),
         (Reject("no such customer"), base.Reject("no such customer")),
         (Snooze(timedelta(minutes=1), "later"), base.Retry("later", 60.0, counted=False)),
+        (ExceptionGroup("tasks", [ExceptionGroup("inner", [Reject("no")]), Snooze()]), base.Reject("no")),
     ],
-    ids=["seconds", "timedelta", "reject", "snooze"],
+    ids=["seconds", "timedelta", "reject", "snooze", "from a task group"],
 )
 def test_what_a_handler_raises_is_an_outcome(error: Exception, outcome: base.Outcome) -> None:
     assert Failures({}, no_loop, False).conclude(error, Message(message(1))) == (outcome, None)
@@ -142,7 +148,7 @@ def test_what_a_handler_raises_is_an_outcome(error: Exception, outcome: base.Out
 
 def test_reason_says_where_but_not_what() -> None:
     with pytest.raises(ExceptionGroup) as caught:
-        raise ExceptionGroup(SECRET, [ValueError(SECRET)])
+        raise ExceptionGroup(SECRET, [Snooze(), ValueError(SECRET)])
     outcome, traceback = Failures({}, no_loop, False).conclude(caught.value, Message(message(1)))
     assert "In this group (most recent call last):\nValueError" in traceback
     assert isinstance(outcome, base.Retry)
