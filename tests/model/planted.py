@@ -146,10 +146,12 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "merge with a claimed message": Plant(
         [
-            *[
-                (DEDUPE, f"{before}\n  if v_old = '{{}}' or ", f"{before}\n  if v_old = '{{}}' or false and ")
-                for before in ("before the lock.", "skip locked);")
-            ],
+            (DEDUPE, "lock.\n  if v_old = '{}' or cardinality", "lock.\n  if v_old = '{}' or false and cardinality"),
+            (
+                DEDUPE,
+                "locked);\n  if v_old = '{}' or cardinality",
+                "locked);\n  if v_old = '{}' or false and cardinality",
+            ),
             (DEDUPE, "not relay.is_claimed(live.sink, live.id)", "true"),
         ],
         frozenset({"lost"}),
