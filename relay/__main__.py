@@ -15,7 +15,17 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-LIBRARIES: Final = ("click", "prometheus_client", "psycopg", "pydantic", "rich", "structlog", "tenacity")
+LIBRARIES: Final = (
+    "click",
+    "cronsim",
+    "prometheus_client",
+    "psycopg",
+    "pydantic",
+    "rich",
+    "structlog",
+    "tenacity",
+    "tzdata",
+)
 """The packages that the extra `relay` installs."""
 OWN_EXTRAS: Final = ("dashboard", "demo")
 """Commands that need the package extra of the same name, which includes the extra `relay`."""

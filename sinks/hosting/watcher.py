@@ -7,6 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from enum import IntEnum
 from typing import Final
 
@@ -108,7 +109,9 @@ class Watcher:
         with self._lock:
             now = time.monotonic()
             for run in self._all():
-                run.check(now, self._phase)
+                # A step can fail for lack of a thread or a file descriptor. The next check repeats it.
+                with suppress(RuntimeError, OSError):
+                    run.check(now, self._phase)
 
     def _serve(self) -> None:
         while True:

@@ -50,10 +50,10 @@ service: { annotations: {} }
 
 # Ignored with autoscaling.
 replicas: 2
-# The memory limit fits 11 workers with the default byte limits. See: relay docs operations/deploy.md#how-much-memory
+# The memory limit fits one worker with the default byte limits. See: relay docs operations/deploy.md#how-much-memory
 resources:
   requests: { cpu: 100m, memory: 256Mi }
-  limits: { memory: 768Mi }
+  limits: { memory: 512Mi }
 
 # Where the relays (port 8080) and the dashboard (port 8090) listen. In an IPv6 cluster: "[::]".
 listenHost: 0.0.0.0
