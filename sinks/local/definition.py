@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from inspect import Parameter, iscoroutine, signature
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from sinks.local.message import JobFailure, Message, Reject
 from sinks.local.running import RUNNING, Running
+
+_parse: Final = json.JSONDecoder().decode
 
 
 class Limits(NamedTuple):
@@ -31,8 +34,12 @@ class JobDefinition:
         """Call the function. An object holds its arguments by name, and an array by position."""
         if message.body is not None:
             raise Reject("expected a JSON payload with the job's arguments, got bytes")
-        payload = message.payload
-        by_position, by_name = ((), payload) if type(payload) is dict else (message.args, {})
+        # Not `message.payload`, which the job's changes to its arguments would reach. This is also twice as fast.
+        payload = _parse(message.data.decode())
+        by_position: Sequence[Any]
+        by_position, by_name = (
+            ((), payload) if type(payload) is dict else (payload if type(payload) is list else [payload], {})
+        )
         try:
             return self.function(*by_position, **by_name)
         except TypeError as error:

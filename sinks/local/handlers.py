@@ -7,6 +7,7 @@ import os
 import pkgutil
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
@@ -41,9 +42,10 @@ class HandlerMap(Generic[T]):
     def __init__(self, by_kind: Mapping[str, T]) -> None:
         self.by_kind = dict(by_kind)
         self._patterns = [(kind, entry) for kind, entry in by_kind.items() if {"*", "?"} & {*kind}]
+        self.handler = lru_cache(1024)(self._find)
+        """Returns the entry of a kind; None if nothing matches."""
 
-    def handler(self, kind: str) -> T | None:
-        """Return the entry of a kind; None if nothing matches."""
+    def _find(self, kind: str) -> T | None:
         exact = self.by_kind.get(kind)
         return exact or next((entry for pattern, entry in self._patterns if matches(pattern, kind)), None)
 

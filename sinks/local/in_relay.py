@@ -109,13 +109,16 @@ class InTask(InRelay):
 
     def _done(self, error: BaseException | None) -> None:
         self._task, failures, execution = None, self._runner.failures, self._execution
+        if error is None and not execution.must_stop:
+            self.end(DONE)
+            return
         if execution.must_stop:
             execution.programs.signal(signal.SIGTERM)
-        if execution.must_stop or (error is not None and failures.hooks):
+        if execution.must_stop or failures.hooks:
             with suppress(RuntimeError):  # Without a thread, the hooks are left out.
                 self._runner.threads.run(partial(copy_context().run, self._conclude, error, failures))
                 return
-        self._conclude(error, failures if error is None else failures._replace(hooks={}))()
+        self._conclude(error, failures._replace(hooks={}))()
 
     def _overrun(self) -> None:
         super()._overrun()

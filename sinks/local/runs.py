@@ -33,6 +33,8 @@ log = Events("sinks.local")
 LOST: Final = base.Retry("stopped: its lease was lost", counted=False)
 SHUT_DOWN: Final = base.Retry("stopped: the relay's grace period was over", counted=False)
 
+NO_LIMITS: Final = Limits()
+
 Report = Callable[[], None]
 """A function that reports a run's end."""
 
@@ -61,7 +63,7 @@ class Run(Watched):
         self.call = call
         self._runner = runner
         self._identity = identity
-        self._limits = Limits()
+        self._limits = NO_LIMITS
         self._deadline = self._stopped_at = math.inf
         self._stop_outcome: base.Outcome | None = None
 
@@ -116,7 +118,7 @@ class Run(Watched):
     def _begin(self, limits: Limits) -> Message:
         """Start the job's clock, and return the message for its handler."""
         self._limits, row, origin = limits, self.call.messages[0], self.call.origin
-        self._deadline = time.monotonic() + self._timeout_s()
+        self._deadline = time.monotonic() + (limits.timeout_s or self._runner.options.timeout)
         most = origin.own_max_attempts.get(row.id) or limits.max_attempts or origin.max_attempts
         return Message(row, row.attempts >= most)
 
