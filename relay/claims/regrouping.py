@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
+from itertools import compress
+from operator import attrgetter, not_
 from typing import Any
 from uuid import UUID
 
@@ -15,19 +17,18 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
     """Return one claim with the given message ids of each claim, and with their `waiting` rows. It changes nothing, and
     the database learns of it through `Claim.sources`.
     """
-    pairs = [pair for claim, ids in parts for pair in zip(claim.rows, claim.messages, strict=True) if pair[0].id in ids]
-    pairs.sort(key=lambda pair: pair[0].id)
-    rows, first = [row for row, _ in pairs], parts[0][0]
-    new = Claim(
-        token, first.sink, rows, [one for _, one in pairs], first.claimed_us, payload_bytes(rows), ordered=first.ordered
-    )
+    first = parts[0][0]
+    new = Claim(token, first.sink, [], [], first.claimed_us, ordered=first.ordered)
     for claim, ids in parts:
-        taken = [row for row in claim.rows if row.id in ids]
+        is_taken = [row.id in ids for row in claim.rows]
+        taken = list(compress(claim.rows, is_taken))
+        new.rows += taken
+        new.messages += compress(claim.messages, is_taken)
         source = {
             "token": str(claim.token),
             "taken_ids": [row.id for row in taken[:1]],  # They all leave at once, so one stands for the others.
             "taken_shards": list({row.shard for row in (*taken, *claim.waiting)}),
-            **columns_of([row for row in claim.rows if row.id not in ids], ordered=claim.ordered),
+            **columns_of(list(compress(claim.rows, map(not_, is_taken))), ordered=claim.ordered),
         }
         new.sources = [*new.sources, source]
         new.waiting += claim.waiting
@@ -40,24 +41,29 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         if new.receipts is not None and (found := claim.receipts) is not None:
             new.receipts.by_id.update({number: found.by_id[number] for number in ids if number in found.by_id})
             new.receipts.in_doubt.update(number for number in ids if number in found.in_doubt)
+    new.rows.sort(key=attrgetter("id"))
+    new.messages.sort(key=attrgetter("id"))
+    new.size = payload_bytes(new.rows)
     return new
 
 
 def remove(claim: Claim, ids: Collection[int]) -> None:
     """Take these messages and the `waiting` rows out of a claim, in memory."""
-    claim.rows = [row for row in claim.rows if row.id not in ids]
-    claim.messages = [message for message in claim.messages if message.id not in ids]
+    is_kept = [row.id not in ids for row in claim.rows]
+    claim.rows, claim.messages = list(compress(claim.rows, is_kept)), list(compress(claim.messages, is_kept))
     # Not all of them may have been delivered, so the rest must not advance the watermarks.
     claim.waiting, claim.size, claim.snapshot = [], payload_bytes(claim.rows), None
 
 
 def columns_of(rows: Sequence[Row], waiting: Sequence[Row] = (), *, ordered: bool) -> dict[str, Any]:
     """Return `ids`, `shards` and `counts` of the row in `relay.claims`. Of `waiting` rows, it has only the shards."""
+    if not ordered:
+        return {"ids": [row.id for row in rows], "shards": None, "counts": None}
     shards = defaultdict[int | None, list[int]](list, {row.shard: [] for row in waiting})
     for row in rows:
         shards[row.shard].append(row.id)
     return {
         "ids": [number for ids in shards.values() for number in ids],
-        "shards": list(shards) if ordered else None,
-        "counts": [len(ids) for ids in shards.values()] if ordered else None,
+        "shards": list(shards),
+        "counts": [len(ids) for ids in shards.values()],
     }

@@ -113,7 +113,7 @@ class CallEngine(Engine):
 
     def _time_calls(self, jobs: Sequence[Job]) -> None:
         if calls := {job.call for job in jobs if job.call is not None}:
-            self._metrics.took_calls(self.name, [(call.origin.context, call.started, call.ended) for call in calls])
+            self._metrics.took_calls(self.name, calls)
 
     def _oldest_call_ends_by(self) -> float:
         if (call := self._scheduler.oldest_call()) is None:
@@ -202,7 +202,7 @@ class CallEngine(Engine):
         return sum(1 for first in lanes if first.outcome in (None, DELIVERED) for _ in first.lane())
 
     def _callee(self) -> Concurrent:
-        return cast(Concurrent, self._sender.sink)
+        return self._sender.sink  # type: ignore[return-value]
 
     def _note_due(self) -> None:
         self.on_ended()

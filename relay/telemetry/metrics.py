@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextvars import Context
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from importlib.metadata import version
 from itertools import accumulate
+from operator import add
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
+from prometheus_client import CollectorRegistry, Counter, Gauge, Info
 from prometheus_client.core import HistogramMetricFamily
 from prometheus_client.registry import Collector
 
@@ -18,6 +19,7 @@ from relay.claims.settlement import Settlement
 from relay.database.connection import EPOCH_2000_US
 from relay.telemetry.stats_counters import BOUNDS_S, Counters, count_batch
 from relay.telemetry.traces import Traces
+from sinks.scheduling.jobs import ScheduledCall
 
 OUTCOMES = ("delivered", "arrived_before", "retried", "held", "dead", "expired")
 STEP_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
@@ -47,10 +49,38 @@ class SinkCounters(Collector):
             "scheduled message that has had no failed attempt, the time starts at `run_at`."
         )
         family = HistogramMetricFamily("relay_delivery_latency_seconds", text, labels=["sink"])
-        bounds = [*(str(float(bound)) for bound in BOUNDS_S), "+Inf"]
         for sink, counters in self.totals().items():
-            family.add_metric([sink], list(zip(bounds, accumulate(counters.latencies), strict=True)), counters.seconds)
+            family.add_metric([sink], _buckets(BOUNDS_S, accumulate(counters.latencies)), counters.seconds)
         yield family
+
+
+class StepDurations(Collector):
+    """The histogram of one step's seconds, by sink. Unlike the library's, it takes many values in one call."""
+
+    def __init__(self, step: str) -> None:
+        self._name, self._text = f"relay_{step}_seconds", f"Time that it took to {step} one batch."
+        self._lock = threading.Lock()
+        self._sinks: dict[str, tuple[list[int], float, float]] = {}
+        """The cumulative counts of the buckets, the sum, and the time of the first call in seconds since 1970."""
+
+    def add(self, sink: str, seconds: list[float]) -> None:
+        """Count some durations, and sort their list in place."""
+        seconds.sort()
+        counts = [*[bisect_right(seconds, bound) for bound in STEP_BOUNDS_S], len(seconds)]
+        with self._lock:
+            before, total, created = self._sinks.get(sink) or ([0] * len(counts), 0.0, time.time())
+            self._sinks[sink] = list(map(add, before, counts)), total + sum(seconds), created
+
+    def collect(self) -> Iterator[HistogramMetricFamily]:
+        family = HistogramMetricFamily(self._name, self._text, labels=["sink"])
+        for sink, (counts, total, created) in self._sinks.copy().items():
+            family.add_metric([sink], _buckets(STEP_BOUNDS_S, counts), total)
+            family.add_sample(f"{self._name}_created", {"sink": sink}, created)
+        yield family
+
+
+def _buckets(bounds: Iterable[float], cumulative: Iterable[int]) -> list[tuple[str, int]]:
+    return list(zip([*(str(float(bound)) for bound in bounds), "+Inf"], cumulative, strict=True))
 
 
 class Metrics:
@@ -60,7 +90,6 @@ class Metrics:
         self.traces = traces or Traces()
         self.registry = CollectorRegistry()
         counter, gauge = partial(Counter, registry=self.registry), partial(Gauge, registry=self.registry)
-        histogram = partial(Histogram, registry=self.registry, buckets=STEP_BOUNDS_S)
         sink = ["sink"]
         self.counters = SinkCounters()
         self.registry.register(self.counters)
@@ -78,10 +107,9 @@ class Metrics:
         self.messages_dropped = counter(
             "relay_unroutable_dropped", "Events that RabbitMQ had no queue for. They also count as `delivered`.", sink
         )
-        self._steps = {
-            step: histogram(f"relay_{step}_seconds", f"Time that it took to {step} one batch.", sink)
-            for step in ("claim", "send", "settle")
-        }
+        self._steps = {step: StepDurations(step) for step in ("claim", "send", "settle")}
+        for durations in self._steps.values():
+            self.registry.register(durations)
         self.ready = gauge("relay_ready", "1 while /readyz answers 200.")
         self.stuck = gauge(
             "relay_stuck_threads", "Threads that have overrun their time limit, which makes /livez fail."
@@ -118,8 +146,8 @@ class Metrics:
             self._messages.labels(sink, outcome)
         for metric in (self.lost, self.reaped, self.clients_replaced, self.messages_dropped, self.unsettled):
             metric.labels(sink)
-        for histogram in self._steps.values():
-            histogram.labels(sink)
+        for durations in self._steps.values():
+            durations.add(sink, [])
         self.counters.add(sink, Counters())
 
     def may_reap(self, sinks: Iterable[str]) -> None:
@@ -132,17 +160,15 @@ class Metrics:
         """Record the time since `began` (a `time.monotonic()` value) as the duration of a batch's `claim`, `send` or
         `settle` step: in that step's histogram, and as a trace span."""
         seconds = time.monotonic() - began
-        self._steps[step].labels(sink).observe(seconds)
+        self._steps[step].add(sink, [seconds])
         self.traces.step(step, seconds)
 
-    def took_calls(self, sink: str, calls: Iterable[tuple[Context, float, float]]) -> None:
-        """Record a `send` step for each call, given its claim's context and the `time.monotonic()` of its start and
-        end."""
-        observe, is_traced = self._steps["send"].labels(sink).observe, type(self.traces) is not Traces
-        for context, started, ended in calls:
-            observe(ended - started)
-            if is_traced:
-                context.copy().run(self.traces.step, "send", ended - started, time.monotonic() - ended)
+    def took_calls(self, sink: str, calls: Collection[ScheduledCall]) -> None:
+        """Record a `send` step for each of these calls, which have ended."""
+        self._steps["send"].add(sink, [call.ended - call.started for call in calls])
+        for call in calls if type(self.traces) is not Traces else ():
+            seconds, ago = call.ended - call.started, time.monotonic() - call.ended
+            call.origin.context.copy().run(self.traces.step, "send", seconds, ago)
 
     def window(self, sink: str, values: Mapping[str, float | None]) -> None:
         """Set a sink's window gauges (`depth`, `age`, `memory`, `blind`). A missing or None value removes the

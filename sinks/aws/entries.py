@@ -21,7 +21,7 @@ from sinks.deprecation import moved
 from sinks.envelopes.cloudevents import CONTENT_TYPE, structured
 from sinks.references import REFERENCE, reference_of
 from sinks.template import Template, TemplateError
-from sinks.wire import json_text, replay_of, rfc3339
+from sinks.wire import json_text, replay_of, rfc3339, uuid_bytes
 
 if not TYPE_CHECKING:
     __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
@@ -143,7 +143,7 @@ class EntryMaker(ABC):
         if found := ILLEGAL.search(message.kind):
             raise Unsendable(f"kind: SQS takes no U+{ord(found[0]):04X}")
         texts = {
-            "message_id": str(message.message_id),
+            "message_id": uuid_bytes(message.message_id).decode(),
             "kind": message.kind,
             "created_at": rfc3339(message.created_us),
         }

@@ -1,4 +1,4 @@
-"""One worker's aiohttp session, and the event loop that runs it in a thread of its own.
+"""One worker's connections, and the event loop that runs their requests in a thread of its own.
 
 aiohttp and not a blocking client: only cancellation limits a whole request, however slowly a server sends its bytes.
 """
@@ -11,31 +11,20 @@ import ssl
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from functools import partial
-from io import BytesIO
 from typing import Any, Final
 
 import aiohttp
+from aiohttp.http import HttpProcessingError
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.concurrency import Call, Result, failed
 from sinks.executors import EventLoop
-from sinks.http.connector import LARGEST_HEAD, Connector, MalformedResponse
+from sinks.http.connector import BODY_WAIT_S, Connector, MalformedResponse
 from sinks.http.errors import Failure, failure_of_error, failure_of_status, retry_after
 from sinks.http.options import HttpOptions
 from sinks.http.request import Request
-from sinks.http.time_limits import TimeLimits
 from sinks.options import tls_context
-
-LARGEST_WRITE: Final = 2**20
-"""Bytes. A larger body is written in pieces. Otherwise it would block the other requests, and aiohttp would warn."""
-LARGEST_BODY: Final = 64 * 1024
-BODY_WAIT_S: Final = 0.25
-"""A response's body is read only to use its connection again: up to `LARGEST_BODY` bytes, for so many seconds."""
-IDLE_S: Final = 1.5
-"""Seconds for which an idle connection is used again. Gunicorn closes one after 2, and a request that crosses the
-closing has an unknown outcome."""
 
 
 class HttpClient:
@@ -53,9 +42,8 @@ class HttpClient:
         self._events = EventLoop(f"http {config.name}")
         # A thread for each host, so that names that take long to fail delay no other. Threads start only when needed.
         self._events.loop.set_default_executor(ThreadPoolExecutor(hosts + 1, f"dns {config.name}"))
-        self._time_limits = TimeLimits(self._events.loop, self._timeout)
         self._running: dict[Call, asyncio.Task[None]] = {}
-        self._events.call(partial(self._open_session, context))
+        self._events.call(partial(self._open_pool, context))
 
     @property
     def is_outdated(self) -> bool:
@@ -68,25 +56,13 @@ class HttpClient:
 
     async def post(self, request: Request, *, path_varies: bool) -> Failure | None:
         """Send a request within `send_timeout`. Return None if the response is 2xx."""
-        body = BytesIO(request.body) if len(request.body) > LARGEST_WRITE else request.body
         try:
-            async with asyncio.timeout(None) as timeout:
-                self._time_limits.add(timeout)
-                try:
-                    response = await self._session.post(
-                        request.url, data=body, headers=request.headers, allow_redirects=False
-                    )
-                finally:
-                    self._time_limits.remove(timeout)
-        except (aiohttp.ClientError, OSError) as error:
-            if not isinstance(error.__cause__, MalformedResponse):
-                return failure_of_error(error, self._timeout)
-            status, wait = error.__cause__.code, None
-        else:
-            async with response:
-                if not response.content.is_eof():
-                    await _discard(response.content)
-            status, wait = response.status, response.headers.get("Retry-After")
+            head = await self._connector.post(request.url, request.headers, request.body)
+            status, wait = head.code, head.headers.get("Retry-After")
+        except MalformedResponse as error:
+            status, wait = error.code, None
+        except (HttpProcessingError, aiohttp.ClientError, OSError) as error:
+            return failure_of_error(error, self._timeout)
         if 200 <= status < 300:
             return None
         dead, disables = self._options.dead_statuses, self._options.gone == "disable"
@@ -94,7 +70,7 @@ class HttpClient:
         return failure_of_status(status, after, dead, path_varies=path_varies, disables=disables)
 
     def close(self) -> None:
-        """Close the session as soon as the running requests have ended, without waiting for them."""
+        """Close the connections as soon as the running requests have ended, without waiting for them."""
         is_idle = not self._running
         asyncio.run_coroutine_threadsafe(self._close(), self._events.loop)
         if is_idle:
@@ -114,19 +90,11 @@ class HttpClient:
     async def _close(self) -> None:
         if self._running:
             await asyncio.wait(self._running.values())
-        await self._session.close()
+        await self._connector.close()
         self._events.close()
 
-    def _open_session(self, context: ssl.SSLContext | bool) -> None:
-        self._session = aiohttp.ClientSession(
-            connector=Connector(limit=0, ssl=context, keepalive_timeout=IDLE_S),
-            headers={"User-Agent": "outbox-relay", "Accept-Encoding": "identity"},
-            proxy=self._options.proxy and self._options.proxy.strip(),
-            cookie_jar=aiohttp.DummyCookieJar(),
-            auto_decompress=False,
-            max_field_size=LARGEST_HEAD,
-            timeout=aiohttp.ClientTimeout(),
-        )
+    def _open_pool(self, context: ssl.SSLContext | bool) -> None:
+        self._connector = Connector(self._options.proxy, context, self._timeout)
 
     def _file_times(self) -> list[int]:
         paths = self._options.ca_file, self._options.cert_file, self._options.key_file
@@ -134,12 +102,3 @@ class HttpClient:
             return [os.stat(path).st_mtime_ns for path in paths if path]
         except OSError:
             return []
-
-
-async def _discard(body: aiohttp.StreamReader) -> None:
-    """Read a short body to its end. The status has decided the outcome, so a failure costs only the connection."""
-    size = 0
-    with suppress(aiohttp.ClientError, aiohttp.http.HttpProcessingError, OSError):
-        async with asyncio.timeout(BODY_WAIT_S):
-            while size <= LARGEST_BODY and (chunk := await body.readany()):
-                size += len(chunk)

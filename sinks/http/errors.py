@@ -90,7 +90,7 @@ def failure_of_error(error: Exception, timeout: float) -> Failure:
         return Failure(Cause.ENDPOINT, f"the proxy answered HTTP {error.status}")
     if isinstance(error, TimeoutError):
         return Failure(Cause.SUSPECT, f"no response within {timeout:g} s", in_doubt=True)
-    if isinstance(error, aiohttp.ClientResponseError):
+    if isinstance(error, aiohttp.ClientResponseError | aiohttp.http.HttpProcessingError):
         return Failure(Cause.SUSPECT, "the response is not HTTP, or its headers are too large", in_doubt=True)
     return Failure(Cause.SUSPECT, f"the connection broke: {describe(error)}", in_doubt=True)
 

@@ -48,7 +48,8 @@ class InChild(Run):
             return partial(self.end, no_handler(kind))
         if self._stop_outcome is not None:
             return partial(self.end, Ending(self._stop_outcome))
-        message = self._begin(limits)
+        self._start_clock(limits)
+        message = self._message()
         try:
             ending = self._send(child, Work(message))
         except ProcessDied as error:

@@ -12,16 +12,16 @@ from collections.abc import Hashable
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import cast
 
 from sinks import base
 from sinks.concurrency import Call
 from sinks.events import Events
-from sinks.hosting.watcher import WATCHER
+from sinks.hosting.watcher import WATCHER, Phase
 from sinks.local.endings import DONE, Failures
 from sinks.local.event_loop import shared_loop, wait_on_shared_loop
 from sinks.local.execution import Execution
 from sinks.local.handlers import Handler
+from sinks.local.programs import Programs
 from sinks.local.running import Interrupted
 from sinks.local.runs import Report, Run, Runner
 
@@ -34,15 +34,25 @@ class InRelay(Run):
     __slots__ = ("_execution", "_handler")
 
     def __init__(self, call: Call, runner: Runner, identity: Hashable, handler: Handler) -> None:
-        super().__init__(call, runner, identity)
+        Run.__init__(self, call, runner, identity)
         self._handler = handler.run
-        self._execution = Execution(self._begin(handler.limits))
+        self._execution: Execution | None = None
+        """None until the job's turn: the garbage collector would scan the objects of all that wait for the loop."""
+        self._start_clock(handler.limits)
+
+    def _new_execution(self) -> Execution:
+        self._execution = execution = Execution(self._message())
+        if self._stop_outcome is not None:
+            execution.stop(self._stop_outcome, by_force=True)
+        return execution
 
     def _stop(self, outcome: base.Outcome | None, *, by_force: bool) -> None:
-        self._execution.stop(outcome, by_force=by_force)
+        if self._execution is not None:
+            self._execution.stop(outcome, by_force=by_force)
 
     def kill(self) -> None:
-        self._execution.programs.signal(signal.SIGKILL)
+        if self._execution is not None:
+            self._execution.programs.signal(signal.SIGKILL)
 
     def _overrun(self) -> None:
         if self not in (stuck := self._runner.stuck):
@@ -53,9 +63,8 @@ class InRelay(Run):
             else:  # It has ended this moment.
                 stuck.discard(self)
 
-    def _conclude(self, error: BaseException | None, failures: Failures) -> Report:
+    def _conclude(self, execution: Execution, error: BaseException | None, failures: Failures) -> Report:
         """Wait for the programs of an interrupted job, and call the hooks. Both may block."""
-        execution = self._execution
         if execution.must_stop:
             execution.programs.end(self._cleanup_deadline())
         ending = DONE if error is None else failures.conclude(error, execution.message, execution.stop_outcome)
@@ -72,18 +81,19 @@ class InThread(InRelay):
         self._runner.threads.run(partial(Context().run, self._run))
 
     def _run(self) -> Report:
-        interrupt = partial(self._interrupt, threading.current_thread())
-        return self._conclude(self._execution.run(self._handler, interrupt, wait_on_shared_loop), self._runner.failures)
+        execution = self._new_execution()
+        interrupt = partial(self._interrupt, threading.current_thread(), execution.programs)
+        error = execution.run(self._handler, interrupt, wait_on_shared_loop)
+        return self._conclude(execution, error, self._runner.failures)
 
-    def _interrupt(self, thread: threading.Thread) -> None:
-        programs = self._execution.programs
+    def _interrupt(self, thread: threading.Thread, programs: Programs) -> None:
         programs.add_of_thread(thread.native_id or 0, time.monotonic() - self._deadline + self._timeout_s())
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(Interrupted))
         # A thread that waits for a program gets the exception when that has ended.
         programs.signal(signal.SIGTERM)
 
     def is_cleaning_up(self) -> bool:
-        return self._execution.is_interrupted and super().is_cleaning_up()
+        return self._execution is not None and self._execution.is_interrupted and super().is_cleaning_up()
 
 
 class InTask(InRelay):
@@ -93,22 +103,26 @@ class InTask(InRelay):
 
     def start(self) -> None:
         self._blocked_since = math.inf
+        self._task: asyncio.Task[None] | None = None
         shared_loop().call(self._create_task)
 
     def _create_task(self) -> None:
         # A new context, or the job would see the variables of the one whose end has started it.
-        self._task: asyncio.Task[None] | None = asyncio.get_running_loop().create_task(self._run(), context=Context())
-        self._task.add_done_callback(self._cancelled_early)
+        self._task = shared_loop().loop.create_task(self._run(), context=Context())
 
     async def _run(self) -> None:
-        cast("asyncio.Task[None]", self._task).remove_done_callback(self._cancelled_early)
-        self._done(await self._execution.run_async(self._handler))
+        execution = self._new_execution()
+        self._done(execution, await execution.run_async(self._handler))
 
-    def _cancelled_early(self, _task: asyncio.Task[None]) -> None:
-        self._done(asyncio.CancelledError())
+    def check(self, now: float, phase: Phase) -> None:
+        # Another job has cancelled all tasks, and this one before its first step, so it could not report its end.
+        if (task := self._task) is not None and task.cancelled():
+            self._task = None
+            shared_loop().call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
+        super().check(now, phase)
 
-    def _done(self, error: BaseException | None) -> None:
-        self._task, failures, execution = None, self._runner.failures, self._execution
+    def _done(self, execution: Execution, error: BaseException | None) -> None:
+        self._task, failures = None, self._runner.failures
         if error is None and not execution.must_stop:
             self.end(DONE)
             return
@@ -116,9 +130,9 @@ class InTask(InRelay):
             execution.programs.signal(signal.SIGTERM)
         if execution.must_stop or failures.hooks:
             with suppress(RuntimeError):  # Without a thread, the hooks are left out.
-                self._runner.threads.run(partial(copy_context().run, self._conclude, error, failures))
+                self._runner.threads.run(partial(copy_context().run, self._conclude, execution, error, failures))
                 return
-        self._conclude(error, failures._replace(hooks={}))()
+        self._conclude(execution, error, failures._replace(hooks={}))()
 
     def _overrun(self) -> None:
         super()._overrun()

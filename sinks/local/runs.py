@@ -115,11 +115,14 @@ class Run(Watched):
     def _cleanup_deadline(self) -> float:
         return self._stopped_at + self._runner.options.cleanup_timeout
 
-    def _begin(self, limits: Limits) -> Message:
-        """Start the job's clock, and return the message for its handler."""
-        self._limits, row, origin = limits, self.call.messages[0], self.call.origin
+    def _start_clock(self, limits: Limits) -> None:
+        self._limits = limits
         self._deadline = time.monotonic() + (limits.timeout_s or self._runner.options.timeout)
-        most = origin.own_max_attempts.get(row.id) or limits.max_attempts or origin.max_attempts
+
+    def _message(self) -> Message:
+        """Return the message for the job's handler."""
+        row, origin = self.call.messages[0], self.call.origin
+        most = origin.own_max_attempts.get(row.id) or self._limits.max_attempts or origin.max_attempts
         return Message(row, row.attempts >= most)
 
     def end(self, ending: Ending) -> None:

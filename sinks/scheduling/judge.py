@@ -61,8 +61,10 @@ class Judge:
     def accepted(self, record: Record, started: float, now: float) -> None:
         """Note that a destination has accepted a message of the call that began at `started`."""
         record.accepted_end, record.failures = now, 0
-        record.accepted_start = max(record.accepted_start, started)
-        self._accepted_start = max(self._accepted_start, started)
+        if started > record.accepted_start:
+            record.accepted_start = started
+            if started > self._accepted_start:  # noqa: PLR1730 - `max` takes five times as long, for each call
+                self._accepted_start = started
 
     def outcome(self, result: Result, message_id: int, destination: str | None, started: float) -> Outcome:
         """Return the outcome of a message whose call began at `started`."""

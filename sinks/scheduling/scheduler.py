@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Final, cast
+from typing import Final
 
 from sinks.base import DELIVERED, Defer, Outcome
 from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
@@ -93,8 +93,8 @@ class Scheduler:
         self._destinations: dict[str | None, _Destination] = {}
         self._startable: dict[_Destination, None] = {}
         """The destinations that may have a waiting job and a free slot of their own."""
-        self._calls: dict[Call, tuple[_Destination, list[Job]]] = {}
-        """The calls that have a slot, oldest first."""
+        self._calls: dict[ScheduledCall, list[Job]] = {}
+        """The calls that have a slot, oldest first, with their jobs."""
         self._origins: set[Origin] = set()
         self._slots = self._running = self._running_bytes = self._waiting = self._behind = 0
         """The slots in use, the jobs and bytes in them, the jobs that need only a slot, and those behind another."""
@@ -105,6 +105,8 @@ class Scheduler:
         self._first_end = math.inf
         """The earliest end of a call that has not been collected."""
         self._collect_at = math.inf
+        self._announced = math.inf
+        """The time of the next collection, as the owner knows it."""
 
     # For the owner.
 
@@ -148,7 +150,8 @@ class Scheduler:
     def until_due(self) -> float:
         """Return the seconds after which `collect` should be called."""
         with self._lock:
-            due = min([self._due_at(), *(origin.start_by for origin in self._origins if origin.unstarted)])
+            self._announced = self._due_at()
+            due = min([self._announced, *(origin.start_by for origin in self._origins if origin.unstarted)])
             return max(0.0, due - time.monotonic())
 
     def collect(self, *, early: bool = False) -> list[Job]:
@@ -159,7 +162,7 @@ class Scheduler:
             now = time.monotonic()
             self._origins = {origin for origin in self._origins if origin.unstarted}
             overdue = {origin for origin in self._origins if _is_overdue(origin, now)}
-            for _, jobs in self._calls.values() if overdue and self._behind else ():
+            for jobs in self._calls.values() if overdue and self._behind else ():
                 for job in jobs:
                     if job.origin in overdue:
                         self._give_back_followers(job, None)
@@ -183,8 +186,7 @@ class Scheduler:
 
     def oldest_call(self) -> ScheduledCall | None:
         with self._lock:
-            call = next(iter(self._calls), None)
-        return call if isinstance(call, ScheduledCall) else None
+            return next(iter(self._calls), None)
 
     def slow_destinations(self, full_s: float, also: Collection[str]) -> dict[str, int]:
         """Return how many more jobs each slow destination has room for, and each of `also`.
@@ -206,8 +208,8 @@ class Scheduler:
         if type(self._sink()).stop is Concurrent.stop:
             return []
         with self._lock:
-            calls = cast("Collection[ScheduledCall]", self._calls)
-            return [call for call in takewhile(lambda call: call.started < started_before, calls) if not call.ended]
+            old = takewhile(lambda call: call.started < started_before, self._calls)
+            return [call for call in old if not call.ended]
 
     def cancel(self, call: ScheduledCall) -> None:
         """Stop a call. Unless it succeeds all the same, its jobs are given back with the cause `CANCELLED`."""
@@ -216,9 +218,8 @@ class Scheduler:
 
     def _due_at(self) -> float:
         """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
-        return min(
-            self._collect_at, self._first_end + (PREFETCH_S / 2 if self._waiting > self._low_water else GATHER_S)
-        )
+        gathered = self._first_end + (PREFETCH_S / 2 if self._waiting > self._low_water else GATHER_S)
+        return gathered if gathered < self._collect_at else self._collect_at
 
     # The way of a job: it waits, starts, and ends.
 
@@ -269,16 +270,17 @@ class Scheduler:
     def _begin(self, one: _Destination, now: float) -> ScheduledCall:
         job = one.waiting.popleft()
         self._waiting -= 1
-        jobs, origin, size = [job], job.origin, len(job.message.data)
+        jobs, messages, origin, size = [job], [job.message], job.origin, len(job.message.data)
         if one.capacity.messages > 1:
             size = self._fill(jobs, one, size)
-        call = ScheduledCall([job.message for job in jobs], one.name, origin, self._end, size, now)
-        self._calls[call] = (one, jobs)
-        origin.unstarted -= len(jobs)
+            messages = [job.message for job in jobs]
+        call, count = ScheduledCall(messages, one.name, origin, self._end, size, now), len(jobs)
+        self._calls[call] = jobs
+        origin.unstarted -= count
         one.running += 1
-        one.origin, one.message_bytes = origin, size // len(jobs)
+        one.origin, one.message_bytes = origin, size // count
         self._slots += not one.capacity.is_apart
-        self._running += len(jobs)
+        self._running += count
         self._running_bytes += size
         return call
 
@@ -321,7 +323,7 @@ class Scheduler:
         with self._lock:
             if not isinstance(call, ScheduledCall) or call.ended:
                 return
-            now, due_at, one = time.monotonic(), self._due_at(), self._calls[call][0]
+            now, one = time.monotonic(), self._destinations[call.destination]
             call.ended, call.results = now, results
             if is_accepted := DELIVERED in results:
                 self._judge.accepted(one.record, call.started, now)
@@ -330,23 +332,24 @@ class Scheduler:
                 one.doubted.append(call)
                 self._collect_at = min(self._collect_at, now + RECENT_S)
             else:
-                self._close(call)
+                self._close(call, one)
             if one.doubted and (is_accepted or len(one.doubted) == one.running):
                 self._close_doubted(one)
             calls = self._next_calls(now)
-            if self._ended:
-                self._first_end = min(self._first_end, now)
-                if not calls:
-                    self._collect_at = min(self._collect_at, now + GATHER_S if self._calls else 0.0)
-            is_sooner = self._due_at() < due_at
+            if self._ended and now < self._first_end:
+                self._first_end = now
+            if self._ended and not calls:
+                self._collect_at = min(self._collect_at, now + GATHER_S if self._calls else 0.0)
+            if is_sooner := (due_at := self._due_at()) < self._announced:
+                self._announced = due_at
         if is_sooner:
             self._on_due()
         if calls:
             self._start(calls)
 
-    def _close(self, call: ScheduledCall) -> None:
+    def _close(self, call: ScheduledCall, one: _Destination) -> None:
         """Free a call's slot, give its jobs their outcomes, and let their lanes go on."""
-        one, jobs = self._calls.pop(call)
+        jobs = self._calls.pop(call)
         one.running -= 1
         self._slots -= not one.capacity.is_apart
         self._running -= len(jobs)
@@ -365,6 +368,7 @@ class Scheduler:
             self._ended.append(job)
             if job.next is not None:
                 self._enqueue(self._follower(job, goes_on=job.outcome == DELIVERED or one.capacity.keeps_order))
+        call.results = ()
         self._pace.add(delivered, call.ended - call.started, call.ended)
         if one.capacity.has_rivals:
             one.pace.add(delivered, call.ended - call.started, call.ended)
@@ -374,7 +378,7 @@ class Scheduler:
 
     def _close_doubted(self, one: _Destination) -> None:
         while one.doubted:
-            self._close(one.doubted.pop(0))
+            self._close(one.doubted.pop(0), one)
 
     def _note_failure(self, one: _Destination, outcome: Outcome) -> None:
         self._collect_at = 0.0
@@ -396,8 +400,8 @@ class Scheduler:
         while one.waiting:
             self._give_back(job := one.waiting.popleft(), one.cause)
             self._give_back_followers(job, one.cause)
-        for owner, jobs in self._calls.values() if one.capacity.keeps_order else ():
-            for job in jobs if owner is one else ():
+        for call, jobs in self._calls.items() if one.capacity.keeps_order else ():
+            for job in jobs if call.destination == one.name else ():
                 self._give_back_followers(job, one.cause)
         one.is_halted, one.cause = False, None
 

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from sinks.aws.client import AwsClient
 from sinks.aws.errors import NotSent
-from sinks.aws.options import LARGEST
+from sinks.aws.options import LARGEST, AwsOptions
+from sinks.base import SinkConfig
 from sinks.deprecation import moved
+from sinks.sqs.encoding import encode_entries_directly
 from sinks.sqs.options import names_of, region_mismatch
 
 if not TYPE_CHECKING:
@@ -38,6 +40,10 @@ class SqsClient(AwsClient):
 
     service = "sqs"
     queue = AwsClient.destination
+
+    def __init__(self, config: SinkConfig[AwsOptions]) -> None:
+        super().__init__(config)
+        encode_entries_directly(self._sender)
 
     def counts(self, name: str) -> QueueCounts:
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""

@@ -272,7 +272,7 @@ class Consumer:
         backlog, delivered = self._backlog, []
         jobs = cast("list[Fetched]", self.scheduler.collect(early=early))
         if calls := [job.call for job in jobs if job.call is not None]:
-            self._metrics.took_calls(self.name, [(call.origin.context, call.started, call.ended) for call in calls])
+            self._metrics.took_calls(self.name, calls)
         for job in jobs:
             if job not in backlog.taken:  # It is from before a restart of this thread.
                 continue

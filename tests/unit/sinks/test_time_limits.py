@@ -13,13 +13,9 @@ def test_each_request_gets_its_whole_time_and_no_more():
         loop = asyncio.get_running_loop()
         started = loop.time()
         try:
-            async with asyncio.timeout(None) as timeout:
-                limits.add(timeout)
-                try:
-                    if hangs:
-                        await asyncio.Event().wait()
-                finally:
-                    limits.remove(timeout)
+            with limits:
+                if hangs:
+                    await asyncio.Event().wait()
         except TimeoutError:
             return "in full" if loop.time() - started >= LIMIT_S else "early"
         return "answered"
