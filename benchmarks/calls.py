@@ -31,7 +31,7 @@ from tests.servers.sqs_stub import run_stub
 MARKED = ("the bare loop", "PgQueuer")
 """The contestants, besides our releases, that have a pass mark."""
 JOBS = Path(__file__).with_name("handlers") / "quick_jobs.py"
-RELEASES = {"1.2.1": 36, "1.5.0": 38}
+RELEASES = {"1.2.1": 36, "1.5.0": 38, "1.6.0": 39}
 """The fastest earlier releases, with their schema versions."""
 NUMBERS = "generate_series(1, %(messages)s)"
 

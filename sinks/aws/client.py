@@ -80,7 +80,8 @@ class AwsClient(ABC):
             self.session = _new_session(client.pop("profile_name", None), keys)
             # Two clients, because a time-out belongs to a client, and a send may wait longer than a look-up.
             self.boto = self.session.client(self.service, config=boto_config(config, given), **client)
-            self._sender = self.session.client(self.service, config=sending_config(config, given), **client)
+            self._sending_config = sending_config(config, given)
+            self._sender = self.session.client(self.service, config=self._sending_config, **client)
         except (boto.BotoCoreError, ValueError) as error:
             raise SinkUnavailable(describe(str(error)), unknown=False) from error
         self._sender.meta.events.register_last("before-send", _refuse_if_abandoned)

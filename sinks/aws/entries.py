@@ -27,6 +27,8 @@ if not TYPE_CHECKING:
     __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
 
 _GROUP_ID = re.compile(r"[!-~]{1,128}")
+_LEGAL_ASCII: Final = bytes(code for code in range(128) if not ILLEGAL.match(chr(code)))
+"""Most payloads have no other bytes, and that is far quicker to check than `ILLEGAL`."""
 
 POINTER: Final = "software.amazon.payloadoffloading.PayloadS3Pointer"
 """The first element of the body with which Amazon's extended clients refer to an object."""
@@ -159,7 +161,7 @@ class EntryMaker(ABC):
                 add_headers(texts, headers, skip=self._skipped, named=options.attributes)
             except ValueError:
                 raise Unsendable("headers: one holds NaN or Infinity, which no JSON reader has to take") from None
-        size = sum([len(name) + 6 + _length(text) for name, text in texts.items()])
+        size = _length("".join([*texts, *texts.values()])) + len("String") * len(texts)
         attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
         if stored is not None:
             attributes[STORED_SIZE]["DataType"] = "Number"
@@ -188,7 +190,7 @@ def _body(message: Message) -> tuple[str, bool]:
     if message.payload is not None:
         # Bytes that are not UTF-8 become surrogates, which are illegal.
         text = message.payload.decode(errors="surrogateescape")
-        if not ILLEGAL.search(text):
+        if not (message.payload.translate(None, _LEGAL_ASCII) and ILLEGAL.search(text)):
             return text, False
     return base64.b64encode(message.data).decode("ascii"), True
 

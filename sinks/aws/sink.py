@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from typing import Final, Generic, TypeVar
 
 from sinks.aws.attributes import MOST_NAMED
@@ -56,21 +57,21 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         return super().takes_calls and not self._keeps_order(self.sole_destination)
 
     def capacity(self, destination: str | None = None) -> Capacity:
-        in_flight, has_rivals = self.config.options.in_flight, self.sole_destination is None
+        in_flight, has_rivals = self.config.options.in_flight, self._has_rivals
         reserved = (in_flight + 2) // 4 if has_rivals else 0
-        capacity = Capacity(
-            in_flight,
-            in_flight - reserved,
-            MAX_ENTRIES,
-            reserved=reserved,
-            has_rivals=has_rivals,
-            keeps_order=self._keeps_order(destination),
-        )
-        if destination is None or (client := self._client) is None:
-            return capacity
-        limit = client.concurrency.get(destination)
-        calls = min(capacity.calls_each, limit.calls if limit else in_flight)
-        return capacity._replace(calls_each=calls, call_bytes=client.call_limit(destination))
+        calls_each, call_bytes = in_flight - reserved, sys.maxsize
+        if destination is not None and (client := self._client) is not None:
+            limit = client.concurrency.get(destination)
+            calls_each, call_bytes = (
+                min(calls_each, limit.calls if limit else in_flight),
+                client.call_limit(destination),
+            )
+        keeps_order = self._keeps_order(destination)
+        return Capacity(in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals, keeps_order=keeps_order)
+
+    @cached_property
+    def _has_rivals(self) -> bool:
+        return self.sole_destination is None
 
     def lane(self, message: Message, destination: str | None) -> str | None:
         return f"{destination} {self._maker.fifo_group(message)}" if self._keeps_order(destination) else None

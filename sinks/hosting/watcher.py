@@ -28,8 +28,6 @@ class Phase(IntEnum):
 class Watched(ABC):
     """One running job."""
 
-    __slots__ = ()
-
     @abstractmethod
     def check(self, now: float, phase: Phase) -> None:
         """Take the next step of the job's stop, if one is due. `now` is the `time.monotonic()`."""

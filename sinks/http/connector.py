@@ -29,7 +29,7 @@ with private_parts("aiohttp"):
     from aiohttp.http import HttpProcessingError, RawResponseMessage, StreamWriter
 
     _ = ResponseHandler.set_response_params, ResponseHandler.set_exception, ResponseHandler.force_close
-    _ = ResponseHandler.read, ResponseHandler.writing_paused, StreamWriter.write_headers
+    __ = ResponseHandler.read, ResponseHandler.writing_paused, StreamWriter.write_headers
     # There is no connector to look at before an event loop runs.
     if "_factory" not in aiohttp.BaseConnector.__init__.__code__.co_names:
         raise AttributeError("BaseConnector._factory")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate, isasyncgen, isawaitable, iscoroutine, isgenerator
 from typing import Any, Final
@@ -18,22 +19,19 @@ from sinks.local.running import RUNNING, Interrupted, Running
 _NOTHING: Final = object()
 
 
+@dataclass(slots=True, eq=False)
 class Execution(Running):
     """The call of a handler for one message. It gets at most one interrupt, so that its cleanup runs undisturbed."""
 
-    __slots__ = ("_interrupt", "_lock", "must_stop", "programs", "stop_outcome")
-
-    def __init__(self, message: Message) -> None:
-        super().__init__(message)
-        self._lock = threading.Lock()
-        self._interrupt: Callable[[], object] | None = None
-        """Interrupts the handler where it runs now; None while it does not."""
-        self.must_stop = False
-        """True once the interrupt is sent, or waits for the handler's start."""
-        self.stop_outcome: Outcome | None = None
-        """The outcome if the handler now ends with an exception."""
-        self.programs = Programs()
-        """The programs that the job has started, as far as they are known."""
+    must_stop: bool = False
+    """True once the interrupt is sent, or waits for the handler's start."""
+    stop_outcome: Outcome | None = None
+    """The outcome if the handler now ends with an exception."""
+    programs: Programs = field(default_factory=Programs)
+    """The programs that the job has started, as far as they are known."""
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+    _interrupt: Callable[[], object] | None = None
+    """Interrupts the handler where it runs now; None while it does not."""
 
     def stop(self, outcome: Outcome | None, *, by_force: bool) -> None:
         """Tell the job to stop, and interrupt it. A job that polls `should_stop` is only interrupted `by_force`.
@@ -78,12 +76,14 @@ class Execution(Running):
                 return error
         return wait(self.run_async(lambda _: result)) if result is not None and isawaitable(result) else None
 
-    async def run_async(self, handler: Callable[[Message], Awaitable[Any]]) -> BaseException | None:
-        """Await a handler in the current task, and return its exception or None."""
+    async def run_async(
+        self, handler: Callable[[Message], Awaitable[Any]], task: asyncio.Task[Any] | None = None
+    ) -> BaseException | None:
+        """Await a handler in the current task, and return its exception or None. A known `task` saves its look-up."""
         RUNNING.set(self)
         PROGRAMS.set(self.programs)
         try:
-            self._arm(partial(_cancel, asyncio.current_task()))
+            self._arm(partial(_cancel, task or asyncio.current_task()))
             if (result := await handler(self.message)) is not None:
                 _refuse_unstarted(result)
         except BaseException as error:  # noqa: BLE001 - some exceptions would end the event loop

@@ -21,8 +21,6 @@ from sinks.local.tracebacks import describe_error
 class InChild(Run):
     """Any function, in the child process of a pool's thread. After a stop, the child is replaced."""
 
-    __slots__ = ("_child", "_child_of_thread", "_is_sent", "_last_stop", "_lock")
-
     def __init__(
         self, call: Call, runner: Runner, identity: Hashable, child_of_thread: Callable[[], InProcess]
     ) -> None:

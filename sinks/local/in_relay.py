@@ -31,14 +31,13 @@ log = Events("sinks.local")
 class InRelay(Run):
     """A run in the relay's own process."""
 
-    __slots__ = ("_execution", "_handler")
+    _execution: Execution | None = None
+    """None until the job's turn: the garbage collector would scan the objects of all that wait for the loop."""
 
     def __init__(self, call: Call, runner: Runner, identity: Hashable, handler: Handler) -> None:
-        Run.__init__(self, call, runner, identity)
-        self._handler = handler.run
-        self._execution: Execution | None = None
-        """None until the job's turn: the garbage collector would scan the objects of all that wait for the loop."""
+        super().__init__(call, runner, identity)
         self._start_clock(handler.limits)
+        self._handler = handler.run
 
     def _new_execution(self) -> Execution:
         self._execution = execution = Execution(self._message())
@@ -74,8 +73,6 @@ class InRelay(Run):
 class InThread(InRelay):
     """A plain function. It gets `Interrupted` as soon as it is back in Python code."""
 
-    __slots__ = ()
-
     def start(self) -> None:
         # A new context, or the job would see the variables of the thread's last job.
         self._runner.threads.run(partial(Context().run, self._run))
@@ -99,20 +96,20 @@ class InThread(InRelay):
 class InTask(InRelay):
     """An async function. It needs a thread only for what may block after its end."""
 
-    __slots__ = ("_blocked_since", "_task")
+    _blocked_since = math.inf
+    _task: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        self._blocked_since = math.inf
-        self._task: asyncio.Task[None] | None = None
-        shared_loop().call(self._create_task)
+        self._events = shared_loop()
+        self._events.call(self._create_task)
 
     def _create_task(self) -> None:
         # A new context, or the job would see the variables of the one whose end has started it.
-        self._task = shared_loop().loop.create_task(self._run(), context=Context())
+        self._task = self._events.loop.create_task(self._run(), context=Context())
 
     async def _run(self) -> None:
         execution = self._new_execution()
-        self._done(execution, await execution.run_async(self._handler))
+        self._done(execution, await execution.run_async(self._handler, self._task))
 
     def check(self, now: float, phase: Phase) -> None:
         # Another job has cancelled all tasks, and this one before its first step, so it could not report its end.

@@ -3,23 +3,22 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import Final
 
 from sinks.local.message import Message
 
 
+@dataclass(slots=True, eq=False)
 class Running:
     """The state of the job that runs in the current context."""
 
-    __slots__ = ("is_asked_to_stop", "is_interrupted", "message", "polls")
-
-    def __init__(self, message: Message) -> None:
-        self.message = message
-        self.is_asked_to_stop = False
-        self.polls = False
-        """True once the job has called `should_stop`."""
-        self.is_interrupted = False
-        """True once an interrupt has reached the job's code."""
+    message: Message
+    is_asked_to_stop: bool = False
+    polls: bool = False
+    """True once the job has called `should_stop`."""
+    is_interrupted: bool = False
+    """True once an interrupt has reached the job's code."""
 
 
 RUNNING: Final[ContextVar[Running | None]] = ContextVar("running job", default=None)

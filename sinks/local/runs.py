@@ -33,8 +33,6 @@ log = Events("sinks.local")
 LOST: Final = base.Retry("stopped: its lease was lost", counted=False)
 SHUT_DOWN: Final = base.Retry("stopped: the relay's grace period was over", counted=False)
 
-NO_LIMITS: Final = Limits()
-
 Report = Callable[[], None]
 """A function that reports a run's end."""
 
@@ -57,15 +55,14 @@ class Run(Watched):
         identity: its place in `WATCHER.runs`.
     """
 
-    __slots__ = ("_deadline", "_identity", "_limits", "_runner", "_stop_outcome", "_stopped_at", "call")
+    _limits = Limits()
+    _deadline = _stopped_at = math.inf
+    _stop_outcome: base.Outcome | None = None
 
     def __init__(self, call: Call, runner: Runner, identity: Hashable) -> None:
         self.call = call
         self._runner = runner
         self._identity = identity
-        self._limits = NO_LIMITS
-        self._deadline = self._stopped_at = math.inf
-        self._stop_outcome: base.Outcome | None = None
 
     @abstractmethod
     def start(self) -> None:

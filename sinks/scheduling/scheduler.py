@@ -335,7 +335,7 @@ class Scheduler:
                 self._close(call, one)
             if one.doubted and (is_accepted or len(one.doubted) == one.running):
                 self._close_doubted(one)
-            calls = self._next_calls(now)
+            calls = self._next_calls(now) if self._waiting else []
             if self._ended and now < self._first_end:
                 self._first_end = now
             if self._ended and not calls:
@@ -355,8 +355,8 @@ class Scheduler:
         self._running -= len(jobs)
         self._running_bytes -= call.size
         delivered = 0
-        for job, result in zip(jobs, call.results, strict=True):
-            job.call = call
+        for position, job in enumerate(jobs):
+            job.call, result = call, call.results[position]
             if result is DELIVERED:
                 job.outcome = DELIVERED
                 delivered += 1

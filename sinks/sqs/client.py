@@ -43,7 +43,8 @@ class SqsClient(AwsClient):
 
     def __init__(self, config: SinkConfig[AwsOptions]) -> None:
         super().__init__(config)
-        encode_entries_directly(self._sender)
+        if not self._sending_config.parameter_validation:
+            encode_entries_directly(self._sender)
 
     def counts(self, name: str) -> QueueCounts:
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""
