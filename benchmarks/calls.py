@@ -33,6 +33,8 @@ MARKED = ("the bare loop", "PgQueuer")
 JOBS = Path(__file__).with_name("handlers") / "quick_jobs.py"
 RELEASES = {"1.2.1": 36, "1.5.0": 38, "1.6.0": 39}
 """The fastest earlier releases, with their schema versions."""
+HANDLERS = "our plain handlers"
+"""The handlers without `@job`, which parse no payload. Earlier releases run only these, and are compared with them."""
 NUMBERS = "generate_series(1, %(messages)s)"
 
 
@@ -108,13 +110,13 @@ def local(handler, concurrency):
 
 
 def compare(report, asked, postgres, row, payload, sqs):
-    profile, sinks, threads = asked.profile, {"main": row.sink}, []
+    profile, sinks, threads, ours = asked.profile, {"main": row.sink}, [], {}
     others = {name: partial(in_release, postgres, sinks, profile, schema) for name, schema in RELEASES.items()}
     if row.bare_loop:
         others["the bare loop"] = partial(in_bare_loop, row.bare_loop)
     else:
         job = [row.sink["handlers"]["*"].partition(":")[2], str(row.sink["concurrency"])]
-        others["our plain handlers"] = partial(in_release, postgres, sinks, profile, None)
+        ours[HANDLERS] = partial(in_release, postgres, sinks, profile, None)
         sinks = {"main": row.sink | {"handlers": {"*": f"decorated_jobs:{job[0]}"}}}
         others["PgQueuer"] = partial(
             in_library, postgres, profile, PGQUEUER, lambda: [sys.executable, JOBS, "pgqueuer", *job]
@@ -132,7 +134,8 @@ def compare(report, asked, postgres, row, payload, sqs):
         drains = {
             "ours": partial(drain, url, OUTBOX, lambda: threads.append(len(list(Path(f"/proc/{pid}/task").iterdir()))))
         }
-        drains |= {name: stack.enter_context(one()) for name, one in others.items() if re.search(asked.beside, name)}
+        chosen = ours | {name: one for name, one in others.items() if re.search(asked.beside, name)}
+        drains |= {name: stack.enter_context(one()) for name, one in chosen.items()}
         rates = {name: [] for name in drains}
         for number in range(asked.rounds + 1):
             for name in list(drains)[:: (-1) ** number]:
@@ -140,15 +143,19 @@ def compare(report, asked, postgres, row, payload, sqs):
                 rates[name].append(drains[name](payload, row.messages if number else row.messages // 10))
                 for kept in (sqs.calls, sqs.sent, sqs.taken):
                     kept.clear()
-    title, ours = f"{profile.name}, {row.name}", rates.pop("ours")[1:]
-    is_local = profile is LOCAL
+    report_row(report, row, profile, {name: found[1:] for name, found in rates.items()}, max(threads))
+
+
+def report_row(report, row, profile, rates, threads):
+    title, ours, is_local = f"{profile.name}, {row.name}", rates.pop("ours"), profile is LOCAL
     least = 0.85 * row.limit if row.limit and is_local else None
     report.add(title, statistics.median(ours), "messages a second", at_least=least)
-    report.add(f"{title}: threads", max(threads), "threads", at_most=29 if row.limit else None)
+    report.add(f"{title}: threads", threads, "threads", at_most=29 if row.limit else None)
     for name, theirs in rates.items():
-        ratios = sorted(one / other for one, other in zip(ours, theirs[1:], strict=True))
+        same_work = rates.get(HANDLERS, ours) if name in RELEASES else ours
+        ratios = sorted(one / other for one, other in zip(same_work, theirs, strict=True))
         least = 1 if name in RELEASES else row.at_least if is_local and name in MARKED else None
-        versus = f"{statistics.median(theirs[1:]):.0f} a second; {ratios[0]:.2f} to {ratios[-1]:.2f}"
+        versus = f"{statistics.median(theirs):.0f} a second; {ratios[0]:.2f} to {ratios[-1]:.2f}"
         report.add(f"{title}: to {name}", statistics.median(ratios), "times", versus=versus, at_least=least)
 
 

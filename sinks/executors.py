@@ -127,10 +127,10 @@ class Watchdog(Generic[T]):
     """Gives each item the same time limit. Its one thread runs only while there are items, and for a second more.
 
     Args:
-        expire: called in that thread with an item whose time is up. While it returns False, it is called again soon.
+        expire: called in that thread with an item whose time is up.
     """
 
-    def __init__(self, name: str, seconds: Callable[[], float], expire: Callable[[T], bool]) -> None:
+    def __init__(self, name: str, seconds: Callable[[], float], expire: Callable[[T], None]) -> None:
         self._name = name
         self._seconds = seconds
         self._expire = expire
@@ -157,16 +157,15 @@ class Watchdog(Generic[T]):
         return self._started.pop(item, None) is not None
 
     def _serve(self) -> None:
-        expired: list[T] = []
         while True:
-            time.sleep(0.02 if expired else self._until_next())
+            time.sleep(self._until_next())
             started_by = time.monotonic() - self._seconds()
-            expired += [item for item, at in self._started.copy().items() if at <= started_by and self.release(item)]
-            expired = [item for item in expired if not self._expire(item)]
+            for item in [item for item, at in self._started.copy().items() if at <= started_by and self.release(item)]:
+                self._expire(item)
             with self._lock:
                 # In this order, because `watch` adds its item before it reads the flag.
                 self._is_running = False
-                if not (self._started or expired):
+                if not self._started:
                     return
                 self._is_running = True
 

@@ -117,11 +117,10 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
             sender.client.close()
         return partial(call.end, results) if is_in_time else lambda: None
 
-    def _abandon(self, sender: CallSender) -> bool:
+    def _abandon(self, sender: CallSender) -> None:
         results = sender.abandon()
         self._discard(sender.client)  # Its connections may hang, and so may the lock of its credentials.
         sender.call.end(results)
-        return True
 
     def _keeps_order(self, destination: str | None) -> bool:
         return destination is not None and destination.endswith(".fifo") and not self.config.ordered

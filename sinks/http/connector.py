@@ -1,4 +1,4 @@
-"""A POST over aiohttp's pool of connections. It is the only module with aiohttp's private parts.
+"""A POST over aiohttp's pool of connections. The tests in tests/integration/http check that its private parts fit.
 
 aiohttp does the look-ups, proxies, TLS and pooling, and writes and parses HTTP. Its session is left out: that adds
 redirects, cookies and retries, which a webhook must not have, and triples the CPU time of a request.
@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any, Final, cast
 
 import aiohttp
+from multidict import CIMultiDict
 from yarl import URL
 
 from relay.private_parts import private_parts
@@ -29,7 +30,7 @@ with private_parts("aiohttp"):
     from aiohttp.http import HttpProcessingError, RawResponseMessage, StreamWriter
 
     _ = ResponseHandler.set_response_params, ResponseHandler.set_exception, ResponseHandler.force_close
-    __ = ResponseHandler.read, ResponseHandler.writing_paused, StreamWriter.write_headers
+    __ = ResponseHandler.read, ResponseHandler.abort, ResponseHandler.writing_paused, StreamWriter.write_headers
     # There is no connector to look at before an event loop runs.
     if "_factory" not in aiohttp.BaseConnector.__init__.__code__.co_names:
         raise AttributeError("BaseConnector._factory")
@@ -38,7 +39,8 @@ LARGEST_WRITE: Final = 2**20
 """Bytes. A larger body is written in pieces. Otherwise it would be copied whole, and block the other requests."""
 LARGEST_BODY: Final = 64 * 1024
 BODY_WAIT_S: Final = 0.25
-"""A response's body is read only to use its connection again: up to `LARGEST_BODY` bytes, for so many seconds."""
+"""A response's body is read only to use its connection again: up to `LARGEST_BODY` bytes, for so many seconds. A
+connection is not used again either if a larger request was refused, because the server may not have read it."""
 IDLE_S: Final = 1.5
 """Seconds for which an idle connection is used again. Gunicorn closes one after 2, and a request that crosses the
 closing has an unknown outcome."""
@@ -82,49 +84,63 @@ class Connector(aiohttp.TCPConnector):
             HttpProcessingError, aiohttp.ClientError, OSError: there is no response.
         """
         route, connection, writing = self._route(url), None, None
+        target = url if self._proxy and url.scheme == "http" else url.raw_path_qs
         try:
             with self._time_limit:
                 connection = await self.connect(route, [], _NO_TIMEOUT)
                 handler = cast(_Handler, connection.protocol)
                 handler.expect_response()
-                fields = route.headers.copy()
-                fields.update(headers)
-                fields["Content-Length"] = str(len(body))
-                target = url if self._proxy and url.scheme == "http" else url.raw_path_qs
                 writer = StreamWriter(handler, self._loop)
-                await writer.write_headers(f"POST {target} HTTP/1.1", fields)
-                # Nothing waits for the writing, because a server may answer without reading the body.
+                await writer.write_headers(f"POST {target} HTTP/1.1", _all_headers(route, headers, len(body)))
+                # The response is read meanwhile, because a server may refuse a body without reading it.
                 await writer.write(body[:LARGEST_WRITE], drain=False)
-                if len(body) > LARGEST_WRITE:
+                if len(body) > LARGEST_WRITE or handler.writing_paused:
                     writing = self._loop.create_task(_write_rest(writer, body))
                 head, content = await handler.read()
                 while 100 <= head.code < 200 and head.code != 101:
                     head, content = await handler.read()
+                if (is_accepted := 200 <= head.code < 300) and writing is not None:
+                    await writing  # A server may also answer first, and read afterwards.
             if not content.is_eof():
                 await _discard(content)
-            if not handler.writing_paused and (writing is None or writing.done()):
+            if is_accepted or (head.code >= 300 and len(body) <= LARGEST_BODY):
                 connection.release()
             return head
         finally:
             if writing is not None:
                 writing.cancel()
-            if connection is not None:
-                connection.close()  # That leaves a released connection alone.
+            if connection is not None and connection.protocol is not None:
+                connection.protocol.abort()  # Unsent bytes would keep it open for as long as the server reads nothing.
+                connection.close()
 
     def _route(self, url: URL) -> aiohttp.ClientRequest:
         """Return the request for which aiohttp connects to a URL's server. It has the headers that all requests to that
-        server share, and aiohttp adds a proxy's credentials to them.
+        server share, and aiohttp adds a proxy's login to them.
         """
         if (key := (url.scheme, url.raw_authority)) not in self._routes:
-            self._routes[key] = aiohttp.ClientRequest("POST", url.origin(), headers=_OUR_HEADERS, proxy=self._proxy)
+            ours = {"Host": url.host_port_subcomponent or "", **_OUR_HEADERS}
+            self._routes[key] = aiohttp.ClientRequest(
+                "POST", url.origin(), headers=ours, proxy=self._proxy, proxy_headers=ours
+            )
         return self._routes[key]
+
+
+def _all_headers(route: aiohttp.ClientRequest, own: Mapping[str, str], body_bytes: int) -> CIMultiDict[str]:
+    headers = route.headers.copy()
+    headers.update(own)
+    headers["Content-Length"] = str(body_bytes)
+    if route.proxy is not None and (login := route.headers.get("Proxy-Authorization")):
+        headers["Proxy-Authorization"] = login
+    return headers
 
 
 async def _write_rest(writer: StreamWriter, body: bytes) -> None:
     with suppress(aiohttp.ClientError, OSError):  # The reader learns of a broken connection too.
+        await writer.drain()
         for start in range(LARGEST_WRITE, len(body), LARGEST_WRITE):
-            await writer.drain()
-            await writer.write(body[start : start + LARGEST_WRITE], drain=False)
+            # The loop reads before it fires a timer. A write to a server that has closed would lose its response.
+            await asyncio.sleep(0.001)
+            await writer.write(body[start : start + LARGEST_WRITE])
 
 
 async def _discard(body: aiohttp.StreamReader) -> None:

@@ -92,7 +92,8 @@ def failure_of_error(error: Exception, timeout: float) -> Failure:
         return Failure(Cause.SUSPECT, f"no response within {timeout:g} s", in_doubt=True)
     if isinstance(error, aiohttp.ClientResponseError | aiohttp.http.HttpProcessingError):
         return Failure(Cause.SUSPECT, "the response is not HTTP, or its headers are too large", in_doubt=True)
-    return Failure(Cause.SUSPECT, f"the connection broke: {describe(error)}", in_doubt=True)
+    cause = error.__cause__ if isinstance(error.__cause__, ssl.SSLError) else error  # OpenSSL's number is no `errno`.
+    return Failure(Cause.SUSPECT, f"the connection broke: {describe(cause)}", in_doubt=True)
 
 
 def describe(error: BaseException) -> str:

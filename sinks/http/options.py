@@ -74,7 +74,9 @@ def _check_url(url: str) -> str:
 def _check_proxy(url: str) -> str:
     if not re.fullmatch(r"https?://[^/?#]+/?", url.strip()):
         raise ValueError('a URL such as "http://proxy:3128"')
-    return _check_url(url)
+    if any(ord(character) > 255 for text in UrlTemplate(url).login or () for character in text):
+        raise ValueError("a user and a password in Latin-1, in which they are sent to the proxy")
+    return url
 
 
 def _check_file(path: str) -> str:

@@ -114,7 +114,8 @@ class HttpSink(ScheduledSink[HttpOptions], Examined):
         if self._client is not None and self._client.is_outdated:
             self.close()
         if self._client is None:
-            tls = any(target.maker.url.origin.scheme == "https" for target in self._targets.values())
+            urls = [self.config.options.proxy or "", *(str(one.maker.url.origin) for one in self._targets.values())]
+            tls = any(url.strip().startswith("https:") for url in urls)
             self._client = HttpClient(self.config, tls=tls, hosts=len(self._targets))
         return self._client
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from base64 import b64decode
 from collections.abc import Mapping
 from typing import Any
 
@@ -14,8 +15,9 @@ ILLEGAL = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 def size(entry: Mapping[str, Any]) -> int:
     """Bytes, as AWS counts them."""
     attributes = entry.get("MessageAttributes", {}).items()
-    texts = [text for name, value in attributes for text in (name, value["DataType"], value["StringValue"])]
-    return sum(len(text.encode()) for text in [entry["MessageBody"], *texts])
+    texts = [text for name, value in attributes for text in (name, value["DataType"], value.get("StringValue", ""))]
+    binary = sum(len(b64decode(value.get("BinaryValue", ""))) for _, value in attributes)
+    return binary + sum(len(text.encode()) for text in [entry["MessageBody"], *texts])
 
 
 def refusal(call: Call, limit: int) -> Fault | Failures | None:
@@ -37,7 +39,7 @@ def refusal(call: Call, limit: int) -> Fault | Failures | None:
 def _fault_of(call: Call, entry: Mapping[str, Any]) -> str:
     fifo = call.queue.endswith(".fifo")
     attributes = entry.get("MessageAttributes", {})
-    texts = [entry["MessageBody"], *[value["StringValue"] for value in attributes.values()]]
+    texts = [entry["MessageBody"], *[value.get("BinaryValue") or value["StringValue"] for value in attributes.values()]]
     if any(ILLEGAL.search(text) for text in texts):
         return "InvalidMessageContents"
     if fifo and not {"MessageGroupId", "MessageDeduplicationId"} <= set(entry):

@@ -86,7 +86,7 @@ def run_receiver(tls: tuple[Path, Path] | None = None, client: Path | None = Non
                 self.send_header(name, value)
             self.end_headers()
 
-        do_DELETE = do_GET = do_PUT = do_POST
+        do_CONNECT = do_DELETE = do_GET = do_PUT = do_POST
 
         def log_message(self, *_: object) -> None:
             pass

@@ -33,6 +33,7 @@ BOUND = (
 )
 MOVED = [
     ("aiohttp", "_factory", "import sinks.http.sink"),
+    ("aiohttp", "writing_paused", "import sinks.http.sink"),
     ("asgiref", "_work_thread", CELERY),
     ("bullmq", "SCRIPT_DEFINITIONS", "import sinks.redis.bullmq.sink"),
     ("celery", "_apply_tasks", CELERY),

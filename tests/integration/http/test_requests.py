@@ -2,6 +2,9 @@
 
 import base64
 import os
+import socket
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from select import select
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import pytest
@@ -17,6 +20,7 @@ from tests.servers.base import LOCALHOST, free_port
 from tests.servers.certificates import certificate
 from tests.servers.fast_receiver import SECRET
 from tests.servers.nginx import run_nginx
+from tests.servers.serving import serving
 from tests.servers.webhooks import run_receiver
 
 OTHER = "whsec_" + base64.b64encode(b"another key of the tests").decode()
@@ -152,9 +156,54 @@ def test_only_the_configured_proxy_is_used(receiver, monkeypatch):
         monkeypatch.setenv("no_proxy", "")
         for keys in ({}, {"proxy": proxy.url.replace("//", "//me:pw@")}):
             with opened(receiver.url + "/hook", **keys) as sink:
-                assert send(sink, message(1)) == [DELIVERED]
-    assert [request.target for request in receiver.requests + proxy.requests] == ["/hook", receiver.url + "/hook"]
-    assert proxy.requests[0].headers["Proxy-Authorization"] == "Basic bWU6cHc="
+                assert send(sink, message(1)) + send(sink, message(2)) == [DELIVERED] * 2
+    assert [(one.target, one.headers["Proxy-Authorization"]) for one in receiver.requests + proxy.requests] == [
+        *[("/hook", None)] * 2,
+        *[(receiver.url + "/hook", "Basic bWU6cHc=")] * 2,
+    ]
+
+
+def test_the_certificate_file_is_for_the_proxy_too(tmp_path):
+    files = certificate(tmp_path)
+    with run_receiver(files) as proxy, opened(f"http://{LOCALHOST}:1", proxy=proxy.url, ca_file=str(files[0])) as sink:
+        assert send(sink, message(1)) == [DELIVERED]
+
+
+def test_a_proxy_s_password_that_cannot_be_sent_is_refused_at_once():
+    with pytest.raises(ValueError, match="Latin-1"):
+        opened(f"http://{LOCALHOST}:1", proxy=f"http://me:%E2%82%AC@{LOCALHOST}:1")
+
+
+def test_a_tunnel_s_credentials_reach_only_the_proxy(tmp_path):
+    files, tunnels = certificate(tmp_path), []
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_CONNECT(self):
+            tunnels.append((self.path, self.headers["Proxy-Authorization"]))
+            with socket.create_connection((LOCALHOST, receiver.port)) as server:
+                self.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
+                other = {server: self.connection, self.connection: server}
+                while data := (ready := select(list(other), [], [])[0][0]).recv(65536):
+                    other[ready].sendall(data)
+
+    with run_receiver(files) as receiver, serving(ThreadingHTTPServer((LOCALHOST, 0), Proxy), "proxy", None) as port:
+        keys = {"proxy": f"http://me:pw@{LOCALHOST}:{port}", "ca_file": str(files[0]), "in_flight": 1}
+        with opened(receiver.url + "/hook", **keys) as sink:
+            assert send(sink, message(1), message(2)) == [DELIVERED] * 2
+    assert set(tunnels) == {(f"{LOCALHOST}:{receiver.port}", "Basic bWU6cHc=")}
+    assert [(one.target, one.headers["Proxy-Authorization"]) for one in receiver.accepted] == [("/hook", None)] * 2
+
+
+def test_the_usual_headers_stand_once_and_an_operator_may_replace_some(receiver):
+    names = ("Host", "User-Agent", "Accept", "Accept-Encoding", "Content-Type", "Content-Length")
+    for headers in ({}, {"user-agent": "shop", "ACCEPT": "text/plain"}):
+        with opened(receiver.url, headers=headers) as sink:
+            send(sink, message(1, payload=None, body=b"" if headers else b"abc"))
+    host, binary = receiver.url.removeprefix("http://"), "application/octet-stream"
+    assert [[", ".join(one.headers.get_all(name)) for name in names] for one in receiver.accepted] == [
+        [host, "outbox-relay", "*/*", "identity", binary, "3"],
+        [host, "shop", "text/plain", "identity", binary, "0"],
+    ]
 
 
 def test_a_certificate_must_be_trusted_and_its_file_is_read_again(tmp_path):

@@ -2,10 +2,12 @@
 
 import gzip
 import itertools
+import os
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import psutil
 import pytest
 
 from sinks.base import DELIVERED, Defer, Reject, Retry
@@ -14,7 +16,8 @@ from sinks.key_order import AFTER_FAILURE
 from sinks.receipts import Receipts
 from sinks.testing import message
 from tests.http_sinks import opened, send
-from tests.servers.base import LOCALHOST, free_port
+from tests.servers.base import LOCALHOST, free_port, wait_until
+from tests.servers.certificates import certificate
 from tests.servers.serving import serving
 from tests.servers.webhooks import Raw
 
@@ -226,3 +229,96 @@ def test_410_for_a_path_that_messages_choose_concerns_one_message(receiver):
     receiver.answer = lambda request: 410 if request.target == "/a" else 204
     with opened(receiver.url + "/{key}", gone="disable", in_flight=1) as sink:
         assert [result(one) for one in send(sink, message(1, key="a"), message(2, key="b"))] == ["Reject", "Delivered"]
+
+
+@pytest.mark.parametrize("size", [2**20, 40 * 2**20])
+@pytest.mark.parametrize(("status", "expected"), [(413, "Reject"), (None, "Defer")])
+def test_a_server_that_leaves_a_large_body_unread_does_not_spoil_the_next_request(size, status, expected):
+    ended = threading.Event()
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_POST(self):
+            if (length := int(self.headers["Content-Length"])) < size:
+                self.rfile.read(length)
+                self.wfile.write(b"HTTP/1.1 414 Mine\r\nContent-Length: 0\r\n\r\n")
+                return
+            if status:
+                self.wfile.write(b"HTTP/1.1 %d Early\r\nContent-Length: 0\r\n\r\n" % status)
+            ended.wait()
+            self.close_connection = True
+
+    server = ThreadingHTTPServer((LOCALHOST, 0), Handler)
+    with (
+        serving(server, "early answers", None) as port,
+        opened(f"http://{LOCALHOST}:{port}", send_timeout=60 if status else 2) as sink,
+    ):
+        try:
+            (first,) = send(sink, message(1, payload=None, body=bytes(size)))
+            (second,) = send(sink, message(2))
+            wait_until(lambda: sum(one.raddr[1:] == (port,) for one in psutil.Process().net_connections()) <= 1)
+        finally:
+            ended.set()
+    assert (result(first), "414" in second.reason) == (expected, True)
+
+
+@pytest.mark.parametrize("size", [2**20, 40 * 2**20])
+def test_a_server_that_accepts_before_it_reads_gets_the_whole_body(size):
+    read = []
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_POST(self):
+            self.wfile.write(OK + b"Content-Length: 0\r\n\r\n")
+            read.append(len(self.rfile.read(int(self.headers["Content-Length"]))))
+
+    with serving(ThreadingHTTPServer((LOCALHOST, 0), Handler), "early answers", None) as port:
+        with opened(f"http://{LOCALHOST}:{port}", send_timeout=60) as sink:
+            assert send(sink, message(1, payload=None, body=bytes(size))) == [DELIVERED]
+        wait_until(lambda: read)
+    assert read == [size]
+
+
+def test_a_connection_is_not_used_again_after_a_switch_of_the_protocol():
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        answer = b"HTTP/1.1 101 Switching\r\n\r\n"
+
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.wfile.write(self.answer)
+            self.answer = OK + b"Content-Length: 0\r\n\r\n"
+
+    with serving(ThreadingHTTPServer((LOCALHOST, 0), Handler), "switch", None) as port:
+        with opened(f"http://{LOCALHOST}:{port}") as sink:
+            assert [result(send(sink, message(number))[0]) for number in range(3)] == ["Defer"] * 3
+
+
+@pytest.mark.parametrize("answer", [OK + b"No header\r\n\r\n", b"HTTP/1.1 413 No\r\nNo header\r\n\r\n"])
+def test_a_proxy_s_malformed_answer_is_not_the_endpoint_s(receiver, answer):
+    receiver.answer = lambda request: Raw([answer])
+    with opened(f"https://{LOCALHOST}:{free_port()}", proxy=receiver.url) as sink:
+        assert result(send(sink, message(1))[0]) == "Defer"
+    assert receiver.requests[0].headers["User-Agent"] == "outbox-relay"
+
+
+def test_a_broken_tls_record_is_named(tmp_path):
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            os.write(self.connection.fileno(), b"\x17\x03\x03\x00\x20" + bytes(32))
+
+    files = certificate(tmp_path)
+    with serving(ThreadingHTTPServer((LOCALHOST, 0), Handler), "bad record", files) as port:
+        with opened(f"https://{LOCALHOST}:{port}", ca_file=str(files[0])) as sink:
+            assert "TLS failed" in send(sink, message(1))[0].reason
+
+
+@pytest.mark.parametrize(("interim", "expected"), [(100, "Reject"), (103, "Reject"), (101, "Defer")])
+def test_an_interim_response_is_skipped_unless_it_switches_the_protocol(receiver, interim, expected):
+    first = b"HTTP/1.1 %d Wait\r\n\r\n" % interim
+    receiver.answer = lambda request: Raw([first, b"HTTP/1.1 413 No\r\nContent-Length: 0\r\n\r\n"])
+    with opened(receiver.url) as sink:
+        assert result(send(sink, message(1))[0]) == expected

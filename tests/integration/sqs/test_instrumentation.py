@@ -68,6 +68,26 @@ def test_hook_of_the_default_session_changes_each_send_also_after_new_credential
     assert [call.headers.get("X-Team") for call in sqs_stub.sends()] == ["shop"] * 4
 
 
+@pytest.mark.parametrize("event", ["before-parameter-build", "before-parameter-build.sqs.SendMessageBatch"])
+def test_entries_that_a_hook_changes_are_encoded_as_botocore_does_it(sqs_stub, event):
+    bodies = []
+
+    def add_trace(params, **_):
+        for entry in params.get("Entries", ()):
+            entry["MessageAttributes"]["trace"] = {"DataType": "Binary", "BinaryValue": b"\xff\x00"}
+
+    hooks = default_hooks()
+    hooks.register_last(event, add_trace)
+    hooks.register("before-call.sqs.SendMessageBatch", lambda params, **_: bodies.append(params["body"]))
+    messages = [*MESSAGES[:3], message(3, payload='"Zoë \U0001f600"'.encode(), headers={"é": 1})]
+    # With its own validation, botocore encodes the entries.
+    for client in (sqs_stub.client, sqs_stub.client | {"config": {"parameter_validation": True}}):
+        with opened(client) as sink:
+            assert send(sink, messages) == [DELIVERED] * 4
+    ours, botocores = bodies
+    assert (ours, ours.count(b'"/wA="')) == (botocores, 4)
+
+
 def test_default_session_gives_only_its_hooks_and_gets_none(sqs_stub, monkeypatch):
     default_hooks()
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "OURS")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import socket
@@ -25,6 +26,7 @@ from sinks.base import SinkConfig, SinkUnavailable
 from sinks.key_order import AFTER_FAILURE
 from sinks.local import Message, Reject, Retry, Snooze
 from sinks.local.endings import Failures
+from sinks.local.event_loop import shared_loop
 from sinks.local.handlers import HandlerMap, NotImportable, load
 from sinks.local.options import LocalOptions
 from sinks.local.process import describe_exit
@@ -100,6 +102,27 @@ def test_handlers_are_imported_when_the_sink_is_opened(tmp_path: Path, monkeypat
     sink.open()
     assert sink.send(batch([message(1)])) == [base.DELIVERED]
     sink.close()
+
+
+async def cancel_the_others(message: Message) -> None:
+    for task in asyncio.all_tasks() - {asyncio.current_task()} if message.id == 1 else ():
+        task.cancel()
+
+
+def test_a_task_that_is_cancelled_before_its_first_step_fails_its_message() -> None:
+    options = LocalOptions(handlers={"*": f"{__name__}:cancel_the_others"}, concurrency=2)
+    sink, is_blocked, may_go_on = LocalSink(SinkConfig("jobs", options)), threading.Event(), threading.Event()
+    sink.open()
+    # While the loop is blocked, both jobs are started. Their tasks are then created before either runs.
+    shared_loop().call(lambda: is_blocked.set() or may_go_on.wait())
+    is_blocked.wait()
+    with ThreadPoolExecutor(1) as pool:
+        sent = pool.submit(sink.send, batch([message(1), message(2)]))
+        wait_until(lambda: len(shared_loop()._inbox) == 2)
+        may_go_on.set()
+        first, second = sent.result(60)
+    sink.close()
+    assert (first, type(second), "CancelledError" in second.reason) == (base.DELIVERED, base.Retry, True)
 
 
 def test_stopping_begins_nothing_more() -> None:
