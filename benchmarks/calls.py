@@ -33,6 +33,8 @@ MARKED = ("the bare loop", "PgQueuer")
 JOBS = Path(__file__).with_name("handlers") / "quick_jobs.py"
 RELEASES = {"1.2.1": 36, "1.5.0": 38, "1.6.0": 39}
 """The fastest earlier releases, with their schema versions."""
+RELEASE_MARKS = {"1.2.1": 1, "1.5.0": 1, "1.6.0": 0.95}
+"""Release 1.6.0 has the same scheduler, so its mark allows for noise, as that of `benchmarks.releases` does."""
 HANDLERS = "our plain handlers"
 """The handlers without `@job`, which parse no payload. Earlier releases run only these, and are compared with them."""
 NUMBERS = "generate_series(1, %(messages)s)"
@@ -154,7 +156,7 @@ def report_row(report, row, profile, rates, threads):
     for name, theirs in rates.items():
         same_work = rates.get(HANDLERS, ours) if name in RELEASES else ours
         ratios = sorted(one / other for one, other in zip(same_work, theirs, strict=True))
-        least = 1 if name in RELEASES else row.at_least if is_local and name in MARKED else None
+        least = RELEASE_MARKS.get(name, row.at_least if is_local and name in MARKED else None)
         versus = f"{statistics.median(theirs):.0f} a second; {ratios[0]:.2f} to {ratios[-1]:.2f}"
         report.add(f"{title}: to {name}", statistics.median(ratios), "times", versus=versus, at_least=least)
 
