@@ -2,6 +2,8 @@
 
 import gc
 import weakref
+from concurrent.futures import Future
+from functools import partial
 from unittest.mock import Mock, patch
 
 import pytest
@@ -13,6 +15,7 @@ from relay.process import service as module
 from relay.process.processes import Child, Report
 from relay.process.service import Service
 from relay.telemetry.http import HealthResult
+from sinks.hosting.main_thread import MainThread
 
 
 @pytest.fixture
@@ -65,6 +68,29 @@ def test_a_relay_that_drains_asks_for_no_notifications(service):
     assert service._can_listen()
     service._drain = True
     assert not service._can_listen()
+
+
+@pytest.mark.parametrize(("own", "expected"), [(None, [52_000, 2000]), (500, [500, 500])])
+def test_claimed_messages_raise_the_collector_s_threshold_unless_the_application_has_set_it(
+    service, monkeypatch, request, own, expected
+):
+    request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
+    main_thread, engine, seen = MainThread(), Mock(claimed_messages=5000), []
+    main_thread._pending.append((lambda: own and gc.set_threshold(own), Future()))
+    monkeypatch.setattr(module, "MAIN_THREAD", main_thread)
+    service._supervisor = Mock(began=False, names=[], workers=[Mock(engine=engine)])
+
+    def signals():
+        yield False
+        seen.append(gc.get_threshold()[0])
+        engine.claimed_messages = 0
+        yield False
+        seen.append(gc.get_threshold()[0])
+        yield True
+
+    service._signalled = Mock(side_effect=signals())
+    service._wait_for_stop()
+    assert seen == expected
 
 
 def test_a_running_relay_frees_old_garbage(service, monkeypatch):
