@@ -202,7 +202,7 @@ class CallEngine(Engine):
         return sum(1 for first in lanes if first.outcome in (None, DELIVERED) for _ in first.lane())
 
     def _callee(self) -> Concurrent:
-        return self._sender.sink  # type: ignore[return-value]
+        return cast(Concurrent, self._sender.sink)
 
     def _note_due(self) -> None:
         self.on_ended()

@@ -62,10 +62,8 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         calls_each, call_bytes = in_flight - reserved, sys.maxsize
         if destination is not None and (client := self._client) is not None:
             limit = client.concurrency.get(destination)
-            calls_each, call_bytes = (
-                min(calls_each, limit.calls if limit else in_flight),
-                client.call_limit(destination),
-            )
+            calls_each = min(calls_each, limit.calls if limit else in_flight)
+            call_bytes = client.call_limit(destination)
         keeps_order = self._keeps_order(destination)
         return Capacity(in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals, keeps_order=keeps_order)
 

@@ -113,9 +113,8 @@ class InTask(InRelay):
 
     def check(self, now: float, phase: Phase) -> None:
         # Another job has cancelled all tasks, and this one before its first step, so it could not report its end.
-        if (task := self._task) is not None and task.cancelled():
-            self._task = None
-            shared_loop().call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
+        if (task := self._task) is not None and task.cancelled() and self._execution is None:
+            self._events.call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
         super().check(now, phase)
 
     def _done(self, execution: Execution, error: BaseException | None) -> None:

@@ -63,8 +63,7 @@ class Judge:
         record.accepted_end, record.failures = now, 0
         if started > record.accepted_start:
             record.accepted_start = started
-            if started > self._accepted_start:  # noqa: PLR1730 - `max` takes five times as long, for each call
-                self._accepted_start = started
+            self._accepted_start = max(self._accepted_start, started)
 
     def outcome(self, result: Result, message_id: int, destination: str | None, started: float) -> Outcome:
         """Return the outcome of a message whose call began at `started`."""

@@ -1,6 +1,6 @@
 """Encodes the entries of `SendMessageBatch` in one step.
 
-botocore walks its model for each field, which takes a tenth of a send's CPU time. In SQS's JSON protocol that walk only
+botocore walks its model for each field, which takes a twentieth of a send's CPU time. In SQS's JSON protocol that walk only
 copies, so botocore is left to encode the rest of the request. The user's hooks still see the entries, and can change
 them.
 """

@@ -120,7 +120,6 @@ class SqsOptions(NamingOptions, AwsOptions):
 
 
 @lru_cache(maxsize=1024)
-@lru_cache(maxsize=1024)
 def is_queue(queue: str) -> bool:
     """Return whether `queue` can be the name, the URL or the ARN of a queue."""
     return any(form.fullmatch(queue) for form in (_NAME, _URL, _ARN))
