@@ -195,7 +195,8 @@ def _crashes(world: World) -> Iterator[Violation]:
         wrong += [
             f"{launch.log.name}: {line[:200]} … {line[-1500:]}"
             for line in lines
-            if "Traceback" in line or '"sink_failed"' in line
+            # The traceback of a job that fails on purpose is no crash.
+            if ("Traceback" in line and '"handler_failed"' not in line) or '"sink_failed"' in line
         ]
     for done in world.answers:
         if "Traceback" in done.stderr or done.returncode not in (0, 1, 3):
