@@ -1,8 +1,7 @@
 """Encodes the entries of `SendMessageBatch` in one step.
 
-botocore walks its model for each field, which takes a twentieth of a send's CPU time. In SQS's JSON protocol that walk only
-copies, so botocore is left to encode the rest of the request. The user's hooks still see the entries, and can change
-them.
+botocore walks its model for each field, which takes a twentieth of a send's CPU time. In SQS's JSON protocol that walk
+only copies, so botocore never gets the entries. The user's hooks still see them, and can change them.
 """
 
 from __future__ import annotations
