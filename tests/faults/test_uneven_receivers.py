@@ -187,7 +187,8 @@ def test_the_calls_to_many_queues_are_filled(outbox, sqs_stub):
     write(outbox, 1000, key="(n % 50)::text")
     with outbox.relay():
         outbox.wait_until_empty()
-    assert len(sqs_stub.sends()) <= 250
+    # The first claim has ten messages for each queue. The sizes of later claims depend on the machine's speed.
+    assert sum(len(call.entries) == 10 for call in sqs_stub.sends()) >= 25
 
 
 def test_a_queue_that_times_out_is_no_outage_of_the_others(outbox, sqs_stub, gate):
