@@ -172,11 +172,6 @@ class Engine(ABC):
         return bool(self.queue.in_flight)
 
     @property
-    def claimed_messages(self) -> int:
-        """The number of messages that it has claimed and not settled. Any thread may ask."""
-        return sum(len(claim.rows) for claim in list(self.queue.in_flight.values()))
-
-    @property
     def database_error(self) -> str | None:
         """The database's last error; None after a success."""
         return self._calls.database_error

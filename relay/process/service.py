@@ -261,7 +261,7 @@ class Service:
         collection = Interval(FULL_COLLECTION_INTERVAL_S)
         while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
             MAIN_THREAD.run_pending()
-            MAIN_THREAD.allow_for(sum(worker.engine.claimed_messages for worker in self._supervisor.workers))
+            MAIN_THREAD.allow_for(self._claimed_messages())
             if collection.fire():
                 gc.collect()
             idle = (
@@ -277,7 +277,7 @@ class Service:
         database.close()
 
     def _finish(self) -> None:
-        claimed = sum(len(lease.claim.messages) for lease in self._context.leases.active())
+        claimed = self._claimed_messages()
         log.info("draining", code="relay_draining", messages=claimed)
         self._shutdown.stop()
         self._parent.stop()
@@ -310,6 +310,9 @@ class Service:
             if WATCHER.is_cleaning_up():
                 deadline = max(deadline, time.monotonic() + INTERRUPT_WAIT_S)
         return False
+
+    def _claimed_messages(self) -> int:
+        return sum(len(lease.claim.messages) for lease in self._context.leases.active())
 
     def _give_back(self) -> None:
         """Release the claims that are still being sent, so that another relay need not wait for their leases."""

@@ -114,7 +114,7 @@ class Run(Watched):
 
     def _start_clock(self, limits: Limits) -> None:
         self._limits = limits
-        self._deadline = time.monotonic() + (limits.timeout_s or self._runner.options.timeout)
+        self._deadline = time.monotonic() + self._timeout_s()
 
     def _message(self) -> Message:
         """Return the message for the job's handler."""

@@ -75,15 +75,15 @@ def test_claimed_messages_raise_the_collector_s_threshold_unless_the_application
     service, monkeypatch, request, own, expected
 ):
     request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
-    main_thread, engine, seen = MainThread(), Mock(claimed_messages=5000), []
+    main_thread, leases, seen = MainThread(), [Mock(claim=Mock(messages=range(2500)))] * 2, []
     main_thread._pending.append((lambda: own and gc.set_threshold(own), Future()))
     monkeypatch.setattr(module, "MAIN_THREAD", main_thread)
-    service._supervisor = Mock(began=False, names=[], workers=[Mock(engine=engine)])
+    service._context.leases = Mock(active=lambda: leases)
 
     def signals():
         yield False
         seen.append(gc.get_threshold()[0])
-        engine.claimed_messages = 0
+        leases.clear()
         yield False
         seen.append(gc.get_threshold()[0])
         yield True
