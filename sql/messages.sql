@@ -52,11 +52,14 @@ and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
 -- name: scanned
 -- The matching messages, without the ready ones up to the id `read`. No index has all ids. The parts fit the partial indexes, among them
 -- outbox_by_state, which has the sink. A part that the states rule out is not read. The id is tested first, as the cheapest column.
+-- Statistics from before a burst of scheduled messages make outbox_scheduled look empty, and it has the messages of all sinks. If a
+-- sink is given, a subquery therefore hides the condition of that index from the planner.
 select m.id, m.place from relay.messages m
  where m.run_at is null and m.id > %(read)s and %(read)s::bigint < %(last)s and {messages/wants_ready} and {messages/matches}
  union all
 select m.id, m.place from relay.messages m
- where {messages/matches} and m.run_at < 'infinity' and (m.run_at is not null) is true
+ where {messages/matches} and (m.run_at is not null) is true
+   and m.run_at < case when %(sink)s::text is null then 'infinity' else (select 'infinity'::timestamptz) end
    and (%(states)s::text[] is null or %(states)s::text[] && '{later,retrying}')
  union all
 select m.id, m.place from relay.messages m

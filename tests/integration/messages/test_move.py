@@ -258,14 +258,15 @@ def test_keys_keep_their_order_beside_relays_and_writers(outbox, monkeypatch):
     assert_in_order(outbox, 605 + writer.result())
 
 
-@pytest.mark.parametrize("analyzed", [False, True])
-def test_the_messages_of_other_sinks_are_not_read(outbox, analyzed):
+@pytest.mark.parametrize("analyzed_after", [None, "due", "scheduled"])
+def test_the_messages_of_other_sinks_are_not_read(outbox, analyzed_after):
     route(outbox, "old", **ORDERED)
-    for columns in ({}, {"run_at": AT}):
+    outbox.sql("alter table relay.outbox set (autovacuum_enabled = off)")
+    for messages, columns in {"due": {}, "scheduled": {"run_at": AT}}.items():
         outbox.insert(10_000, sink="other", key="k", **columns)
         outbox.insert(10, key="k", **columns)
-    if analyzed:
-        outbox.sql("analyze relay.outbox")
+        if analyzed_after == messages:
+            outbox.sql("analyze relay.outbox")
     route(outbox, "new", applied=False, **ORDERED)
     with closing(ExplainedDatabase(outbox.url)) as database:
         (left,) = left_behind(database, difference(database.query, load(None, outbox.environment)))
