@@ -47,7 +47,7 @@ select sink, case when state = 'claimed' then 'due' else state end as state
                (select m.sink, m.state, m.created_at from relay.messages m
                  where m.run_at is null and m.sink = named.sink order by m.shard, m.id limit 1)
                union all
-               (select m.sink, m.state, m.created_at from relay.messages m
+               (select m.sink, {messages/state}, m.created_at from relay.messages m
                  where m.run_at = 'infinity' and m.sink = named.sink order by relay.hash_of(m.key, null), m.id limit 1)) first
         union all
         (select m.sink, m.state, m.created_at, case when m.state = 'later' then 1 else 0 end from relay.messages m
@@ -187,11 +187,11 @@ select place, id, sink, shard, kind, key, state, attempts, last_error, created_a
  limit %(window)s
 
 -- name: window_outbox_waiting
--- Parked messages of a sink, key by key; those without a key come last. A position is "hash of the key|id". A filter for
--- one key reads only its part of the index.
-(select place, id, sink, shard, kind, key, state, attempts, last_error, created_at, run_at
-   from relay.messages
-  where run_at = 'infinity' and sink = %(sink)s and split_part(%(after)s::text, '|', 1) is distinct from ''
+-- Parked messages of a sink, key by key; those without a key come last. A position is "hash of the key|id|parked". A filter
+-- for one key reads only its part of the index.
+(select place, id, sink, shard, kind, key, {messages/state} as state, attempts, last_error, created_at, run_at
+   from relay.messages m
+  where run_at = 'infinity' and sink = %(sink)s and {messages/wants_parked} and split_part(%(after)s::text, '|', 1) is distinct from ''
     and (relay.hash_of(key, null), id)
         > (coalesce(nullif(split_part(%(after)s::text, '|', 1), '')::bigint, relay.hash_of(%(key)s, null),
                     '-9223372036854775808'),
@@ -200,9 +200,9 @@ select place, id, sink, shard, kind, key, state, attempts, last_error, created_a
   order by relay.hash_of(key, null), id
   limit %(window)s)
 union all
-(select place, id, sink, shard, kind, key, state, attempts, last_error, created_at, run_at
-   from relay.messages
-  where run_at = 'infinity' and sink = %(sink)s and %(key)s::text is null and relay.hash_of(key, null) is null
+(select place, id, sink, shard, kind, key, {messages/state}, attempts, last_error, created_at, run_at
+   from relay.messages m
+  where run_at = 'infinity' and sink = %(sink)s and {messages/wants_parked} and %(key)s::text is null and relay.hash_of(key, null) is null
     and id > case when %(after)s::text like '|%%' then split_part(%(after)s::text, '|', 2)::bigint else 0 end
   order by relay.hash_of(key, null), id
   limit %(window)s)
@@ -318,7 +318,7 @@ select nth, matches, concat(sink, '|', key_hash, '|', encode(key_digest, 'hex'))
 select nth, matches,
        case when run_at is null then concat(shard, '|', id)
             when run_at < 'infinity' then concat(run_at, '|', place)
-            else concat(relay.hash_of(key, null), '|', id) end as position,
+            else concat(relay.hash_of(key, null), '|', id, '|parked') end as position,
        id, place::text, convert_to(kind, getdatabaseencoding()) as kind,
        convert_to(left(key, 200), getdatabaseencoding()) as key, state, attempts, left(last_error, 201) as error, created_at,
        nullif(run_at, 'infinity') as run_at, (select o.priority from relay.outbox o where o.ctid = place) as priority
@@ -351,15 +351,15 @@ select (m.place::text::point)[0]::bigint as major, (m.place::text::point)[1]::in
                  when o.hold is not null
                  then (select format('hold %%s: %%s', h.id, h.reason) from relay.holds h where h.id = o.hold)
                  when m.run_at = 'infinity' and o.destination is not null
-                 then (select 'its destination is unavailable: ' || d.reason from relay.destinations d
-                        where d.sink = m.sink and d.destination = o.destination)
+                 then (select {destinations/wait_reason} from relay.destinations d where d.sink = m.sink and d.destination = o.destination)
                  when m.run_at = 'infinity'
                  then (select concat_ws(': ', case when k.retry_at is null then 'its key is blocked' else 'its key waits' end, k.reason)
                          from relay.stuck_keys k
                         where k.sink = m.sink and k.key_hash = relay.hash_of(m.key, null) and k.key = m.key)
                  else (select 'its sink is paused: ' || s.paused_reason from relay.sinks s where s.name = m.sink) end, 500) as reason
-  from (select place, id, sink, kind, key, message_id, dedupe_key, state, run_at, expires_at, attempts, last_error, created_at
-          from relay.messages
+  from (select place, id, sink, kind, key, message_id, dedupe_key, {messages/state} as state, run_at, expires_at, attempts, last_error,
+               created_at
+          from relay.messages m
          where place > %(after)s::text::tid and place < %(before)s::text::tid and (id <> all(%(skipped)s::bigint[])) is true
            and (id = %(id)s::bigint or message_id = %(message_id)s::uuid or key = any(%(texts)s::text[])
                 or dedupe_key = any(%(texts)s::text[]) or kind = any(%(texts)s::text[]) or kind like relay.like_of(%(pattern)s::text)

@@ -170,6 +170,18 @@ select sink, destination, 'not known: it is tried', now()
 -- A name in parentheses is a pool, whose messages may never be accepted.
 select d.sink, d.destination from relay.destinations d where d.failures = 0 and not starts_with(d.destination, '(')
 
+-- name: wait_reason
+-- Why a message waits for the row `d` of relay.destinations.
+case when (d.sink, d.destination) in ({destinations/working}) then 'its destination works, and has no room for it yet'
+     else 'its destination is unavailable: ' || d.reason end
+
+-- name: is_surplus
+-- The condition that the row `o` of relay.outbox is parked for one of those destinations, singly or with its key.
+o.run_at = 'infinity'
+and (o.sink, coalesce(o.destination,
+                      (select k.destination from relay.stuck_keys k
+                        where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key))) in ({destinations/working})
+
 -- name: surplus
 -- The messages of those destinations that are parked singly.
 select d.sink

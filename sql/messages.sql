@@ -6,6 +6,13 @@
 case when run_at < 'infinity' then case when last_error is null then 'later' else 'retrying' end
      when hold is null and destination is null then 'keyed' else 'held' end
 
+-- name: state
+-- The state of the row `m` of relay.messages. The view cannot tell a slow destination from an unavailable one. The `exists` is
+-- evaluated once, and usually spares each row a second look.
+case when m.run_at = 'infinity' and exists ({destinations/working})
+      and (select {destinations/is_surplus} from relay.outbox o where o.ctid = m.place) then 'due'
+     else m.state end
+
 -- name: failure_source
 -- If relay.store_failure has written the row `o`, the sink from whose broker its consumer had read it. Otherwise null.
 substring(o.dedupe_key from '^consumed:[0-9]{20}:from:([^:]+):')
@@ -40,7 +47,7 @@ and (%(sink)s::text is null or m.sink = %(sink)s)
 and relay.matches(m.kind, m.key, m.headers, relay.like_of(%(kind)s), %(key)s, %(header)s,
                   %(header_values)s::text[]::jsonb[])
 and (%(dedupe_key)s::text is null or m.dedupe_key = %(dedupe_key)s)
-and (%(states)s::text[] is null or m.state = any(%(states)s))
+and (%(states)s::text[] is null or {messages/state} = any(%(states)s))
 and (%(error)s::text is null or strpos(m.last_error, %(error)s) > 0)
 and (%(newer_than)s::timestamptz is null or m.created_at >= %(newer_than)s::timestamptz)
 and (%(older_than)s::timestamptz is null or m.created_at < %(older_than)s::timestamptz)
@@ -48,6 +55,10 @@ and (not %(expires_later)s or m.expires_at is null or m.expires_at > m.run_at)
 
 -- name: wants_ready
 (%(states)s::text[] is null or %(states)s::text[] && '{due,claimed}')
+
+-- name: wants_parked
+(%(states)s::text[] is null or %(states)s::text[] && '{held,keys}'
+ or %(states)s::text[] && '{due}' and exists (select from ({destinations/working}) d where d.sink = coalesce(%(sink)s, d.sink)))
 
 -- name: scanned
 -- The matching messages, without the ready ones up to the id `read`. No index has all ids. The parts fit the partial indexes, among them
@@ -63,7 +74,7 @@ select m.id, m.place from relay.messages m
    and (%(states)s::text[] is null or %(states)s::text[] && '{later,retrying}')
  union all
 select m.id, m.place from relay.messages m
- where {messages/matches} and m.run_at = 'infinity' and (%(states)s::text[] is null or %(states)s::text[] && '{held,keys}')
+ where {messages/matches} and m.run_at = 'infinity' and %(parked)s and {messages/wants_parked}
 
 -- name: count
 -- A scan for the number of matching messages, and their highest id.
@@ -114,7 +125,7 @@ select page.id, page.place, read.id
 -- name: describe
 -- The messages that still have the ctids from `find`, without headers and payload. Text is returned as bytes, as in dead/page.
 select m.id, m.sink, convert_to(m.kind, getdatabaseencoding()), convert_to(left(m.key, 2000), getdatabaseencoding()),
-       m.message_id, convert_to(m.dedupe_key, getdatabaseencoding()), m.state, m.attempts, m.last_error, m.created_at,
+       m.message_id, convert_to(m.dedupe_key, getdatabaseencoding()), {messages/state}, m.attempts, m.last_error, m.created_at,
        nullif(m.run_at, 'infinity'), m.expires_at
   from relay.messages m
  where m.place = any(%(ctids)s) and m.id in (select unnest(%(ids)s::bigint[])) is true

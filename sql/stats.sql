@@ -172,11 +172,7 @@ with shares as (
     from (select current_setting('block_size')::bigint as page) block
 ), sample (sink, state, weight, due_at) as (
   select o.sink,
-         case when o.run_at is null then 'due'
-              when (o.sink, coalesce(o.destination,
-                                     (select k.destination from relay.stuck_keys k
-                                       where o.run_at = 'infinity' and k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null)
-                                         and k.key = o.key))) in ({destinations/working}) and o.run_at = 'infinity' then 'due'
+         case when o.run_at is null or {destinations/is_surplus} then 'due'
               when {messages/waiting_state} <> 'keyed' then {messages/waiting_state}
               when (select k.hold is not null from relay.stuck_keys k
                      where k.sink = o.sink and k.key_hash = relay.hash_of(o.key, null) and k.key = o.key) then 'held'

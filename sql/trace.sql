@@ -15,8 +15,7 @@ with found as (
           case when o.sink = 'unrouted' then 'no route matches its kind'
                when o.hold is not null then format('on hold %%s: relay holds', o.hold)
                when o.run_at = 'infinity' and o.destination is not null
-               then (select 'its destination is unavailable: ' || d.reason from relay.destinations d
-                      where d.sink = o.sink and d.destination = o.destination)
+               then (select {destinations/wait_reason} from relay.destinations d where d.sink = o.sink and d.destination = o.destination)
                when o.run_at = 'infinity'
                then (select concat_ws(': ', case when k.retry_at is null then 'its key is blocked' else 'its key is stuck' end,
                                       k.reason)

@@ -52,11 +52,11 @@ def begin(database: Database, filters: Filters, reason: str, seconds: float | No
 
 
 def due(database: Database, filters: Filters) -> tuple[int, Filters]:
-    """Return the number of due messages that match `filters`, and the filters to pass to `park`.
+    """Return the number of ready messages that match `filters`, and the filters to pass to `park`.
 
-    Those select only due messages, and none that are written from now on.
+    Those select only ready messages, and none that are written from now on.
     """
-    return messages.count(database, replace(filters, states=["due"]))
+    return messages.count(database, replace(filters, states=["due"], parked=False))
 
 
 def park(database: Database, hold: int, filters: Filters) -> Iterator[int]:

@@ -73,7 +73,7 @@ class Filters:
     header_values: list[str] | None = None
     """The accepted values of `header`, as JSON texts."""
     states: list[str] | None = None
-    """The accepted values of `state` in the view `relay.messages`."""
+    """The accepted states, as `relay status` names them."""
     error: str | None = None
     """A substring of the last error."""
     newer_than: str | None = None
@@ -83,6 +83,8 @@ class Filters:
     """Only messages with an id up to this one. It keeps out messages that are written while a command runs."""
     expires_later: bool = False
     """True leaves out the messages that expire before their `run_at`."""
+    parked: bool = True
+    """False leaves out the parked messages. Those that wait for a slow destination count as due."""
 
 
 class LiveMessage(NamedTuple):

@@ -30,7 +30,7 @@ INDEXES: Final = {
     "held": "outbox_waiting",
     "keys": "outbox_waiting",
 }
-"""The index that holds the pending messages of each state."""
+"""The index of each state's pending messages. The due ones of a slow destination follow, from the index of `held`."""
 
 
 class Page(NamedTuple):
@@ -52,20 +52,24 @@ def search(database: BoundedDatabase, name: str, params: Mapping[str, Any], afte
         after: `Page.next` of the previous page; None for the first.
     """
     index = params.get("index", name)
-    sql, window = list_statement(name, index), WINDOW
-    if index == INDEXES["held"]:
-        window //= 2  # the state of each parked message costs a look-up of its key
+    if index == INDEXES["due"] and after is not None and after.endswith("|parked"):
+        index = INDEXES["held"]
     found: list[Row] = []
     looked, end = 0, time.monotonic() + SEARCH_S
     while True:
+        # The state of each parked message costs a look-up of its key.
+        window = WINDOW // 2 if index == INDEXES["held"] else WINDOW
         # One extra row shows whether there is a next page.
         wanted = rows + 1 - len(found)
-        got = database.rows(sql, **params, after=after, window=window, rows=wanted)
+        got = database.rows(list_statement(name, index), **params, after=after, window=window, rows=wanted)
         found += [row for row in got if row["matches"]]
         if len(found) > rows:
             return Page(found[:rows], found[rows - 1]["position"])
         if not got or got[-1]["nth"] < window:
-            return Page(found, None)
+            if index != INDEXES["due"]:
+                return Page(found, None)
+            index, after = INDEXES["held"], None
+            continue
         after, looked = got[-1]["position"], looked + window
         if time.monotonic() > end:
             return Page(found, after, looked if len(found) < rows else 0)

@@ -9,6 +9,7 @@ from contextlib import closing
 
 import pytest
 
+from relay.admin.messages import Filters, listed
 from relay.admin.status import read_status
 from relay.claims.priority.shares import PRIORITIES
 from relay.database.connection import Database
@@ -348,10 +349,19 @@ def test_the_backlog_of_a_slow_destination_counts_as_due_and_late(outbox, receiv
         status, (stats, *_) = read_status(database), SnapshotBuilder(database, None).read().sinks
         assert [(one.due, one.held, one.keys) for one in (status.sinks[0], stats)] == [(1000 - 16, 0, 0)] * 2
         assert status.problems(max_age=20, max_dead=0) == [Facts('"main" ... due')]
-        shown = outbox.run_relay("messages", "show", str(outbox.sql("select max(id) from relay.outbox")[0][0])).stdout
-        assert ("waits for its turn" in shown, "unavailable" in shown) == (True, False)
+        for states, expected in ((None, {"due": 984, "claimed": 16}), (["due"], {"due": 984}), (["held", "keys"], {})):
+            assert Counter(one.state for one in listed(database, Filters(states=states))) == expected
+        last = str(outbox.sql("select max(id) from relay.outbox")[0][0])
+        assert "waits for its turn" in outbox.run_relay("messages", "show", last).stdout
+        for command in (("messages", "show"), ("trace",)):
+            shown = outbox.run_relay(*command, last)
+            assert (shown.returncode, "unavailable" in shown.stdout) == (0, False)
         wait_until(lambda: relay.metric("relay_backlog_oldest_due_seconds", sink="main") >= 3600)
+        held = outbox.run_relay("hold", "--header", "to=slow", "--reason", "test", "--json")
+        assert json.loads(held.stdout)["held"] == 0, "they are parked already, and the next claim applies the hold"
         gate.set()
+        wait_until(lambda: outbox.count() == 984)
+    assert len(receiver.requests) == 16
 
 
 def test_large_messages_for_a_slow_endpoint_leave_room_for_the_others(outbox, receiver):

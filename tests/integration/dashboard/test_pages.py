@@ -130,6 +130,32 @@ def test_pages_have_each_match_once_across_windows(stage: Stage, monkeypatch: py
         assert sorted(map(int, keys)) == list(range(4, 31, 4))
 
 
+@pytest.mark.parametrize("rows", [3, 10, 50])
+def test_the_backlog_of_a_slow_destination_is_listed_as_due(stage, monkeypatch, rows):
+    monkeypatch.setattr(lists, "WINDOW", 14)
+    monkeypatch.setattr(lists, "ROWS", rows)
+    stage.sql(
+        """insert into relay.outbox (kind, payload, key) select 'order.x', '1', n from generate_series(1, 50) n;
+           insert into relay.destinations (sink, destination, reason, failures)
+           values ('orders', 'slow', '', 0), ('orders', 'down', '', 1);
+           update relay.outbox set run_at = 'infinity' where id > 10;
+           update relay.outbox set destination = 'slow', key = nullif(id % 2, 0) where id between 11 and 20;
+           update relay.outbox set destination = 'down' where id between 31 and 40;
+           insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at, destination)
+           select sink, relay.hash_of(key, null), key, 0, now(), case when id <= 30 then 'slow' else 'down' end
+             from relay.outbox where id > 20 and destination is null"""
+    )
+    with stage.serve() as served:
+        vera = served.user("vera")
+        for state, ids in {"due": range(1, 31), "held": range(31, 41), "keys": range(41, 51)}.items():
+            assert sorted(ids_on_all_pages(vera, f"/messages?sink=orders&state={state}")) == list(ids)
+        for id, state in {11: "due", 21: "due", 31: "held", 41: "behind a key"}.items():
+            ((place,),) = stage.sql("select ctid::text from relay.outbox where id = %s", id)
+            assert f">{state}</span>" in vera.page(f"/messages/{id}?place={place}")
+        stage.sql("delete from relay.outbox where id not between 11 and 30")
+        assert sorted(ids_on_all_pages(vera, "/messages")) == list(range(11, 31))
+
+
 def test_a_group_leads_to_its_messages(stage: Stage) -> None:
     full = stage.dead(12, error="#: mailbox of user # is full (HTTP 507)")
     gone = stage.dead(2, error="#: mailbox of user # is gone (HTTP 410)")
