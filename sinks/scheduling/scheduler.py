@@ -20,6 +20,7 @@ from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
 from sinks.key_order import AFTER_FAILURE
 from sinks.scheduling.jobs import CANCELLED, Job, ScheduledCall
 from sinks.scheduling.judge import RECENT_S, Judge, Record
+from sinks.scheduling.lock import PollingLock
 
 PREFETCH_S: Final = 0.25
 """About as many jobs as were delivered in this many seconds may wait for a slot."""
@@ -88,7 +89,7 @@ class Scheduler:
         self._on_due = on_due
         self._most_messages = messages
         self._most_bytes = size
-        self._lock = threading.Lock()
+        self._lock = PollingLock()
         self._starting = threading.local()
         self._destinations: dict[str | None, _Destination] = {}
         self._startable: dict[_Destination, None] = {}

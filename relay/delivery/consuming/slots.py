@@ -14,6 +14,7 @@ from relay.liveness import expect_progress_within
 from sinks.base import Retry, Sink
 from sinks.concurrency import Call, Capacity, Concurrent, Result
 from sinks.scheduling.jobs import ScheduledCall
+from sinks.scheduling.lock import PollingLock
 
 NOT_STARTED: Final = Retry("not started: it was given back while it waited for a slot", counted=False)
 
@@ -23,7 +24,7 @@ class SharedSlots(Concurrent):
 
     def __init__(self, sink: Callable[[], Concurrent]) -> None:
         self._sink = sink
-        self._lock = threading.Lock()
+        self._lock = PollingLock()
         self._running: set[Call] = set()
         self._waiting: dict[Call, None] = {}
         self._is_starting = False
