@@ -20,8 +20,11 @@ import psycopg
 from benchmarks.deployed import deployed, server, sql
 from benchmarks.peers.contestants import NODE, conda_program
 from benchmarks.report import Report, arguments
+from benchmarks.sinks.sns import TOPIC
 from tests.compat.releases import TREE, install
 from tests.servers.base import LOCALHOST, run_server, wait_until
+from tests.servers.fast_receiver import run_fast_receiver
+from tests.servers.moto import KEYS
 from tests.servers.nginx import run_nginx
 from tests.servers.node import npm_package
 from tests.servers.postgres import new_database
@@ -94,12 +97,17 @@ def main():
         nginx = stack.enter_context(run_nginx("keepalive_requests 1000000; location / { return 204; }"))
         hook = stack.enter_context(profile.to_broker(f"http://{LOCALHOST}:{nginx}")) + "/hook"
         client = sqs.client | {"endpoint_url": stack.enter_context(profile.to_broker(sqs.url))}
+        sns = {
+            **KEYS,
+            "endpoint_url": stack.enter_context(profile.to_broker(stack.enter_context(run_fast_receiver()).url)),
+        }
         for row in [
             Row("empty plain functions, 16 at once", 20_000, local("plain", 16), at_least=2),
             Row("empty async functions, 1,000 at once", 30_000, local("empty", 1000), at_least=2),
             Row("async functions of 100 ms, 1,000 at once", 40_000, local("waiting", 1000), limit=10_000),
             Row("webhooks to nginx, 16 at once", 15_000, {"type": "http", "url": hook}, ["aiohttp", hook], 0.8),
             Row("SQS", 15_000, {"type": "sqs", "queue": "jobs", "client": client}, ["boto3", json.dumps(client)], 0.85),
+            Row("SNS", 6000, {"type": "sns", "topic": TOPIC, "size_limit": "256KiB", "client": sns}),
         ]:
             if re.search(asked.only, row.name):
                 messages = row.messages if profile is LOCAL else row.messages // 4
@@ -116,7 +124,7 @@ def compare(report, asked, postgres, row, payload, sqs):
     others = {name: partial(in_release, postgres, sinks, profile, schema) for name, schema in RELEASES.items()}
     if row.bare_loop:
         others["the bare loop"] = partial(in_bare_loop, row.bare_loop)
-    else:
+    elif row.sink["type"] == "local":
         job = [row.sink["handlers"]["*"].partition(":")[2], str(row.sink["concurrency"])]
         ours[HANDLERS] = partial(in_release, postgres, sinks, profile, None)
         sinks = {"main": row.sink | {"handlers": {"*": f"decorated_jobs:{job[0]}"}}}

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from sinks.aws.client import AwsClient
+from sinks.aws.options import AwsOptions
+from sinks.base import SinkConfig
 
 DEFAULT_LIMIT: Final = 256 * 1024
 """The size limit in bytes of a topic without the attribute `MaximumMessageSize`, from botocore's service model."""
@@ -21,6 +24,11 @@ class SnsClient(AwsClient):
 
     service = "sns"
     usual_limit = DEFAULT_LIMIT
+
+    def __init__(self, config: SinkConfig[AwsOptions]) -> None:
+        super().__init__(config)
+        if self._sender.meta.config.signature_version == "v4":  # Other versions add their fields to the form.
+            self._sender.meta.events.register_last("before-call", _encode_form)
 
     def attributes(self, arn: str) -> dict[str, str]:
         """Return all attributes of a topic. Raises `AwsError`."""
@@ -39,3 +47,9 @@ class SnsClient(AwsClient):
     def _call(self, address: str, entries: Sequence[Mapping[str, Any]]) -> Mapping[str, Any]:
         answer: Mapping[str, Any] = self._sender.publish_batch(TopicArn=address, PublishBatchRequestEntries=entries)
         return answer
+
+
+def _encode_form(params: dict[str, Any], **_: Any) -> None:
+    """Encode a request's body. botocore would do that each time it reads the body, up to five times a request."""
+    if isinstance(params["body"], dict):
+        params["body"] = urlencode(params["body"], doseq=True).encode()

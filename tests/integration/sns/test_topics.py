@@ -2,9 +2,11 @@
 
 import json
 from contextlib import closing
+from urllib.parse import parse_qsl
 
 import botocore.session
 import pytest
+from botocore.awsrequest import AWSRequest
 from cloudevents.core.formats.json import JSONFormat
 
 from sinks.base import DELIVERED, Defer, Reject, SinkConfig, SinkUnavailable
@@ -132,6 +134,20 @@ def test_only_an_error_about_the_content_counts_an_attempt_or_kills(receiver):
         ("ValidationException", "no"): "Retry",
         ("BatchRequestTooLong", "no"): "Reject",
     }
+
+
+@pytest.mark.parametrize("signature", ["v4", "v2"])
+def test_a_request_has_the_form_that_botocore_sends(receiver, signature):
+    receiver.answer = lambda request: ACCEPTED
+    client, topic = {**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a"
+    one = message(1, payload='"Zoë \U0001f600 & + = %20 ~"'.encode(), headers={"é": 1, "a.b": "c/d"})
+    with opened(client | {"config": {"signature_version": signature}}, topic, size_limit=1024) as sink:
+        assert list(sink.send(batch([one]))) == [DELIVERED]
+    (request,) = receiver.requests
+    form = dict(parse_qsl(request.body.decode(), strict_parsing=True))
+    assert form["PublishBatchRequestEntries.member.1.Message"] == one.payload.decode()
+    assert request.body == AWSRequest("POST", receiver.url, data=form).body
+    assert ("Signature" in form, "Authorization" in request.headers) == (signature == "v2", signature == "v4")
 
 
 def test_publishing_needs_no_other_permission(receiver):
