@@ -20,9 +20,11 @@ from botocore.parsers import ResponseParserError
 
 from sinks.base import Defer, Outcome, Reject, Retry
 
-_OUR_CALLS = frozenset(
-    {"GetQueueUrl", "GetQueueAttributes", "SendMessageBatch", "GetTopicAttributes", "PublishBatch"}
-) | {"ReceiveMessage", "DeleteMessageBatch", "ChangeMessageVisibilityBatch"}
+_OUR_CALLS = {
+    *("GetQueueUrl", "GetQueueAttributes", "SendMessageBatch"),
+    *("ReceiveMessage", "DeleteMessageBatch", "ChangeMessageVisibilityBatch"),
+    *("GetTopicAttributes", "ListSubscriptionsByTopic", "PublishBatch"),
+}
 _NO_CREDENTIALS = (
     boto.NoCredentialsError,
     boto.PartialCredentialsError,

@@ -160,6 +160,16 @@ def test_publishing_needs_no_other_permission(receiver):
     assert finding.kind.code == "not_checked"
 
 
+def test_the_doctor_names_the_permission_that_it_lacks_for_subscriptions(receiver):
+    attributes = Raw([OK, b"<R><GetTopicAttributesResult><Attributes/></GetTopicAttributesResult></R>"])
+    receiver.answer = lambda request: (
+        attributes if b"Action=GetTopicAttributes" in request.body else refusal(403, "AuthorizationError", "no")
+    )
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a") as sink:
+        (finding,) = sink.examine(Backlog(destinations=(f"{ACCOUNT}:a",)), 30)
+    assert (finding.kind.code, "sns:ListSubscriptionsByTopic" in str(finding)) == ("not_checked", True)
+
+
 @pytest.mark.parametrize(("limit", "refusals"), [(256 * 1024, 0), (130_000, 1), (2**20, 0)])
 def test_calls_fit_a_topic_whose_limit_may_not_be_read(receiver, limit, refusals):
     calls = []
