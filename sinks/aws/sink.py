@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from functools import cached_property, partial
 from typing import Final, Generic, TypeVar
+from urllib.parse import urlsplit
 
 from sinks.aws.attributes import MOST_NAMED
 from sinks.aws.call_sender import CallSender
@@ -18,12 +19,20 @@ from sinks.concurrency import Call, Capacity
 from sinks.executors import ThreadPool, Watchdog
 from sinks.references import REFERENCE, Reference, Referring
 from sinks.scheduling.batches import ScheduledSink
+from sinks.template import Template
 
 MAX_ENTRIES: Final = 10
 """The most entries in one request, from botocore's service model."""
+DEDUPLICATION_S: Final = 300.0
+"""Seconds for which a FIFO queue or topic remembers a `MessageDeduplicationId`."""
 
 AwsOptionsT = TypeVar("AwsOptionsT", bound=AwsOptions)
 ClientT = TypeVar("ClientT", bound=AwsClient)
+
+
+def deduplication_of(name: Template) -> float | None:
+    """Return the `Sink.deduplication_s` of a queue's or topic's name. A field at its end may make it a FIFO one."""
+    return DEDUPLICATION_S if name.text.endswith((".fifo", "}")) else None
 
 
 class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
@@ -66,6 +75,11 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
             call_bytes = client.call_limit(destination)
         keeps_order = self._keeps_order(destination)
         return Capacity(in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals, keeps_order=keeps_order)
+
+    @property
+    def _endpoint(self) -> str:
+        """The host and port of the client's `endpoint_url`; empty for AWS's own."""
+        return urlsplit(str(self.config.client.get("endpoint_url", ""))).netloc.rpartition("@")[2]
 
     @cached_property
     def _has_rivals(self) -> bool:

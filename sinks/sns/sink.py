@@ -7,10 +7,9 @@ Delivery is at least once. A FIFO topic drops a duplicate that arrives within fi
 from __future__ import annotations
 
 from collections.abc import Iterator
-from urllib.parse import urlsplit
 
 from sinks.aws.entries import EntryMaker
-from sinks.aws.sink import AwsSink
+from sinks.aws.sink import AwsSink, deduplication_of
 from sinks.base import Message, SinkConfig, Unsendable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.sns.client import SnsClient
@@ -18,9 +17,6 @@ from sinks.sns.doctor import examine_topic
 from sinks.sns.options import TOPIC_FORM, SnsOptions, check_topic, is_topic
 from sinks.template import TemplateError
 from sinks.wire import destination_of
-
-DEDUPLICATION_S = 300.0
-"""Seconds for which a FIFO topic remembers a `MessageDeduplicationId`."""
 
 
 class TopicEntryMaker(EntryMaker):
@@ -55,11 +51,10 @@ class SnsSink(AwsSink[SnsOptions, SnsClient], Examined):
 
     @classmethod
     def deduplication_s(cls, options: SnsOptions) -> float | None:
-        return DEDUPLICATION_S if options.topic.text.endswith((".fifo", "}")) else None
+        return deduplication_of(options.topic)
 
     def fingerprint(self) -> str:
-        endpoint = urlsplit(str(self.config.client.get("endpoint_url", ""))).netloc.rpartition("@")[2]
-        return f"sns {endpoint} topic {self.config.options.topic}"
+        return f"sns {self._endpoint} topic {self.config.options.topic}"
 
     @property
     def sole_destination(self) -> str | None:

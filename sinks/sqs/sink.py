@@ -7,10 +7,9 @@ consumers, with the same `message_id`. The sending is in `sinks.aws`.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from urllib.parse import urlsplit
 
 from sinks.aws.errors import AwsError
-from sinks.aws.sink import AwsSink
+from sinks.aws.sink import AwsSink, deduplication_of
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.receipts import Tracked, Tracker
@@ -23,9 +22,6 @@ from sinks.sqs.options import SqsOptions, check_queue, queue_for_celery
 from sinks.sqs.results import SqsTracker
 from sinks.sqs.source import SqsSource
 from sinks.window import Load, Measured, Wanted
-
-DEDUPLICATION_S = 300.0
-"""Seconds for which a FIFO queue remembers a `MessageDeduplicationId`."""
 
 
 class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consumable):
@@ -46,17 +42,15 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consu
 
     @classmethod
     def deduplication_s(cls, options: SqsOptions) -> float | None:
-        may_be_fifo = options.queue.text.endswith(".fifo") or not options.queue.literals
-        return DEDUPLICATION_S if may_be_fifo else None
+        return deduplication_of(options.queue)
 
     @classmethod
     def takes_hand_over(cls, options: SqsOptions) -> bool:
         return options.envelope == "celery"
 
     def fingerprint(self) -> str:
-        endpoint = urlsplit(str(self.config.client.get("endpoint_url", ""))).netloc.rpartition("@")[2]
         options = self.config.options
-        return f"sqs {endpoint or options.region or ''} queue {options.prefix}{options.queue}"
+        return f"sqs {self._endpoint or options.region or ''} queue {options.prefix}{options.queue}"
 
     @property
     def sole_destination(self) -> str | None:

@@ -20,6 +20,7 @@ from botocore.config import Config
 
 from sinks.aws.attributes import ENCODING, PACKED, STORED_SIZE
 from sinks.aws.errors import AwsError, aws_errors
+from sinks.aws.sink import MAX_ENTRIES
 from sinks.base import BadOption, SinkConfig, SinkUnavailable, read_headers
 from sinks.envelopes.reading import Unreadable, record_of, unreadable
 from sinks.references import REFERENCE
@@ -27,7 +28,6 @@ from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscripti
 from sinks.sqs.client import SqsClient
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
 
-MOST_IN_CALL: Final = 10
 POLL_S: Final = 2
 """The length of a long poll. A stop waits for it, or its messages would stay invisible for a lease."""
 HANDOVER_S: Final = 2.0
@@ -75,7 +75,7 @@ class SqsSource(Source):
         self._send_endings()
         self._renew()
         while (wanted := most - len(self._fetched) - self._asked) > 0 and self._may_receive(wanted):
-            self._receive(min(wanted, MOST_IN_CALL))
+            self._receive(min(wanted, MAX_ENTRIES))
         if not self._fetched:
             self._owner.wake.wait(wait_s)
             self._take_responses()
@@ -176,7 +176,7 @@ class SqsSource(Source):
 
     def _may_receive(self, wanted: int) -> bool:
         """One poll waits for messages. Further ones run only in a backlog, and only for a whole call's worth."""
-        return not self._receives or (self._has_backlog and wanted >= MOST_IN_CALL and self._receives < self._in_flight)
+        return not self._receives or (self._has_backlog and wanted >= MAX_ENTRIES and self._receives < self._in_flight)
 
     def _receive(self, most: int) -> None:
         started = time.monotonic()
@@ -242,13 +242,13 @@ class SqsSource(Source):
         while self._cooling and self._cooling[0][0] <= time.monotonic():
             self._ended.append(self._cooling.popleft()[1])
         # A call that is not full waits for the running ones, and fills up meanwhile.
-        while len(self._ended) >= MOST_IN_CALL or (self._ended and (is_last or not self._deletes)):
-            records, self._ended = self._ended[:MOST_IN_CALL], self._ended[MOST_IN_CALL:]
+        while len(self._ended) >= MAX_ENTRIES or (self._ended and (is_last or not self._deletes)):
+            records, self._ended = self._ended[:MAX_ENTRIES], self._ended[MAX_ENTRIES:]
             self._deletes += 1
             entries = [{"Id": str(nth), "ReceiptHandle": record.position} for nth, record in enumerate(records)]
             self._start("delete_message_batch", partial(self._deleted, records), Entries=entries)
         while self._released:
-            records, self._released = self._released[:MOST_IN_CALL], self._released[MOST_IN_CALL:]
+            records, self._released = self._released[:MAX_ENTRIES], self._released[MAX_ENTRIES:]
             self._forget(records)
             self._change_visibility([record.position for record in records], 0, lambda _: None)
 

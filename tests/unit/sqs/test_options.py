@@ -10,6 +10,7 @@ import pytest
 from pydantic import ValidationError
 
 from sinks.sqs.options import SqsOptions, is_queue, location_options
+from sinks.sqs.sink import SqsSink
 
 QUEUE = "/123456789012/orders"
 
@@ -83,3 +84,10 @@ def test_constant_that_may_be_a_queue(queue: str) -> None:
 def test_constant_that_can_be_no_queue_is_a_wrong_configuration(queue: str) -> None:
     with pytest.raises(ValidationError, match="a queue's name"):
         SqsOptions.model_validate({"queue": queue})
+
+
+@pytest.mark.parametrize(
+    ("queue", "seconds"), [("a", None), ("{kind}-a", None), ("a.fifo", 300), ("{kind}", 300), ("a-{kind}", 300)]
+)
+def test_a_requeue_knows_whether_the_queue_may_drop_duplicates(queue, seconds):
+    assert SqsSink.deduplication_s(SqsOptions(queue=queue)) == seconds
