@@ -125,11 +125,10 @@ class Concurrent(ABC):
         `open` and `close`. An exception ends the call, as `Call.fail` does.
         """
 
-    def stop(self, call: Call) -> bool:
-        """Ask a running call to end early, because an operator has cancelled it. Return False if this sink cannot do
-        that. Any thread may ask, also repeatedly. It does not block.
+    def stop(self, call: Call) -> None:
+        """Ask a running call to end early, because an operator has cancelled it. Any thread may ask, also repeatedly.
+        It does not block.
         """
-        return False
 
     def lane(self, message: Message, destination: str | None) -> str | None:
         """In an unordered sink, return the name of the messages that a destination with `keeps_order` needs in order

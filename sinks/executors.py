@@ -16,8 +16,8 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
-Work = Callable[[], Callable[[], None] | None]
-"""A function for a pool. It returns the function that reports its end, or None if its thread must not be used again."""
+Work = Callable[[], Callable[[], None]]
+"""A function for a pool. It returns the function that reports its end."""
 
 
 class ThreadPool:
@@ -63,7 +63,8 @@ class ThreadPool:
     def _serve(self, inbox: SimpleQueue[Work | None], generation: int) -> None:
         this = (inbox, threading.current_thread())
         try:
-            while (work := inbox.get()) is not None and (report := work()) is not None:
+            while (work := inbox.get()) is not None:
+                report = work()
                 if is_kept := generation == self._generation:
                     self._idle.append(this)
                 report()

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim
+from relay.errors import RelayError
 from sinks.base import (
     ARRIVED,
     DELIVERED,
@@ -22,8 +23,8 @@ from sinks.base import (
     Outcome,
     Reject,
     Retry,
-    SinkUnavailable,
 )
+from sinks.concurrency import failed
 
 LONGEST_REASON = 500
 """The longest reason that is stored, in characters."""
@@ -139,12 +140,13 @@ def sanitize(reason: object) -> str:
 
 
 def describe_error(error: BaseException) -> str:
-    """Return a reason for an exception of a sink. Only `SinkUnavailable` is quoted: other texts may
-    contain a payload.
-    """
-    if isinstance(error, SinkUnavailable):
-        return sanitize(error.reason)
-    return f"{type(error).__name__} in the sink"
+    """Return a reason for an exception of a sink, without a payload."""
+    return sanitize(failed(error).reason)
+
+
+def describe_own_error(error: Exception) -> str:
+    """Return the text of a `RelayError`. Of a bug, return only the type and the place: its text may quote a payload."""
+    return str(error) if isinstance(error, RelayError) else f"{type(error).__name__} at {error_location(error)}"
 
 
 def error_location(error: BaseException) -> str:

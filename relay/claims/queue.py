@@ -89,13 +89,6 @@ class SharedState:
         return own or next(iter(list(self.source_problems.values())), None)
 
 
-class NextClaim(NamedTuple):
-    """The arguments of `Queue.claim`, for a claim that a settle makes in the same call."""
-
-    limit: int
-    token: UUID
-
-
 class _AlreadyEnded(Exception):
     """An earlier try of this settle has committed, though its response was lost. The current try must commit too."""
 
@@ -283,14 +276,14 @@ class Queue(ABC):
             self._settle_in_steps(claim, settlement, params)
         self._after_settle(claim, settlement)
 
-    def settle_and_claim(self, claim: Claim, settlement: Settlement, then: NextClaim) -> Claim | None:
+    def settle_and_claim(self, claim: Claim, settlement: Settlement, limit: int, token: UUID) -> Claim | None:
         """Do `settle` and `claim` in one call, which `is_one_call` must allow. Return the new claim, if any."""
         params = self._begin_settle(claim, settlement)
         self._unconfirmed_token = claim.token
-        answer = self._claim_oldest(min(then.limit, self._sizer.limit), then.token, params, claim)
+        answer = self._claim_oldest(min(limit, self._sizer.limit), token, params, claim)
         self._require_end(claim, answer.info["settled"])
         self._after_settle(claim, settlement)
-        return self._take(answer, *then)
+        return self._take(answer, limit, token)
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
         self._count_for_upkeep(len(claim.rows))  # Here it sees at least this claim.

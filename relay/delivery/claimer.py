@@ -10,7 +10,7 @@ from functools import partial
 from uuid import UUID
 
 from relay.claims.claim import Claim
-from relay.claims.queue import NextClaim, Queue
+from relay.claims.queue import Queue
 from relay.claims.regrouping import remove
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import LONGEST_PAUSE_S
@@ -95,7 +95,7 @@ class Claimer:
         if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
             asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
             with self._queue.database.held():
-                following = self._queue.settle_and_claim(claim, settlement, NextClaim(limit, self._unconfirmed))
+                following = self._queue.settle_and_claim(claim, settlement, limit, self._unconfirmed)
             self._next, self.knows_next = self._received(following, USUAL, asked_at), True
             return
         with self._queue.database.held():

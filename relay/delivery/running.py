@@ -10,10 +10,9 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final
 
-from relay.claims.outcomes import error_location
+from relay.claims.outcomes import describe_own_error
 from relay.database.connection import Database
 from relay.delivery.active import ClaimOrigin
-from relay.errors import RelayError
 from relay.log import log
 from relay.statements import statement
 from relay.timers import Interval
@@ -54,11 +53,7 @@ class RunningJobs:
             self._report(database)
         except Exception as error:  # noqa: BLE001 - the same thread renews the leases
             if not self._is_failing:
-                reason = (
-                    str(error)
-                    if isinstance(error, RelayError)
-                    else f"{type(error).__name__} at {error_location(error)}"
-                )
+                reason = describe_own_error(error)
                 log.warning(
                     "running jobs were not reported", code="maintenance_failed", job="running_jobs", reason=reason
                 )

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from relay.claims.open_claims import OpenClaims
-from relay.claims.outcomes import error_location
+from relay.claims.outcomes import describe_own_error
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError
 from relay.log import log
@@ -184,11 +184,7 @@ class Scheduler:
             self._database.query(statement("database/backend_pid"))
             scheduled.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
             if scheduled.backoff.failures == 0:
-                job.log_failure(
-                    str(error)
-                    if isinstance(error, RelayError)
-                    else f"{type(error).__name__} at {error_location(error)}"
-                )
+                job.log_failure(describe_own_error(error))
             # A job that runs into its time-out leaves the thread to the others for a while.
             scheduled.timer.restart(max(scheduled.backoff.next(), min(took_s, MAX_FAILURE_WAIT_S)))
             return Result()

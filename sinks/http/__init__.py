@@ -1,1 +1,1 @@
-"""HTTP endpoints and webhooks, one POST for each message. Read `sink.py` first, then `delivery.py`."""
+"""HTTP endpoints and webhooks, one POST for each message. Read `sink.py` first, then `client.py`."""

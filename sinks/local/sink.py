@@ -120,10 +120,9 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         except (RuntimeError, OSError) as error:  # "can't start new thread"
             run.end(not_started(error))
 
-    def stop(self, call: Call) -> bool:
+    def stop(self, call: Call) -> None:
         if isinstance(run := WATCHER.runs.get(self._identity(call)), Run) and run.call is call:
             run.cancel()
-        return True
 
     def longest_send(self, batch: base.Batch) -> float:
         return math.inf  # The watcher reports jobs that do not end.

@@ -14,7 +14,6 @@ from relay.claims.outages import parking, searches
 from relay.claims.outages.parking import count_waiting, unpark_due_destinations
 from relay.claims.outcomes import ON_HOLD
 from relay.claims.priority import ordinary_rows
-from relay.claims.queue import NextClaim
 from relay.claims.regrouping import regroup, remove
 from relay.claims.row_queue import RowQueue
 from relay.claims.shard_queue import ShardQueue
@@ -126,14 +125,14 @@ def settle_parts(claims: RowQueue | ShardQueue, claim: Claim) -> None:
     claims.narrow([claim])
     other = type(claims)(claims.database, claims.shared.settings, "another")
     assert other.look_for_narrowed() == claim.ordered
-    for then in (None, NextClaim(BATCH, uuid4())):
+    for token in (None, uuid4()):
         part = regroup([(claim, claim.ids[:5])], uuid4())
         settlement = claims.decide(part, [DELIVERED] * 5)
-        if then is None:
+        if token is None:
             claims.settle(part, settlement)
         else:
-            assert claims.settle_and_claim(part, settlement, then)
-            claims.abandon(then.token)
+            assert claims.settle_and_claim(part, settlement, BATCH, token)
+            claims.abandon(token)
         remove(claim, part.ids)
 
 

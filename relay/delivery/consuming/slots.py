@@ -42,8 +42,9 @@ class SharedSlots(Concurrent):
             self._running.add(call)
         sink.start(call)
 
-    def stop(self, call: Call) -> bool:
-        return self._give_back(call) or self._sink().stop(call)
+    def stop(self, call: Call) -> None:
+        if not self._give_back(call):
+            self._sink().stop(call)
 
     def give_back_unwanted(self) -> None:
         """End the waiting calls that may no longer start."""

@@ -5,7 +5,6 @@ from uuid import uuid4
 import pytest
 
 from relay.claims.claim import LostClaim
-from relay.claims.queue import NextClaim
 from relay.errors import DatabaseUnavailable
 from sinks.base import DELIVERED, Retry
 from tests.harness.functions import rewrite
@@ -13,10 +12,9 @@ from tests.harness.functions import rewrite
 
 def settle(worker, claim, *outcomes, limit=2):
     """Settle with a next claim, and return that."""
-    then = NextClaim(limit, uuid4())
     settlement = worker.queue.decide(claim, outcomes or [DELIVERED] * len(claim.messages))
     if worker.queue.is_one_call(claim, settlement):
-        return worker.queue.settle_and_claim(claim, settlement, then)
+        return worker.queue.settle_and_claim(claim, settlement, limit, uuid4())
     return worker.queue.settle(claim, settlement)
 
 

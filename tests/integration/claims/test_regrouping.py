@@ -5,7 +5,6 @@ from uuid import uuid4
 import pytest
 
 from relay.claims.claim import LostClaim
-from relay.claims.queue import NextClaim
 from relay.claims.regrouping import regroup
 from relay.process.worker import new_queue
 from sinks.base import DELIVERED, Retry
@@ -42,7 +41,7 @@ def test_nothing_is_written_if_one_of_the_claims_is_gone(worker, claims):
 def test_one_call_settles_parts_and_claims_more(worker, claims, monkeypatch):
     ended = regroup([(claims[0], {2}), (claims[1], {3, 4})], uuid4())
     monkeypatch.setattr(worker.queue.database, "transaction", None)
-    following = worker.queue.settle_and_claim(ended, worker.queue.decide(ended, [DELIVERED] * 3), NextClaim(9, uuid4()))
+    following = worker.queue.settle_and_claim(ended, worker.queue.decide(ended, [DELIVERED] * 3), 9, uuid4())
     assert (following.ids, claimed(worker), worker.rows("id")) == ([5], [[1], [5]], [(1,), (5,)])
 
 
@@ -50,7 +49,7 @@ def test_that_call_changes_nothing_if_one_of_the_claims_is_gone(worker, claims):
     worker.sink.sql("delete from relay.claims where token = %s", claims[1].token)
     ended = regroup([(claims[0], {2}), (claims[1], {3})], uuid4())
     with pytest.raises(LostClaim):
-        worker.queue.settle_and_claim(ended, worker.queue.decide(ended, [DELIVERED] * 2), NextClaim(9, uuid4()))
+        worker.queue.settle_and_claim(ended, worker.queue.decide(ended, [DELIVERED] * 2), 9, uuid4())
     assert (claimed(worker), len(worker.rows())) == ([[1, 2]], 5)
 
 

@@ -209,7 +209,6 @@ def test_retries_slow_down_although_too_many_messages_fail_to_remember_them(skip
 class Stoppable(ByHand):
     def stop(self, call):
         self.stopped = call
-        return True
 
 
 @pytest.mark.parametrize("result", [DELIVERED, Reject("cancelled by an operator"), Retry("its cleanup has failed")])
