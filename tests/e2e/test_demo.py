@@ -92,6 +92,7 @@ def check_adds_up(output: str) -> None:
         assert written > 0
     assert rows["Redis stream"][1] > 0, "nothing was rolled back"
     assert "It adds up" in output
+    assert "left_behind" not in output, "the demo must describe its own table in full"
     assert output == Facts("ramp ... 50 % ... 10 % ... consumers")
     assert output == Facts("ramp ... 100 %")
     assert "missing: 0, duplicated: 0, altered: 0" in output
