@@ -9,6 +9,8 @@ from pathlib import Path
 import griffe
 import pytest
 
+from sinks.base import Sink
+from sinks.local.sink import LocalSink
 from tests.compat.deployment import install_plugins
 from tests.compat.releases import ROOT, TREE
 
@@ -45,8 +47,8 @@ CHANGED_BY_20 = [
     # Both forms work, which griffe cannot see. tests/unit/test_deprecations.py calls them.
     r"^sinks.base.Batch.(lost|stopping|__init__): .*(ATTRIBUTE|lost|stopping)$",
     r"^sinks.base.Sink.hand_over_s: ",
-    # Their direct base classes changed. They are still a RelayError, usable as tuples, and a SinkContract.
-    r"\.(SchemaMismatch|Event|Job|FencedSinkContract): Base class was removed",
+    # Their direct base classes changed. They are still a RelayError, usable as tuples, a SinkContract and a Sink.
+    r"\.(SchemaMismatch|Event|Job|FencedSinkContract|LocalSink): Base class was removed",
     # A test of the contract suite has another name.
     r"Contract.test_lost_claim_still_gets_an_answer: ",
 ]
@@ -163,6 +165,10 @@ def breakages(old, new):
     for found in griffe.find_breaking_changes(old_module, new_module):
         if found.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:
             yield f"{found.obj.path}: {found.kind.value}: {getattr(found.old_value, 'name', '')}"
+
+
+def test_the_local_sink_is_still_a_sink():
+    assert issubclass(LocalSink, Sink)
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")

@@ -19,7 +19,8 @@ def test_each_tick_is_written_once(release, database_url, tmp_path, redis_url, r
         deployment.configure(sinks, schedules={"beat": {"cron": "* * * * * *", "kind": "main.beat"}})
         deployment.must(TREE, "apply")
         deployment.configure(sinks)
-        deployment.must(release, "status")
+        if release.schema > 2:  # Its relay goes on, but its commands do not start on a later schema.
+            deployment.must(release, "status")
         with deployment.relay(TREE):
             wait_until(lambda: redis_client.xlen("main") >= 5, timeout=60)
         wait_until(lambda: not deployment.count("outbox"), timeout=60)
