@@ -335,6 +335,13 @@ def test_a_relay_with_long_jobs_keeps_only_their_keys_from_another(outbox, sink,
     assert outbox.count("worker like '%%only%%'", table="history_batches") == 0
 
 
+def stay_parked(outbox, messages):
+    """Whether so many are parked, and maintenance will not move some of them for a moment, as it does every 10 s."""
+    outbox.sql("update relay.destinations set retry_at = now() + interval '1 hour'")
+    is_parked = outbox.count("run_at = 'infinity'") == messages
+    return is_parked and not outbox.count("retry_at < now() + interval '30 minutes'", table="destinations")
+
+
 @pytest.mark.parametrize("order", ["none", "key"])
 def test_the_backlog_of_a_slow_destination_counts_as_due_and_late(outbox, receiver, gate, order):
     receiver.answer = lambda request: gate.wait() and 204
@@ -345,7 +352,7 @@ def test_the_backlog_of_a_slow_destination_counts_as_due_and_late(outbox, receiv
     write(outbox, 1000, to="slow")
     outbox.sql("update relay.outbox set created_at = now() - interval '1 hour'")
     with outbox.relay() as relay, closing(Database(outbox.url)) as database:
-        wait_until(lambda: outbox.count("run_at = 'infinity'") == 1000 - 16)
+        wait_until(lambda: stay_parked(outbox, 1000 - 16))
         status, (stats, *_) = read_status(database), SnapshotBuilder(database, None).read().sinks
         assert [(one.due, one.held, one.keys) for one in (status.sinks[0], stats)] == [(1000 - 16, 0, 0)] * 2
         assert status.problems(max_age=20, max_dead=0) == [Facts('"main" ... due')]
