@@ -1,10 +1,11 @@
 from relay import timers
 from relay.timers import Interval
+from tests.harness.clock import replace_time
 
 
 def test_an_interval_fires_at_once_and_then_once_a_period(monkeypatch):
     now = 100.0
-    monkeypatch.setattr(timers.time, "monotonic", lambda: now)
+    replace_time(monkeypatch, timers, monotonic=lambda: now)
     timer = Interval(10.0)
     assert [timer.fire(), timer.fire(), timer.remaining] == [True, False, 10.0]
     now = 110.0

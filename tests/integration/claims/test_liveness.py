@@ -22,6 +22,7 @@ from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions, SinkUnavailable
 from sinks.key_order import BatchOutcomes
+from tests.harness.clock import replace_clock
 from tests.harness.maintenance import maintain
 from tests.harness.ordered import ordered_sink
 
@@ -104,8 +105,10 @@ class Relay:
         self.probes = DestinationProbes(self.database, lambda: {"main": self.shared.destinations})
         self.waited = self.skipped = 0.0
         self.began = time.monotonic()
-        clock = time.monotonic
-        monkeypatch.setattr(time, "monotonic", lambda: clock() + self.skipped)
+        replace_clock(monkeypatch, self.now)
+
+    def now(self):
+        return time.monotonic() + self.skipped
 
     def write(self, count, kind="good", key=None, priority=None):
         return {row[0] for row in self.sink.sql(WRITE, kind, key, priority, count)}
@@ -350,7 +353,7 @@ def test_a_destination_for_each_key_costs_bounded_rows_and_log_lines(relay, monk
         one.broker.refusal, before = None, len(one.broker.batches)
         one.deliver(waiting, within_s=parking.LONGEST_WAIT_S + 5 * STEP_S)
     assert len(one.broker.batches) - before <= keys / 500 + 50
-    assert len(events) <= (destinations.NEWS_PER_MINUTE + 10) * (1 + (time.monotonic() - one.began) // 60)
+    assert len(events) <= (destinations.NEWS_PER_MINUTE + 10) * (1 + (one.now() - one.began) // 60)
     assert {"destination_unavailable", "destination_waiting"} <= {event["code"] for event in events}
     assert "secret" not in str(events)
 

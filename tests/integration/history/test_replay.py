@@ -14,6 +14,7 @@ from relay.database.connection import Database
 from relay.errors import ActionRequired
 from relay.history import replay as work
 from relay.history import seeding
+from tests.harness.clock import replace_time
 from tests.hostile.rows import HOSTILE, REFUSED
 from tests.integration.history.conftest import Site
 from tests.servers.base import wait_until
@@ -36,7 +37,7 @@ def interrupt(site: Site, *command: str) -> None:
         raise KeyboardInterrupt
 
     with site.patch.context() as patch:
-        patch.setattr("relay.history.replay.time.sleep", stop)
+        replace_time(patch, work, sleep=stop)
         site.run(*command, "--rate", "35/s", code=130)
 
 

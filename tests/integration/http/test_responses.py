@@ -15,6 +15,7 @@ from sinks.http import endpoint_state
 from sinks.key_order import AFTER_FAILURE
 from sinks.receipts import Receipts
 from sinks.testing import message
+from tests.harness.clock import replace_clock
 from tests.http_sinks import opened, send
 from tests.servers.base import LOCALHOST, free_port, wait_until
 from tests.servers.certificates import certificate
@@ -108,8 +109,7 @@ def test_retry_after_stops_every_worker_until_it_is_over(receiver, monkeypatch):
         assert outcomes == [Defer("HTTP 429 Too Many Requests, Retry-After 600 s", "paused")] * 3
         assert len(receiver.requests) == 1
         receiver.answer = lambda request: (500, {"Retry-After": "900"})
-        clock = time.monotonic
-        monkeypatch.setattr(time, "monotonic", lambda: clock() + 601)
+        replace_clock(monkeypatch, lambda: time.monotonic() + 601)
         assert send(other, message(3))[0].after == 900
 
 

@@ -13,6 +13,7 @@ from relay.delivery import running as reports
 from sinks.base import DELIVERED, Reject, Retry
 from sinks.concurrency import Capacity
 from sinks.testing import message
+from tests.harness.clock import replace_time
 from tests.integration.messages.conftest import fail, only_ordered, only_unordered
 from tests.unit.sinks.test_scheduler import Stoppable
 
@@ -63,9 +64,9 @@ def test_a_run_that_has_ended_is_not_cancelled(desk):
 def test_a_cancel_waits_for_a_message_that_is_given_back(desk, monkeypatch):
     desk.sink.insert("k")
     claim = desk.claim()
-    monkeypatch.setattr(messages.time, "sleep", lambda _: None)
+    replace_time(monkeypatch, messages, sleep=lambda _: None)
     assert desk.change(CANCEL) == Counter(too_late=1)
-    monkeypatch.setattr(messages.time, "sleep", lambda _: desk.queue.release(claim, unknown=False, reason=None))
+    replace_time(monkeypatch, messages, sleep=lambda _: desk.queue.release(claim, unknown=False, reason=None))
     assert desk.change(CANCEL, states=["claimed"]) == Counter(changed=1)
 
 

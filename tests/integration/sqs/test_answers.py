@@ -19,6 +19,7 @@ from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import message
 from tests.facts import Facts
+from tests.harness.clock import replace_clock
 from tests.harness.timeouts import send_timeout
 from tests.servers.base import free_port, wait_until
 from tests.servers.sqs_answers import Call, Cut, Failures, Fault, Raw, Silence, Slow
@@ -117,8 +118,7 @@ def test_entry_that_the_service_failed_waits_longer_the_longer_it_has_failed(sqs
     messages = [message(number, created_us=now_us - age * 1_000_000) for number, age in enumerate((0, 100, 0))]
     with opened(sqs_stub.client) as sink:
         assert [outcome.after for outcome in sink.send(Batch(uuid4(), messages, now_us))[:2]] == [0.0, 0.0]
-        clock = time.monotonic
-        monkeypatch.setattr(time, "monotonic", lambda: clock() + 100)
+        replace_clock(monkeypatch, lambda: time.monotonic() + 100)
         assert [outcome.after >= 10 for outcome in sink.send(Batch(uuid4(), messages, now_us))[:2]] == [True, True]
 
 

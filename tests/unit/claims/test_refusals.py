@@ -5,6 +5,7 @@ import time
 import pytest
 
 from relay.claims.outages.refusals import QUIET_S, STRIKES, Refusals
+from tests.harness.clock import replace_clock
 
 
 def probe(refusals, scope, *accepted, searched=False, after_s=1.0):
@@ -20,7 +21,7 @@ def test_probes_whose_first_message_is_passed_over_make_refusals_selective(scope
         probe(refusals, scope, False, True)
     assert refusals.selective == {scope}
     later = time.monotonic() + QUIET_S + 1
-    monkeypatch.setattr(time, "monotonic", lambda: later)
+    replace_clock(monkeypatch, lambda: later)
     assert not refusals.selective
 
 

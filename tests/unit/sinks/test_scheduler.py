@@ -2,6 +2,7 @@
 
 import math
 import random
+import sys
 import time
 from collections import Counter, defaultdict
 from contextvars import Context
@@ -15,6 +16,7 @@ from sinks.scheduling.jobs import CANCELLED, jobs_of, link_lanes
 from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
 from sinks.scheduling.scheduler import PREFETCH_S, Scheduler
 from sinks.testing import message
+from tests.harness.clock import replace_clock
 
 DOWN = Defer("502", "a")
 DOUBT = Doubt("502", outage=DOWN)
@@ -65,7 +67,7 @@ def some(count):
 def skip(monkeypatch):
     """A clock that stands still, and the function that moves it."""
     now = [time.monotonic()]
-    monkeypatch.setattr(time, "monotonic", lambda: now[0])
+    replace_clock(monkeypatch, lambda: now[0], sys.modules[__name__])
     return lambda seconds: now.__setitem__(0, now[0] + seconds)
 
 
