@@ -29,7 +29,7 @@ def test_an_error_of_the_drain_check_ends_in_a_graceful_stop(service):
     service._wait_for_database, service._start_threads, service._finish = Mock(), Mock(), Mock()
     service._supervisor.began = True
     with (
-        patch.object(module, "signal"),
+        patch.object(module, "signals"),
         patch.object(module, "tune_garbage_collector"),
         patch("relay.process.drain.is_drained", side_effect=ActionRequired("permission denied")),
         pytest.raises(ActionRequired),
