@@ -63,6 +63,10 @@ class Backends:
         """Note that the connection `name` has ended, and that its backend may still be there."""
         self._lost[name] = backend
 
+    def is_lost(self, name: str) -> bool:
+        """Return whether the connection `name` has left a backend behind, and has no successor yet."""
+        return name in self._lost
+
     def connect(self, name: str, connect: Callable[[], C], timeout: float) -> C:
         """Return the result of `connect`, if the connection `name` may have another backend. Raises as that does.
 

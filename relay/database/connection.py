@@ -177,6 +177,11 @@ class Database:
         """Return a context in which all statements use one connection, also if this object belongs to a pool."""
         return nullcontext(self)
 
+    @property
+    def has_lost_backend(self) -> bool:
+        """True if a failed statement may still commit. Its backend is checked before the next statement runs."""
+        return self._backends.is_lost(self._identity)
+
     def rename(self, name: str) -> None:
         """Change the session's `application_name`, unless the URL sets it. Raises as `query` does."""
         former, self._name = self._name, name

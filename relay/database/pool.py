@@ -1,7 +1,10 @@
 """The connections that the workers of one process share.
 
-A worker takes the connection that it had last, so with few workers each has its own. `psycopg_pool` does not fit: it
-connects in threads of its own, which hides the cause of a failure from the worker, and bypasses `backends.py`.
+A worker takes the connection that it had last, so with few workers each has its own. If that one is busy, the worker
+takes another, unless the busy one has lost its backend.
+
+`psycopg_pool` does not fit: it connects in threads of its own, which hides the cause of a failure from the worker, and
+bypasses `backends.py`.
 """
 
 from __future__ import annotations
@@ -81,6 +84,9 @@ class Pool:
                 self._idle[database] = None
 
     def _may_take(self, user: PooledDatabase) -> bool:
+        # On another connection, the user would overtake its own lost statement, such as a claim that it must release.
+        if user.last is not None and user.last not in self._idle and user.last.has_lost_backend:
+            return False
         return self._busy < self.size - (RESERVED if self._busy_by_sink[user.sink] else 0)
 
     def _take(self, user: PooledDatabase) -> Database:

@@ -14,12 +14,16 @@ from psycopg.conninfo import make_conninfo
 from relay.database import backends
 from relay.database.backends import SPARES, Backends
 from relay.database.connection import Database
+from relay.database.pool import Pool, PooledDatabase
+from relay.delivery.leases import Leases
 from relay.errors import DatabaseUnavailable
 from relay.maintenance.claim_reaper import GRACE_S, Reaper
-from relay.process.worker import new_queue
+from relay.process.worker import new_engine, new_queue
+from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED
 from tests.harness.ordered import ordered_sink
+from tests.integration.claims.test_liveness import Broker
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.proxy import FaultProxy
@@ -163,6 +167,27 @@ def test_a_cancelled_wait_is_not_taken_for_a_replicated_commit(pair, url, admin,
                 running.result(60)
     queue.settle(claim, settlement)
     assert sink.sql("select key from relay.outbox") == [("b",)]
+
+
+@pytest.mark.parametrize("order", ["none", "key"])
+def test_a_claim_that_commits_late_is_released_although_the_pool_has_other_connections(pair, url, admin, stack, order):
+    """On another connection, the worker would find nothing to release. The reaper would then count an attempt."""
+    sink, shared, broker = ordered_sink(pair.primary, order=order), Backends(), Broker()
+    pool = Pool(lambda: Database(url, timeout=1, backends=shared, is_shared=True), 3)
+    ours, *others = [stack.enter_context(closing(PooledDatabase(pool, name, name, 1))) for name in "abcd"]
+    queue = new_queue(ours, sink.settings, "worker")
+    engine = new_engine(queue, broker, leases=Leases(), shutdown=Shutdown(), metrics=Metrics())
+    stack.callback(engine.close)
+    for other in others:
+        wait_until(lambda other=other: not failure(other, "select"))
+    ids = sink.insert("a")
+    with pair.commits_waiting():
+        wait_until(lambda: engine.run_once() and admin.execute(WAITING).rowcount, what="a claim that waits")
+        (sharer,) = (other for other in others if other.last is ours.last)
+        with sharer.held():
+            engine.run_once()
+    wait_until(lambda: engine.run_once() == 0.0, what="the next claim")
+    assert [(one.id, one.attempts) for batch in broker.batches for one in batch.messages] == [(*ids, 1)]
 
 
 def test_after_an_outage_a_worker_can_end_its_expired_claim_before_the_reaper(relay_database_url, stack):
