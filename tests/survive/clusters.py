@@ -7,10 +7,11 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import shutil
 import signal
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -68,8 +69,12 @@ class Cluster(ABC):
             node.programs = self.configure(node)
         for node in nodes:
             node.start()
-        self.wait_for(self.create)
+        self.form()
         self.wait_for(self.whole)
+
+    def form(self) -> None:
+        """Wait until the new nodes are a cluster, with what the sinks send to."""
+        self.wait_for(self.create)
 
     def wait_for(self, ask: Callable[[], Any]) -> Any:
         """Return the first true answer. A request can fail or get lost while the nodes elect their leaders."""
@@ -269,6 +274,18 @@ cluster {{ name: survive, listen: "{node.address}:6222", routes: {routes} }}
                 return await work(client.jetstream(timeout=5))
 
         return asyncio.run(connected())
+
+    def form(self) -> None:
+        # If two followers join at once, the leader of NATS 2.10 may add one of them twice, and the other never.
+        for _ in range(3):
+            with suppress(TimeoutError):
+                return wait_until(self.create, timeout=30, interval=1)
+            for node in self.nodes:
+                node.servers[0].kill()
+                shutil.rmtree(node.folder / "jetstream")
+            for node in self.nodes:
+                node.start()
+        return super().form()
 
     def create(self) -> bool:
         return bool(self._run(lambda api: api.add_stream(name="orders", subjects=["orders"], num_replicas=3)))
