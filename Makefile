@@ -97,9 +97,10 @@ test: venv
 	@$(MAKE) --no-print-directory --jobs 3 downloads-core check compiled
 	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) -m core
 
+# Some of these tests take over a minute, so the usual limit for a test that hangs would end them on a slow machine.
 test-system: needs
 	@$(MAKE) --no-print-directory --jobs 2 downloads-system compiled
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) -m 'not core and not long'
+	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'not core and not long'
 
 needs:
 	@$(PYTHON) -m tests.needs
