@@ -460,4 +460,8 @@ def kafka() -> Iterator[KafkaCluster]:
     Auto-create is off.
     """
     with ExitStack() as stack:
-        yield stack.enter_context(_in_container()) or stack.enter_context(new_cluster())
+        cluster = stack.enter_context(_in_container()) or stack.enter_context(new_cluster())
+        # The first request for a group creates the offsets topic. These names hash to its four partitions.
+        for group in "abcd":
+            cluster.wait_for_coordinator(group, "none")
+        yield cluster
