@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 import click
 
 from relay.commands import Globals
@@ -9,6 +11,9 @@ from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import reason
 from relay.commands.output import confirm, print_json, print_notice
 from relay.terminal import counted, progress
+
+if TYPE_CHECKING:
+    from relay.database.connection import Database
 
 MAX_SHARDS = 1024
 SCAN_TIMEOUT_S = 3600.0
@@ -33,7 +38,6 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
     """
     from relay.admin import reshard as work
 
-    moved = 0
     with database_of(options, "relay reshard", timeout=SCAN_TIMEOUT_S) as (database, settings):
         current = work.shards_and_messages(database, sink)
         if current is None:
@@ -43,21 +47,7 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
             return
         if not yes:
             confirm(f"{_plan(sink, current, shards)}. Go on?")
-        old = work.begin(database, sink, shards, on_notice=print_notice)
-        if old is None:
-            raise unknown_sink(database, sink)
-        try:
-            work.wait(database, sink, on_notice=print_notice)
-            while True:
-                with progress("pages", work.pages(database)) as advance:
-                    for pages, messages in work.move(database, sink):
-                        moved += messages
-                        advance(pages)
-                if work.finish(database, sink, shards):
-                    break
-        except BaseException:
-            print_notice(f'nothing is delivered to sink "{sink}" until this has finished: run it again')
-            raise
+        old, moved = _reshard(database, sink, shards)
     if as_json:
         print_json({"sink": sink, "before": old, "shards": shards, "moved": moved, "dry_run": False})
     else:
@@ -71,6 +61,31 @@ def reshard(options: Globals, sink: str, shards: int, dry_run: bool, yes: bool, 
         print_notice(
             "relays serve the sink once their configuration matches: change it, then send them SIGHUP or restart them"
         )
+
+
+def _reshard(database: Database, sink: str, shards: int) -> tuple[int, int]:
+    """Run all steps. Return the former number of shards, and the number of moved messages."""
+    from relay.admin import reshard as work
+
+    old, moved = None, 0
+    try:
+        if (old := work.begin(database, sink, shards, on_notice=print_notice)) is None:
+            raise unknown_sink(database, sink)
+        work.wait(database, sink, on_notice=print_notice)
+        while True:
+            with progress("pages", work.pages(database)) as advance:
+                for pages, messages in work.move(database, sink):
+                    moved += messages
+                    advance(pages)
+            if work.finish(database, sink, shards):
+                break
+    except BaseException as error:
+        if old is not None:
+            print_notice(f'nothing is delivered to sink "{sink}" until this has finished: run it again')
+        elif isinstance(error, KeyboardInterrupt):  # It may have come while `begin` committed.
+            print_notice(f'sink "{sink}" may be paused until this has finished: run it again')
+        raise
+    return old, moved
 
 
 def _plan(sink: str, current: tuple[int, int], shards: int) -> str:

@@ -9,6 +9,8 @@ from functools import partial
 
 import pytest
 
+from relay.admin import reshard
+from relay.cli import main
 from tests.command import Command
 from tests.facts import Facts
 from tests.harness.ordered import OrderedSink
@@ -80,6 +82,22 @@ def test_stopped_half_way_it_is_run_again(relay: Command, ordered: Callable[...,
     assert relay.json("status")["sinks"]["main"]["paused"] is None
     sink.drain()
     assert len(sink.log) == 100
+
+
+def test_an_interrupt_at_the_first_commit_says_to_run_it_again(relay, ordered, monkeypatch, capsys):
+    sink, begin = ordered(shards=4), reshard.begin
+
+    def interrupted(*arguments, **options):
+        begin(*arguments, **options)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(reshard, "begin", interrupted)
+    monkeypatch.setenv("RELAY_DATABASE_URL", relay.url)
+    monkeypatch.chdir(relay.folder)
+    with pytest.raises(SystemExit) as ended:
+        main(["reshard", "main", "9", "--yes"])
+    assert (ended.value.code, sink.count("sinks", "resharding")) == (130, 1)
+    assert capsys.readouterr().err == Facts('sink "main" ... run it again')
 
 
 def test_relays_and_writers_go_on(outbox: Outbox, relay: Command) -> None:
