@@ -44,8 +44,9 @@ def test_a_full_batch_of_failures_follows_its_backoff(outbox: Outbox) -> None:
         good = outbox.insert(5)
         asked = len(outbox.broker.calls())
         wait_until(lambda: set(outbox.broker.copies()) == set(good))
-        took = [set(good) <= set(call.ids) for call in outbox.broker.calls()]
-        assert took.index(True) < asked + 5, "they came behind those that fail"
+        # Retries that are due may fill most of a batch, so the good messages need not share a call.
+        took = [number for number, call in enumerate(outbox.broker.calls()) if set(good) & set(call.ids)]
+        assert max(took) < asked + 5, "they came behind those that fail"
         wait_until(lambda: min(outbox.broker.tries()[id] for id in bad) >= 4, timeout=30)
     # Full jitter from 1, 2 and 4 s: 3.5 s on average, and ten times as much for ten messages.
     waited = [sum(gaps(tried(outbox, id)[:4])) for id in bad]
