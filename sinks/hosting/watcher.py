@@ -51,7 +51,7 @@ class Watched(ABC):
 
 
 class Watcher:
-    """The register of running jobs. Its thread runs from the first job on."""
+    """The register of running jobs. Its thread runs from `start` until `finish`, and the last job's end."""
 
     def __init__(self) -> None:
         self.runs: dict[Hashable, Watched] = {}
@@ -62,12 +62,14 @@ class Watcher:
         """The most seconds that any sink gives a job, or a function of `at_exit`, to clean up."""
         self._phase = Phase.RUNNING
         self._thread: threading.Thread | None = None
+        self._finished = threading.Event()
         self._lock = threading.Lock()
 
     def start(self, cleanup_s: float) -> None:
         """Start the thread, unless it runs. Raises `RuntimeError` if that fails."""
         with self._lock:
             self.longest_cleanup_s = max(self.longest_cleanup_s, cleanup_s)
+            self._finished.clear()
             if self._thread is None or not self._thread.is_alive():
                 self._thread = threading.Thread(target=self._serve, name="job watcher", daemon=True)
                 self._thread.start()
@@ -99,6 +101,7 @@ class Watcher:
             thread = threading.Thread(target=function, name="at exit", daemon=True)
             thread.start()
             thread.join(max(0.0, deadline - time.monotonic()))
+        self._finished.set()
 
     def _all(self) -> list[Watched]:
         return list(self.runs.values())
@@ -113,7 +116,13 @@ class Watcher:
 
     def _serve(self) -> None:
         while True:
-            time.sleep(TICK_S)
+            if self._finished.wait(TICK_S):
+                # Under the lock, so that `start` never relies on a thread that is about to end.
+                with self._lock:
+                    if self._finished.is_set() and not self.runs:
+                        self._thread = None
+                        return
+                time.sleep(TICK_S)
             self._check()
 
 
