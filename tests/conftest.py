@@ -18,6 +18,7 @@ from tests.servers.given import given, take_from_environment
 
 pytest_plugins = [
     "tests.tiers",
+    "tests.harness.isolation",
     "tests.servers.postgres",
     "tests.servers.standby",
     "tests.servers.profile",
