@@ -23,7 +23,7 @@ from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED
 from tests.harness.ordered import ordered_sink
-from tests.integration.claims.test_liveness import Broker
+from tests.harness.refusing import Broker
 from tests.servers.base import wait_until
 from tests.servers.pgbouncer import run_pgbouncer
 from tests.servers.proxy import FaultProxy

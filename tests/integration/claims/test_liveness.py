@@ -4,7 +4,6 @@ The clock is driven: whenever the worker has to wait, the time is skipped, and c
 """
 
 import time
-from collections import Counter
 
 import pytest
 from structlog.testing import capture_logs
@@ -20,11 +19,11 @@ from relay.maintenance.next_due import NextDue
 from relay.process.worker import new_engine, new_queue
 from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
-from sinks.base import DELIVERED, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions, SinkUnavailable
-from sinks.key_order import BatchOutcomes
+from sinks.base import DELIVERED, Defer, Reject, Retry
 from tests.harness.clock import replace_clock
 from tests.harness.maintenance import maintain
 from tests.harness.ordered import ordered_sink
+from tests.harness.refusing import Broker
 
 STEP_S = 0.5
 WRITE = """
@@ -47,49 +46,6 @@ WAYS = {
     "destination, stops": {"refusal": Defer("denied", "orders"), "names": lambda message: "orders", "then": "stops"},
 }
 """The ways in which a broker refuses a message."""
-
-
-class Broker(Sink):
-    """Gives messages of the kind "bad" a `refusal`. `then` it goes on, defers the rest, or fails the whole batch."""
-
-    def __init__(self, refusal=None, then="goes on", names=lambda message: None, sole=None):
-        super().__init__(SinkConfig("main", SinkOptions()))
-        self.refusal, self.then, self.names, self.sole = refusal, then, names, sole
-        self.ordered = False
-        self.tries = Counter()
-        self.accepted = []
-        self.batches = []
-
-    @property
-    def sole_destination(self):
-        return self.sole
-
-    def destination(self, message):
-        return self.names(message)
-
-    def answer(self, message):
-        return self.refusal if self.refusal and message.kind == "bad" else DELIVERED
-
-    def send(self, batch):
-        self.batches.append(batch)
-        if self.then == "raises" and any(self.answer(one) != DELIVERED for one in batch.messages):
-            self.tries.update(one.id for one in batch.messages)
-            raise SinkUnavailable("the connection broke", unknown=True)
-        outcomes = BatchOutcomes(batch.messages, ordered=self.ordered)
-        for position in outcomes.undecided():
-            if self.must_stop(batch):
-                break
-            message = batch.messages[position]
-            self.tries[message.id] += 1
-            outcomes[position] = outcome = self.answer(message)
-            if outcome == DELIVERED:
-                self.accepted.append(message.id)
-            elif self.then == "stops":
-                return outcomes.complete(outcome)
-        return outcomes.complete()
-
-    def must_stop(self, batch):
-        return False
 
 
 class Relay:
