@@ -17,6 +17,7 @@ from relay.shutdown import Shutdown
 from sinks.base import SinkConfig
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
+from tests.harness.clock import replace_time
 from tests.harness.outbox import Outbox, Relay
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import LOCALHOST, free_port, port_open, run_server, wait_until
@@ -60,8 +61,8 @@ def test_a_thread_is_stuck_only_beyond_the_limit_that_it_has_announced(
     outbox: Outbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One waits for the database, one between two rounds, one for a lock that nobody gives back."""
-    clock = Mock(monotonic=lambda: 0.0)
-    monkeypatch.setattr(liveness, "time", clock)
+    clock = Mock(return_value=0.0)
+    replace_time(monkeypatch, liveness, monotonic=clock)
     stopping, never, database = Shutdown(), threading.Event(), Database(outbox.url, timeout=600)
 
     def deadlock() -> None:
@@ -83,7 +84,7 @@ def test_a_thread_is_stuck_only_beyond_the_limit_that_it_has_announced(
         wait_until(lambda: [thread.back_by for thread in threads] == [600, 0, 600])
         wait_until(lambda: blocker.execute("select from pg_locks where not granted and objid = 1").rowcount)
         for now, stuck in ((129, []), (131, ["deadlock"]), (729, ["deadlock"]), (731, ["ask", "deadlock", "rest"])):
-            clock.monotonic = lambda now=now: now
+            clock.return_value = now
             assert [name for name in liveness.stuck_threads(120) if name in ("ask", "deadlock", "rest")] == stuck
     never.set()
     stopping.stop()

@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from unittest.mock import Mock
 from uuid import UUID
 
 import pytest
@@ -47,6 +46,7 @@ from sinks.concurrency import Capacity, Concurrent
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
 from tests.facts import Facts
+from tests.harness.clock import replace_time
 from tests.harness.functions import rewrite
 from tests.harness.served import Served
 from tests.servers.base import wait_until
@@ -670,7 +670,7 @@ def test_a_call_that_overruns_its_limit_counts_as_stuck_until_it_ends(relay_data
         )
         thread.start()
         wait_until(lambda: thread.back_by == math.inf)
-        monkeypatch.setattr(liveness, "time", Mock(monotonic=lambda: time.monotonic() + 1000))
+        replace_time(monkeypatch, liveness, monotonic=lambda: time.monotonic() + 1000)
         assert thread.is_stuck(120)
         one.broker.batches[0].end([DELIVERED])  # The worker may be waiting for the database meanwhile.
         assert not thread.is_stuck(120)

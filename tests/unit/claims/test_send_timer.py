@@ -4,14 +4,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from relay.claims import batch_size
 from relay.claims.batch_size import SEND_S, UNSENT, SendTimer
 from sinks.base import DELIVERED, Defer
+from tests.harness.clock import replace_time
 
 
 @pytest.fixture
 def clock(monkeypatch):
     clock = SimpleNamespace(now=1.0)
-    monkeypatch.setattr("relay.claims.batch_size.time", SimpleNamespace(monotonic=lambda: clock.now))
+    replace_time(monkeypatch, batch_size, monotonic=lambda: clock.now)
     return clock
 
 

@@ -6,8 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from relay.claims import start_hint
 from relay.claims.batch_size import BatchSizer
 from relay.claims.start_hint import StartHint
+from tests.harness.clock import replace_time
 
 
 def hinted() -> StartHint:
@@ -65,15 +67,15 @@ def test_a_look_everywhere_that_found_old_ids_is_followed() -> None:
 
 @pytest.mark.parametrize(("took", "pause"), [(0.125, 2.375), (25.0, 5.0)], ids=["a scan", "a wait for a lock"])
 def test_the_next_full_scan_waits_nineteen_times_as_long_but_only_for_seconds(monkeypatch, took, pause) -> None:
-    clock = SimpleNamespace(monotonic=lambda: 0.0)
-    monkeypatch.setattr("relay.claims.start_hint.time", clock)
+    clock = SimpleNamespace(now=0.0)
+    replace_time(monkeypatch, start_hint, monotonic=lambda: clock.now)
     scan = StartHint()
     look = scan.start()
-    clock.monotonic = lambda: took
+    clock.now = took
     scan.found(look, 100, took)
-    clock.monotonic = lambda: took + pause - 0.01
+    clock.now = took + pause - 0.01
     assert scan.start().after == 100
-    clock.monotonic = lambda: took + pause
+    clock.now = took + pause
     assert scan.start().after == 0
 
 
@@ -128,10 +130,10 @@ def test_while_it_is_careful_bytes_decide_too() -> None:
 
 def test_news_of_a_message_is_followed_by_a_full_scan(monkeypatch) -> None:
     """The message may have a lower id than one that was claimed already."""
-    clock = SimpleNamespace(monotonic=lambda: 10.0)
-    monkeypatch.setattr("relay.claims.start_hint.time", clock)
+    clock = SimpleNamespace(now=10.0)
+    replace_time(monkeypatch, start_hint, monotonic=lambda: clock.now)
     scan = StartHint()
     scan.found(scan.start(), 100, 0.125)
     assert scan.until_full_scan(since=9.0) is None
-    clock.monotonic = lambda: 12.0
+    clock.now = 12.0
     assert scan.until_full_scan(since=11.0) == 0.375

@@ -7,8 +7,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from relay.claims import watermarks as module
 from relay.claims.watermarks import Snapshot, Watermarks
 from relay.statements import statement
+from tests.harness.clock import replace_time
 
 
 def watermarks(after: tuple[int, ...], commit_horizon: int = 100) -> Watermarks:
@@ -73,7 +75,7 @@ def _one_connection(monkeypatch: pytest.MonkeyPatch) -> None:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Stands still until a test sets it."""
     clock = Mock(return_value=0.0)
-    monkeypatch.setattr("relay.claims.watermarks.time", Mock(monotonic=clock))
+    replace_time(monkeypatch, module, monotonic=clock)
     return clock
 
 

@@ -4,8 +4,10 @@ from unittest.mock import MagicMock, Mock
 
 from structlog.testing import capture_logs
 
+from relay import timers
 from relay.claims.outages.destinations import Destinations
 from relay.maintenance.destinations import DestinationProbes, KnownDestination
+from tests.harness.clock import replace_time
 
 KNOWN = [KnownDestination("main", "only", "down", failures=1, by_circuit=True)]
 
@@ -23,7 +25,7 @@ def test_waiting_messages_are_counted_every_ten_seconds_and_logged_every_minute(
     probes.refresh(KNOWN)
     logged = []
     for second in range(100):
-        monkeypatch.setattr("relay.timers.time", Mock(monotonic=Mock(return_value=second)))
+        replace_time(monkeypatch, timers, monotonic=Mock(return_value=second))
         with capture_logs() as events:
             probes.run()
         logged += [(second, event["waiting"]) for event in events]

@@ -7,8 +7,10 @@ from unittest.mock import Mock
 import pytest
 
 from sinks.base import SinkConfig, SinkOptions, SinkUnavailable
+from sinks.redis import cluster as module
 from sinks.redis.cluster import Cluster
 from sinks.redis.url import parse
+from tests.harness.clock import replace_time
 
 
 @pytest.fixture
@@ -37,7 +39,7 @@ def test_no_node_is_asked_after_the_time_of_a_send(
     cluster: Cluster, node: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.call.side_effect = SinkUnavailable("no answer for 3 seconds", unknown=True)
-    monkeypatch.setattr("sinks.redis.cluster.time", Mock(monotonic=lambda: 3 * node.call.call_count))
+    replace_time(monkeypatch, module, monotonic=lambda: 3 * node.call.call_count)
     with pytest.raises(SinkUnavailable):
         cluster.refresh(at_once=True)
     assert node.call.call_count == 2
