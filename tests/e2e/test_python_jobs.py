@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import sys
 import tomllib
 
 import psycopg
@@ -81,7 +80,6 @@ def shop(database_url, tmp_path, monkeypatch):
         module = __import__("tested_shop")
         module.CONN.append(conn)
         yield module, conn
-    del sys.modules["tested_shop"]
 
 
 def test_a_test_runs_what_was_enqueued_through_the_real_configuration(shop):

@@ -28,13 +28,6 @@ from tests.harness.served import Served
 ORDERS = pytest.mark.parametrize("order", ["none", "key"])
 
 
-@pytest.fixture(autouse=True)
-def _forget() -> Iterator[None]:
-    memory.forget("main")
-    yield
-    memory.forget("main")
-
-
 @contextmanager
 def served(url: str, order: str, **keys: Any) -> Iterator[Served]:
     with Served(url, {"main": {"type": "memory", "order": order, "shards": 1, **keys}}) as here:

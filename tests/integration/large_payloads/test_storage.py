@@ -135,16 +135,13 @@ def test_payloads_do_not_pile_up_between_python_s_own_collections(moto, bucket, 
     inner = SqsSink(SinkConfig("main", SqsSink.Options(queue=queue, region=REGION), 60.0, client=client))
     watched = []
     gc.disable()
-    try:
-        with bucket.before(inner, proxy.port if failing == "storage" else None, above="1KiB") as sink:
-            for _ in range(4):
-                headers = Headers(a=1)
-                watched.append(weakref.ref(headers))
-                with suppress(SinkUnavailable):
-                    sink.send(batch([message(1, payload=LARGE), message(2, headers=headers)]))
-            assert [one() for one in watched[:2]] == [None, None]
-    finally:
-        gc.enable()
+    with bucket.before(inner, proxy.port if failing == "storage" else None, above="1KiB") as sink:
+        for _ in range(4):
+            headers = Headers(a=1)
+            watched.append(weakref.ref(headers))
+            with suppress(SinkUnavailable):
+                sink.send(batch([message(1, payload=LARGE), message(2, headers=headers)]))
+        assert [one() for one in watched[:2]] == [None, None]
 
 
 def test_a_storage_that_refuses_is_asked_once_in_a_batch_and_not_quoted(inner, bucket, receiver):

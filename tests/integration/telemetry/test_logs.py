@@ -10,7 +10,6 @@ from structlog.testing import capture_logs
 from relay.config.settings import LogSettings
 from relay.log import log
 from relay.telemetry.logs import configure, log_failed
-from sinks.events import Events
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 
@@ -62,14 +61,8 @@ def test_failures_are_counted_by_kind_and_reason_in_few_lines() -> None:
     assert (len(lines), sum(count for *_, count in lines)) == (10, 107)
 
 
-def test_no_text_breaks_a_line_or_commands_a_terminal(capsys, caplog, monkeypatch):
+def test_no_text_breaks_a_line_or_commands_a_terminal(capsys):
     """An operator's reason, a broker's error, a library's own line."""
-    # Later tests in this process get the former set-up back.
-    monkeypatch.setattr(log, "target", log.target)
-    monkeypatch.setattr(Events, "relay_logger", None)
-    monkeypatch.setattr(logging.getLogger(), "handlers", [])
-    for name in ("relay", "sinks"):
-        caplog.set_level(logging.INFO, name)
     configure(LogSettings(format="human"))
     log.warning("paused", reason="one\ntwo \x1b[31mred", kind="\x1b[2J")
     logging.getLogger("library").warning("three\r\n\x1b[31m%s", "four\n")

@@ -3,7 +3,6 @@
 import gc
 import weakref
 from concurrent.futures import Future
-from functools import partial
 from unittest.mock import Mock, patch
 
 import pytest
@@ -72,9 +71,8 @@ def test_a_relay_that_drains_asks_for_no_notifications(service):
 
 @pytest.mark.parametrize(("own", "expected"), [(None, [52_000, 2000]), (500, [500, 500])])
 def test_claimed_messages_raise_the_collector_s_threshold_unless_the_application_has_set_it(
-    service, monkeypatch, request, own, expected
+    service, monkeypatch, own, expected
 ):
-    request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
     main_thread, leases, seen = MainThread(), [Mock(claim=Mock(messages=range(2500)))] * 2, []
     main_thread._pending.append((lambda: own and gc.set_threshold(own), Future()))
     monkeypatch.setattr(module, "MAIN_THREAD", main_thread)

@@ -84,7 +84,6 @@ def test_what_cannot_be_imported_is_named(
     )
     (tmp_path / "leaving.py").write_text("raise SystemExit")
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", [*sys.path])
     with pytest.raises(NotImportable) as caught:
         load(LocalOptions(handlers={"*": name}) if ":" in name else LocalOptions(jobs=[name]))
     assert reason in str(caught.value)
@@ -93,7 +92,6 @@ def test_what_cannot_be_imported_is_named(
 
 def test_handlers_are_imported_when_the_sink_is_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "path", [*sys.path])
     sink = LocalSink(SinkConfig("jobs", LocalOptions(handlers={"*": "appears_later:handler"})))
     sink.close()
     with pytest.raises(SinkUnavailable, match="appears_later"):

@@ -2,21 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from sinks import memory
 from sinks.base import DELIVERED, Message, Outcome, Retry, SinkConfig, SinkUnavailable
 from sinks.memory import MemoryOptions, MemorySink
 from sinks.testing import batch, message
-
-
-@pytest.fixture(autouse=True)
-def _empty() -> Iterator[None]:
-    yield
-    for name in ("a", "b"):
-        memory.forget(name)
 
 
 def sink(name: str, *, keep: bool = True) -> MemorySink:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from datetime import date
 from decimal import Decimal
 from enum import IntEnum
@@ -159,16 +158,9 @@ def test_whatever_passes_can_be_read_by_anybody(value: Any) -> None:
     assert json_text(RawJson(text), "payload") == text
 
 
-@pytest.fixture
-def hook() -> Iterator[None]:
-    set_json_default(str)
-    yield
-    set_json_default(None)
-
-
-@pytest.mark.usefixtures("hook")
 def test_an_application_may_say_how_its_values_are_written() -> None:
     """UUID, Decimal, datetime, at any depth and in headers; what the hook answers is checked like everything else."""
+    set_json_default(str)
     value = {"id": UUID(int=1), "total": Decimal("9.90"), "at": [date(2026, 1, 31)]}
     expected = '{"id":"00000000-0000-0000-0000-000000000001","total":"9.90","at":["2026-01-31"]}'
     assert json_text(value, "payload") == expected
