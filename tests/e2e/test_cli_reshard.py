@@ -71,7 +71,7 @@ def test_stopped_half_way_it_is_run_again(relay: Command, ordered: Callable[...,
         process = relay.start("reshard", "main", "9", "--yes")
         wait_until(lambda: sink.count("sinks", "resharding"))
         process.send_signal(stop)
-        _, stderr = process.communicate(timeout=20)
+        _, stderr = process.communicate(timeout=60)
     if stop == signal.SIGINT:
         assert process.returncode == 130
         assert stderr == Facts('sink "main" ... run it again')

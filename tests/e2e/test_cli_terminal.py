@@ -47,7 +47,7 @@ class Terminal:
     def read_to_the_end(self) -> int:
         while self.read():
             pass
-        return self.process.wait(timeout=10)
+        return self.process.wait(timeout=60)
 
 
 @contextmanager

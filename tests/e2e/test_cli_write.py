@@ -50,7 +50,7 @@ def test_a_job_at_a_time_and_only_once(relay: Command, conn: Connection) -> None
     assert relay("enqueue", "SendReceipt", "[42]", "--dedupe-key", "r42") == "duplicate\n"
     assert relay.json("enqueue", "SendReceipt", "[42]", "--dedupe-key", "r42") == {"message_id": None}
     relay("enqueue", "SendReceipt", "--run-at", "2099-01-31T12:00:00+02:00")
-    assert written(conn, "payload::text, max_attempts, dedupe_key, key, run_at > now() + '4m'::interval") == [
+    assert written(conn, "payload::text, max_attempts, dedupe_key, key, run_at > created_at + '4m'::interval") == [
         ("[42]", 3, "r42", "k", True),
         ("[]", None, None, None, True),
     ]

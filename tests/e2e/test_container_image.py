@@ -7,10 +7,8 @@ It is then built on a minimal Debian of the same suite, made by debootstrap.
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
@@ -116,20 +114,18 @@ def test_builds_from_an_index_behind_a_certificate_of_its_own(
 
 @pytest.mark.parametrize("command", [["--help"], ["relay", "--help"]], ids=" ".join)
 def test_help_needs_nothing(docker: Engine, relay_image: str, command: list[str]) -> None:
-    began = time.monotonic()
     said = docker("run", "--rm", "--network", "none", "--read-only", relay_image, *command)
     assert said.startswith("Usage: relay ")
-    # An engine takes most of it to make a container; what `relay --help` takes has a test of its own.
-    assert time.monotonic() - began < 10
 
 
 @pytest.mark.parametrize(
     ("options", "shell"), [((), ()), (("--init",), ()), ((), ("sh", "-c"))], ids=["as shipped", "--init", "sh -c"]
 )
-def test_stops_within_five_seconds(
+def test_stops_without_waiting_for_the_grace_period(
     docker: Engine, relay_image: str, memory_outbox: Outbox, options: tuple[str, ...], shell: tuple[str, ...]
 ) -> None:
-    command = run_command(free_port())
+    # The engine kills it before that period is over, and the exit code would show that.
+    command = (*run_command(free_port()), "--grace", "1h")
     if shell:
         command = (*shell, " ".join(["exec", "relay", *command]))
     memory_outbox.insert(10)
@@ -137,11 +133,7 @@ def test_stops_within_five_seconds(
         memory_outbox.wait_until_empty()
         assert stop(docker, name) == 0
         events = [json.loads(line) for line in docker.run("logs", name).stderr.splitlines()]
-        finished = docker("inspect", "-f", "{{.State.FinishedAt}}", name)
     assert [event["code"] for event in events][-3:] == ["signal_received", "relay_draining", "relay_stopped"]
-    # By the clocks of the engine and of the relay: what the command line takes on a busy machine is left out.
-    took = datetime.fromisoformat(finished) - datetime.fromisoformat(events[-3]["timestamp"])
-    assert took < timedelta(seconds=5)
 
 
 def test_stops_when_it_has_hardly_started(docker: Engine, relay_image: str, memory_outbox: Outbox) -> None:

@@ -246,7 +246,7 @@ def test_interrupted_in_the_middle(folder: Path, tmp_path: Path, number: signal.
         wait_until(lambda: b"written" in output.read_bytes(), timeout=200, what="the demo writing")
         assert len(processes(folder)) > 5
         process.send_signal(number)
-        assert process.wait(10) == 130
+        assert process.wait(60) == 130
     finally:
         process.terminate()  # so that it ends its servers, whatever failed here
         process.wait(30)

@@ -18,6 +18,7 @@ def test_the_next_try_is_never_in_the_past(outbox: Outbox, order: str, base: str
     for attempts in (64, 1025, HIGHEST - 1, HIGHEST):
         outbox.insert(max_attempts=HIGHEST, key=f"{attempts}", sink="main")
         outbox.sql("update relay.outbox set attempts = %s where key = %s", attempts, f"{attempts}")
+    ((began,),) = outbox.sql("select now()")
     with outbox.relay() as relay:
         wait_until(lambda: outbox.count("run_at is not null") == 2 and outbox.count(table="dead") == 2)
         assert [event for event in relay.events() if event["level"] == "error"] == []
@@ -25,7 +26,8 @@ def test_the_next_try_is_never_in_the_past(outbox: Outbox, order: str, base: str
     assert outbox.sql("select attempts from relay.outbox order by id") == [(65,), (1026,)]
     when, table = ("run_at", "outbox") if order == "none" else ("retry_at", "stuck_keys")
     # Full jitter: one in a million is less than so much ahead.
-    waits = outbox.sql(f"select extract(epoch from {when} - now())::float8 from relay.{table}")
+    waits = outbox.sql(f"select extract(epoch from {when} - %s)::float8 from relay.{table}", began)
     assert len(waits) == 2
-    assert all(-20 < wait <= cap_s for (wait,) in waits)
+    assert all(wait > 0 for (wait,) in waits)
+    assert outbox.count(f"{when} > now() + make_interval(secs => %s)", cap_s, table=table) == 0
     assert max(wait for (wait,) in waits) > cap_s / 1000

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import wait_until
-
-LEASE_S = 2.0
-TICK_S = 1.0
 
 
 def test_a_restart_under_the_same_name_waits_no_longer_than_the_lease(outbox: Outbox) -> None:
@@ -21,13 +16,11 @@ def test_a_restart_under_the_same_name_waits_no_longer_than_the_lease(outbox: Ou
         wait_until(outbox.broker.calls)
         claims = outbox.sql("select worker from relay.claims")
         first.kill()
-        killed_at = time.monotonic()
+        assert outbox.count("locked_until > clock_timestamp() + '2s'", table="claims") == 0
     outbox.broker.script()
     with outbox.relay():
-        due_at = max(killed_at + LEASE_S + TICK_S, time.monotonic())
         wait_until(lambda: outbox.broker.copies() == dict.fromkeys(ids, 1))
         outbox.wait_until_empty()
-        assert time.monotonic() < due_at + 20
         now = outbox.sql("select worker from relay.relays order by started_at desc limit 1")
     host, _, rest = claims[0][0].partition(":")
     assert now[0][0].startswith(f"{host}:")

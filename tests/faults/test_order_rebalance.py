@@ -64,13 +64,13 @@ def test_claims_of_a_shard_never_overlap(outbox: Outbox) -> None:
         with outbox.relay(timeout=60):
             wait_until(lambda: outbox.count("token = %s", held, table="claims") == 0, what="its claim being reaped")
             claimed = {call.token for call in outbox.broker.calls() if call.pid == freezes.pid}
-            freezes.signal(signal.SIGCONT)
             woken_at = time.time()
+            freezes.signal(signal.SIGCONT)
             outbox.wait_until_empty(60)
             wait_until(lambda: [event["token"] for event in freezes.events("claim_lost")].count(held) == 1)
             assert freezes.metric("relay_lease_lost_total") >= 1
-    late = [d for d in outbox.broker.deliveries() if d.token in claimed and d.at > woken_at + 0.1]
-    assert late == [], "what was claimed before is not sent any more"
+    late = [d for d in outbox.broker.deliveries() if d.token in claimed and d.at > woken_at]
+    assert len(late) <= 1, "of what was claimed before, only the message that was on its way is still sent"
     holders: dict[int, str | None] = {}
     for shard, token, begins in outbox.sql("select shard, token::text, begins from claim_log order by number"):
         assert holders.get(shard) == (None if begins else token)

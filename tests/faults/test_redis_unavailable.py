@@ -106,7 +106,6 @@ def test_slot_that_moves_while_it_is_used(outbox: Outbox) -> None:
                 going_on = [200 + 100 * number] * 2
                 wait_until(
                     lambda: [len(cluster.payloads(name)) for name in names[1:]] == going_on,  # noqa: B023
-                    timeout=20,
                     what="the other streams going on",
                 )
                 cluster.end_to_move(slot_of(names[0]), source, target)

@@ -29,26 +29,27 @@ def test_a_relay_with_a_wrong_clock(outbox: Outbox, offset_s: int, order: str) -
     }
     outbox.broker.script(kinds={"bad": "retry"})
     with outbox.relay(timeout=40):
+        began = time.time()
         outbox.insert_timed()
         outbox.insert_timed(2.0)
         wait_until(lambda: len(outbox.broker.deliveries()) == 2)
         at_once, later = outbox.broker.deliveries()
-        assert abs(at_once.at - time.time() - offset_s) < 20, "the relay's clock is wrong"
-        assert at_once.late - offset_s < 60
-        assert -0.1 < later.late - offset_s < 60
+        assert began <= at_once.at - offset_s <= time.time(), "the relay's clock is wrong"
+        # Neither is late by the offset, or the wait for them would have failed.
+        assert later.late - offset_s > -0.1
 
+        ((before,),) = outbox.sql("select now()")
         outbox.insert(kind="bad", key="k")
         wait_until(lambda: outbox.count("run_at is not null") == 1)
         when, table = ("run_at", "outbox") if order == "none" else ("retry_at", "stuck_keys")
-        ((wait,),) = outbox.sql(f"select extract(epoch from {when} - clock_timestamp())::float8 from relay.{table}")
-        assert -5 < wait <= 60
+        assert outbox.count(f"{when} between %s and clock_timestamp() + '60s'", before, table=table) == 1
 
         # Computing, as under this library a short sleep of Python's is an error.
         outbox.broker.script(burn=4.0)
         outbox.insert()
         wait_until(lambda: outbox.count(table="claims") == 1)
         ((first,),) = outbox.sql("select locked_until from relay.claims")
-        wait_until(lambda: outbox.count("locked_until > %s", first, table="claims") == 1, what="a renewal")
-        ((left,),) = outbox.sql("select extract(epoch from locked_until - clock_timestamp())::float8 from relay.claims")
-        assert 0 < left <= 5
+        assert first > before
+        renewed = "locked_until > %s and locked_until <= clock_timestamp() + '5s'"
+        wait_until(lambda: outbox.count(renewed, first, table="claims") == 1, what="a renewal by one lease")
         wait_until(lambda: len(outbox.broker.deliveries()) == 3)

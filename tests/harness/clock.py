@@ -7,6 +7,10 @@ import sys
 import time
 from types import SimpleNamespace
 
+ENDLESS_S = 800
+"""Seconds that outlast a test's time-out in every tier. A call that returns has not waited for so long. Kafka takes a
+transaction time-out of at most 900."""
+
 
 def replace_time(monkeypatch, *modules, **functions):
     """Give these modules other functions of `time`, such as `sleep=...`."""

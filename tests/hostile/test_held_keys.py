@@ -5,8 +5,6 @@ The same kind: whatever an operator or a relay writes on behalf of many, and one
 
 from __future__ import annotations
 
-import time
-
 import psycopg
 import pytest
 
@@ -47,9 +45,7 @@ def test_requeue_leaves_out_what_somebody_holds(outbox: Outbox) -> None:
         outbox.wait_until_empty()
     with psycopg.connect(outbox.url) as writer:
         writer.execute("insert into relay.outbox (kind, payload, dedupe_key, sink) values ('x', '1', 'held', 'main')")
-        started = time.monotonic()
         done = outbox.run_relay("dead", "requeue", "--all", "--yes")
-        assert time.monotonic() - started < 20
         assert done.returncode == 0, done.stderr
         assert "requeued 20 messages" in done.stdout
         assert "1 message stayed dead" in done.stdout

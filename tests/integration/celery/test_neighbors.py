@@ -71,7 +71,7 @@ def test_another_base_class(new_app, written, redis_url, redis_client, bases):
 
 
 def test_options_by_position(new_app, outbox):
-    assert new_app().send_task("add", [], {}, 60, None, "chosen").id == "chosen"
+    assert new_app().send_task("add", [], {}, 3600, None, "chosen").id == "chosen"
     assert outbox.sql("select headers->>'task_id', run_at > now() from relay.outbox") == [("chosen", True)]
 
 

@@ -28,7 +28,7 @@ def test_a_failure_waits_for_its_retry_in_one_sink(outbox, store):
     message_id = uuid4()
     assert store(message_id=message_id, retry_after=timedelta(hours=1)) == "stored"
     assert outbox.sql(
-        "select sink, message_id, payload::text, attempts, last_error, run_at > now() + '59 min',"
+        "select sink, message_id, payload::text, attempts, last_error, run_at > created_at + '59 min',"
         " dedupe_key ~ '^consumed:[0-9]{20}:from:orders:billing:[0-9a-f]{32}$' from relay.outbox"
     ) == [("plain", message_id, '{"a":  1}', 1, "no", True, True)]
 

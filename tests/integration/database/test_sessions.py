@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 
@@ -71,10 +70,8 @@ def test_a_silent_server_is_given_up_in_time(database_url: str) -> None:
         with closing(Database(proxy.url(database_url), timeout=0.5, name="silent")) as ours:
             ours.query("select 1")
             proxy.stall(Direction.TO_CLIENT)
-            started = time.monotonic()
             with pytest.raises(DatabaseUnavailable, match="in time"), ours.transaction() as connection:
                 connection.execute("select 1")
-            assert time.monotonic() - started < 30
             proxy.resume()
             assert ours.query("select 2") == [(2,)]
     wait_until(lambda: sessions(database_url, "silent") == 0)

@@ -127,7 +127,7 @@ def test_sender_that_stalls_before_its_commit_is_fenced(kafka: KafkaCluster, mon
     ):
         first = claim(zombie, range(100))
         sending = pool.submit(until_known, zombie, first)
-        assert stalled.there.wait(10)
+        assert stalled.there.wait(60)
         assert heir.send(again(first)) == [DELIVERED] * 100
         stalled.go.set()
         with pytest.raises(ClaimRevoked):
@@ -199,7 +199,7 @@ def test_sender_that_stalls_between_two_commits_is_fenced(kafka: KafkaCluster, m
             zombie.send(first)
         stalled = Stalled(monkeypatch)
         sending = pool.submit(until_known, zombie, first)
-        assert stalled.there.wait(10)
+        assert stalled.there.wait(60)
         assert heir.send(again(first)) == [DELIVERED] * 6
         stalled.go.set()
         with pytest.raises(ClaimRevoked):

@@ -15,6 +15,7 @@ from sinks.doctor import Backlog
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
 from tests.facts import Facts
+from tests.harness.clock import ENDLESS_S
 from tests.harness.timeouts import send_timeout
 from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.servers.base import wait_until
@@ -91,11 +92,10 @@ def test_broker_is_stopped_and_started(single: KafkaCluster) -> None:
             assert deliver_all(sink, messages[:100]) == 0
     single.brokers[0].stop()
     for sink in sinks.values():
+        # librdkafka itself would wait for five minutes each time, which the test's time-out does not allow.
         for _ in range(2):
-            began = time.monotonic()
             with pytest.raises(SinkUnavailable):
                 sink.send(batch(messages[100:200], token=sink.new_token()))
-            assert time.monotonic() - began < 30, "librdkafka itself would wait for five minutes"
             sink.close()
     single.brokers[0].start()
     for topic, sink in sinks.items():
@@ -109,12 +109,10 @@ def test_broker_is_stopped_and_started(single: KafkaCluster) -> None:
 
 def test_open_raises_without_a_broker(single: KafkaCluster) -> None:
     single.brokers[0].stop()
-    sink = make(single.client, "t", timeout=60)
-    began = time.monotonic()
+    sink = make(single.client, "t", timeout=ENDLESS_S)  # It does not wait as long as it may.
     with pytest.raises(SinkUnavailable) as raised:
         sink.open()
     sink.close()
-    assert time.monotonic() - began < 30, "it does not wait as long as it may"
     assert not raised.value.unknown
     assert "refused" in raised.value.reason
 
@@ -148,7 +146,7 @@ def test_frozen_broker_is_unknown_in_time_and_what_waits_is_not_sent(single: Kaf
             began = time.monotonic()
             with pytest.raises(SinkUnavailable) as raised:
                 sink.send(batch(messages))
-            assert 1.4 < time.monotonic() - began < 30
+            assert time.monotonic() - began > 1.4
             assert raised.value.unknown
         finally:
             server.thaw()
@@ -194,11 +192,9 @@ def test_sign_of_life_is_the_broker_s_own(single: KafkaCluster, exactly_once: bo
 
 def test_long_linger_delays_no_send(single: KafkaCluster) -> None:
     topic = single.new_topic(partitions=3)
-    with opened(single.client, topic, linger_ms=60_000, timeout=90) as sink:
+    with opened(single.client, topic, linger_ms=1000 * ENDLESS_S, timeout=ENDLESS_S) as sink:
         sink.send(batch([message(1000)]))
-        began = time.monotonic()
         assert set(sink.send(batch([message(number) for number in range(436)]))) == {DELIVERED}
-        assert time.monotonic() - began < 30
 
 
 def test_lost_claim_ends_the_wait_forced(single: KafkaCluster) -> None:

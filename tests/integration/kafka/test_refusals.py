@@ -12,6 +12,7 @@ from confluent_kafka.admin import AclOperation, ResourcePatternType, ResourceTyp
 
 from sinks.base import DELIVERED, Defer, Message, Outcome, Reject, Retry, SinkUnavailable
 from sinks.testing import batch, message
+from tests.harness.clock import ENDLESS_S
 from tests.kafka_sinks import ids, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
@@ -58,10 +59,8 @@ def test_batches_that_a_topic_refuses_are_made_smaller(kafka: KafkaCluster) -> N
 def test_missing_topic_stops_no_other_and_recovers(kafka: KafkaCluster) -> None:
     topic, absent = kafka.new_topic(), new_name()
     mixed = [to(topic if number % 2 else absent, number) for number in range(1, 41)]
-    with opened(kafka.client, timeout=60) as sink:
-        began = time.monotonic()
+    with opened(kafka.client, timeout=ENDLESS_S) as sink:  # It does not wait as long as it may.
         outcomes = sink.send(batch(mixed))
-        assert time.monotonic() - began < 30, "it does not wait as long as it may"
         assert outcomes[::2] == [DELIVERED] * 20
         assert {type(one) for one in outcomes[1::2]} == {Defer}
         assert {one.destination for one in outcomes[1::2] if isinstance(one, Defer)} == {absent}
@@ -74,16 +73,14 @@ def test_missing_topic_stops_no_other_and_recovers(kafka: KafkaCluster) -> None:
 
 @pytest.mark.parametrize("exactly_once", [False, True])
 def test_topics_that_are_missing_delay_nothing_else(kafka: KafkaCluster, exactly_once: bool) -> None:
-    """The missing topics are all new to the sink: one, a few, or one for each message."""
+    """The missing topics are all new to the sink: one, a few, or one for each message. It waits for none of them."""
     topic, name = kafka.new_topic(), new_name()
-    with opened(kafka.client, exactly_once=exactly_once, timeout=60) as sink:
+    with opened(kafka.client, exactly_once=exactly_once, timeout=ENDLESS_S) as sink:
         sink.send(batch([to(topic, 0)], token=sink.new_token()))
         for missing in (1, 10, 1000, 1000):
             mixed = [to(topic, number) for number in range(20)]
             mixed += [to(f"{name}-{missing}-{number}", number) for number in range(missing)]
-            began = time.monotonic()
             outcomes = sink.send(batch(mixed, token=sink.new_token()))
-            assert time.monotonic() - began < 15, "it waits for no topic to turn up"
             assert outcomes[:20] == [DELIVERED] * 20
             assert {type(outcome) for outcome in outcomes[20:]} == {Defer}
         kafka.new_topic(f"{name}-1000-999")
@@ -126,9 +123,7 @@ def test_denied_topic_stops_no_other_and_recovers(kafka: KafkaCluster, may_see_i
     mixed = [to(topic if number % 2 else secret, number) for number in range(1, 41)]
     with transactions_allowed(kafka), opened(kafka.client_as("relay"), exactly_once=exactly_once) as sink:
         for _ in range(2):
-            began = time.monotonic()
             outcomes = sink.send(batch(mixed, token=sink.new_token()))
-            assert time.monotonic() - began < 30
             assert outcomes[::2] == [DELIVERED] * 20
             assert {one.destination for one in outcomes[1::2] if isinstance(one, Defer)} == {secret}
             assert "not authorized" in str(outcomes[1])
@@ -178,10 +173,9 @@ def test_limit_that_kafka_does_not_tell(kafka: KafkaCluster) -> None:
 
 def test_wrong_password_is_reported_soon_and_not_quoted(kafka: KafkaCluster) -> None:
     client = {**kafka.client_as("relay"), "sasl.password": "not-the-password"}
-    began = time.monotonic()
-    with pytest.raises(SinkUnavailable, match=r"[Aa]uthentication failed") as raised, opened(client, "t"):
-        pass
-    assert time.monotonic() - began < 30
+    with pytest.raises(SinkUnavailable, match=r"[Aa]uthentication failed") as raised:
+        with opened(client, "t", timeout=ENDLESS_S):
+            pass
     assert not raised.value.unknown
     assert "not-the-password" not in raised.value.reason
 

@@ -338,7 +338,8 @@ def test_writers_are_told_to_notify_while_it_is_idle(relay: Relay) -> None:
     relay.tick()
     assert relay.woken == 1
     assert (
-        relay.count("idle_until between now() + interval '10 seconds' and now() + interval '30 seconds'", "relays") == 1
+        relay.count("idle_until between seen_at + interval '10 seconds' and now() + interval '30 seconds'", "relays")
+        == 1
     )
     relay.idle = False
     relay.tick()

@@ -34,7 +34,7 @@ def test_with_it_the_second_writer_waits_for_the_first(ordered: MakeSink) -> Non
         others = sink.insert("other", None)
         assert sink.round(worker) == others
         late.commit()
-        writer.join(10)
+        writer.join(60)
     assert sink.round(worker) == first + second
     assert first < second
 
@@ -58,7 +58,7 @@ def test_a_strict_sink_among_several_is_strict(ordered: MakeSink) -> None:
         writer.start()
         wait_until(lambda: sink.sql("select 1 from pg_locks where locktype = 'advisory' and not granted"))
         late.commit()
-        writer.join(10)
+        writer.join(60)
     rows = sink.sql("select message_id::text from relay.outbox where sink = 'strict' order by id")
     written = sink.sql("select message_id::text from relay.outbox where sink = 'main' order by created_at")
     assert rows == written

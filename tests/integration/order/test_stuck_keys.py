@@ -114,12 +114,14 @@ def test_a_key_is_not_tried_before_its_time(ordered: MakeSink) -> None:
     sink = ordered(shards=1, backoff={"base": "1h", "max": "1h"})
     worker = sink.worker()
     ids = sink.insert("a", "a", "b")
-    sink.round(worker, fail(ids[0], outcome=Retry("not now", after=60.0)))
+    ((before,),) = sink.sql("select now()")
+    sink.round(worker, fail(ids[0], outcome=Retry("not now", after=1800.0)))
     sink.insert("a")
     sink.round(worker)
     sink.upkeep()
     assert sink.round(worker) is None
-    assert sink.sql("select retry_at - clock_timestamp() between '55 s' and '1 h' from relay.stuck_keys") == [(True,)]
+    is_in_time = "select retry_at between %s + interval '30 min' and now() + '1 h' from relay.stuck_keys"
+    assert sink.sql(is_in_time, before) == [(True,)]
     sink.drain(worker)
     assert sink.keys(key="a") == sorted(sink.keys(key="a"))
 
@@ -287,7 +289,7 @@ def test_marking_and_letting_go_at_once_forget_nothing(ordered: MakeSink) -> Non
         settling.start()
         wait_until(lambda: sink.sql("select 1 from pg_locks where not granted"))
         letting_go.commit()
-        settling.join(10)
+        settling.join(60)
     assert sink.count("stuck_keys") == 1
     sink.drain(worker)
     assert sink.keys(key="a") == [a1, a2]

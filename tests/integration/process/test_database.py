@@ -168,7 +168,8 @@ def test_settings_of_the_role_change_nothing(outbox: Outbox, role: str) -> None:
     assert first.id == odd
     assert first.data.encode("latin-1").decode() == '{"é": "€ 😀"}'
     assert first.key == "zoë 😀"
-    assert -0.01 < later.late < 60, "neither zone nor format makes it early, or late by hours"
+    # Had it been late by hours, the wait for it would have failed.
+    assert later.late > -0.01, "neither zone nor format makes it early"
 
 
 def test_a_database_without_the_schema_is_refused(outbox: Outbox) -> None:

@@ -32,11 +32,11 @@ def beat(sink: OrderedSink, leases: Leases) -> None:
 def test_lease_is_renewed(ordered: MakeSink) -> None:
     sink = ordered()
     claim, leases = claimed(sink), Leases()
-    sink.sql("update relay.claims set locked_until = now() + interval '1 second'")
-    with leases.holding(claim, 30.0, time.monotonic()) as lease:
+    ((before,),) = sink.sql("update relay.claims set locked_until = now() + interval '1 second' returning now()")
+    with leases.holding(claim, 3600.0, time.monotonic()) as lease:
         beat(sink, leases)
         assert not lease.lost()
-    assert sink.sql("select locked_until > now() + interval '20 seconds' from relay.claims") == [(True,)]
+    assert sink.sql("select locked_until >= %s + interval '1 hour' from relay.claims", before) == [(True,)]
 
 
 @pytest.mark.parametrize("how", ["reaped", "deleted by hand"])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import psycopg
 import pytest
 
@@ -99,11 +97,10 @@ def test_a_settle_that_waits_for_a_lock_costs_other_claims_nothing(outbox: Outbo
         wait_until(lambda: len(outbox.broker.calls()) == 2)
         holder.execute("select from relay.outbox where id = %s for update", [ids[0]])
         outbox.broker.script(hang="other")
-        deadline = time.monotonic() + 5
-        while time.monotonic() < deadline:
-            # The lease is two seconds.
-            assert outbox.count("sink = 'other' and locked_until > clock_timestamp()", table="claims") == 1
-            time.sleep(0.1)  # between two looks
+        ((token, first),) = outbox.sql("select token, locked_until from relay.claims where sink = 'other'")
+        # The lease is two seconds.
+        renewed = "token = %s and locked_until > %s + interval '4 seconds'"
+        wait_until(lambda: outbox.count(renewed, token, first, table="claims") == 1, what="renewals for two leases")
         holder.rollback()
         outbox.broker.script()
         outbox.wait_until_empty()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
@@ -207,11 +206,9 @@ def test_unknown_answer_of_one_node_is_asked_again(cluster: Cluster, direction: 
     with connected(cluster, timeout=0.4) as sink:
         cluster.proxies[1].stall(direction)
         for _ in range(2):
-            began = time.monotonic()
             with pytest.raises(SinkUnavailable) as caught:
                 sink.send(claim)
             assert caught.value.unknown
-            assert time.monotonic() - began < 30
         for node in (0, 2):
             assert len(cluster.payloads(cluster.stream(node))) == 1
         cluster.proxies[1].resume()

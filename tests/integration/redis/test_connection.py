@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import socket
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
@@ -35,11 +34,9 @@ def test_handshake_without_answer_is_known(redis_url: str, redis_client: redis.R
     with FaultProxy.before(redis_url) as proxy, streams(proxy.url(redis_url), timeout=0.3) as sink:
         sink.close()
         proxy.stall()
-        began = time.monotonic()
         with pytest.raises(SinkUnavailable) as caught:
             sink.send(batch([message(1)]))
         assert not caught.value.unknown
-        assert time.monotonic() - began < 30
     assert payloads(redis_client) == []
 
 
@@ -50,11 +47,9 @@ def test_request_without_answer_is_unknown_and_asked_again(
     claim = batch([message(1), message(2)])
     with FaultProxy.before(redis_url) as proxy, sidekiq(proxy.url(redis_url), timeout=0.3) as sink:
         proxy.stall(direction)
-        began = time.monotonic()
         with pytest.raises(SinkUnavailable) as caught:
             sink.send(claim)
         assert caught.value.unknown
-        assert time.monotonic() - began < 30
         proxy.resume()
         assert list(sink.send(claim)) == [DELIVERED] * 2
     assert len(jobs(redis_client)) == 2

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import pytest
@@ -29,13 +30,14 @@ def after(claim: Batch, *, only: list[int] | None = None) -> list[Message]:
 
 
 def test_mark_says_done_and_lives_for_days(redis_url: str, redis_client: redis.Redis) -> None:
-    claim = batch([message(1), message(2)])
+    claim, began = batch([message(1), message(2)]), time.monotonic()
     with streams(redis_url) as sink:
         sink.send(claim)
     assert marks(redis_client) == {claim.token.hex: "done"}
     # Relays of other versions know it by this name.
     assert redis_client.exists(f"outbox-relay:mark:{claim.token.hex}")
-    assert MARK_SECONDS - 10 < int(redis_client.ttl(mark_key(claim.token))) <= MARK_SECONDS
+    left = int(redis_client.ttl(mark_key(claim.token)))
+    assert MARK_SECONDS - (time.monotonic() - began) - 1 <= left <= MARK_SECONDS
 
 
 def test_failures_are_in_the_mark_and_come_back_when_asked_again(redis_url: str, redis_client: redis.Redis) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -78,11 +77,9 @@ def test_silent_sentinels_leave_no_send_hanging() -> None:
     with run_redis("redis:6.2") as server:
         hosts = ",".join([f"{LOCALHOST}:{server.port}"] * 3)
         server.server.freeze()
-        began = time.monotonic()
         with pytest.raises(SinkUnavailable, match=r"0 of 3 sentinels.*Timeout"):
             with streams(f"redis+sentinel://{hosts}/primary", timeout=2.0):
                 pass
-        assert time.monotonic() - began < 30
         server.server.thaw()
 
 

@@ -29,8 +29,6 @@ WRITTEN = 300.0
 """Seconds ago at which the messages were written."""
 CLAIMED = 90.0
 """Seconds ago at which they were claimed. The Web UI shows when a queue's latency began from a minute on."""
-SLACK = 40.0
-"""Seconds that starting and ending Ruby may take. Less than half of what lies between these times and now."""
 
 
 @pytest.fixture
@@ -52,6 +50,11 @@ def client(server: RedisServer) -> Iterator[redis.Redis]:
 def real(version: str, server: RedisServer) -> Iterator[Sidekiq]:
     with sidekiq_at(version, server.url) as real:
         yield real
+
+
+def is_ago(shown: float, seconds: float, began: float) -> bool:
+    """Whether a time, perhaps in whole seconds, lies so many seconds before a moment between `began` and now."""
+    return began - 1 <= shown + seconds <= time.time() + 1
 
 
 def push(url: str, *messages: Message, **options: Any) -> None:
@@ -99,6 +102,7 @@ def test_plain_jobs_run(server: RedisServer, client: redis.Redis, real: Sidekiq)
 def test_active_jobs_run(server: RedisServer, client: redis.Redis, real: Sidekiq) -> None:
     one = message(1, kind="NoteActive", payload=b'[42, "text"]', headers={"queue": "mail"})
     with real.running(["mail"]):
+        began = time.time()
         push(server.url, one, active_job=True)
         wait_until(lambda: notes(client), what="the job having run")
     (note,) = notes(client)
@@ -110,7 +114,7 @@ def test_active_jobs_run(server: RedisServer, client: redis.Redis, real: Sidekiq
         "job_id": str(one.message_id),
         "queue": "mail",
     }
-    assert enqueued == pytest.approx(time.time() - CLAIMED, abs=SLACK)
+    assert is_ago(enqueued, CLAIMED, began)
 
 
 def test_failed_job_is_retried_and_another_is_dead(server: RedisServer, client: redis.Redis, real: Sidekiq) -> None:
@@ -120,6 +124,7 @@ def test_failed_job_is_retried_and_another_is_dead(server: RedisServer, client: 
     gone = message(4, kind="Failing", headers={"sidekiq": {"retry": False}})
     active = message(5, kind="FailingActive")
     with real.running():
+        began = time.time()
         push(server.url, flaky, waiting, hopeless, gone)
         push(server.url, active, active_job=True)
         wait_until(lambda: runs(client).get(jid(flaky)) == 2, what="the retry")
@@ -132,14 +137,14 @@ def test_failed_job_is_retried_and_another_is_dead(server: RedisServer, client: 
     now = time.time()
     for job in (*state["retries"], *state["dead"]):
         assert job["error"] == "ArgumentError"
-        assert job["created_at"] == pytest.approx(now - WRITTEN, abs=SLACK)
-        assert job["enqueued_at"] == pytest.approx(now - CLAIMED, abs=SLACK)
+        assert is_ago(job["created_at"], WRITTEN, began)
+        assert is_ago(job["enqueued_at"], CLAIMED, began)
     for job in state["retries"]:
-        assert now - SLACK < job["at"] < now + 120
+        assert began < job["at"] < now + 120
     pages = real.pages("/retries", "/morgue", f"/retries/{_key(client, 'retry', jid(waiting))}")
     assert all(name in pages["/retries"] for name in ("Failing", "FailingActive"))
     assert "Failing" in pages["/morgue"]
-    assert all(now - WRITTEN - SLACK < shown < now + 120 for page in pages.values() for shown in times(page))
+    assert all(began - WRITTEN - 1 <= shown < time.time() + 120 for page in pages.values() for shown in times(page))
 
 
 def _key(client: redis.Redis, name: str, jid: str) -> str:
@@ -243,24 +248,25 @@ def test_pages_of_the_web_ui_with_everything_that_is_taken(server: RedisServer, 
 def test_api_and_web_ui_read_the_times(server: RedisServer, client: redis.Redis, real: Sidekiq) -> None:
     plain = message(1, kind="Note", headers={"sidekiq": {"tags": ["blue"]}})
     active = message(2, kind="NoteActive", payload=b"[7]")
+    began = time.time()
     push(server.url, plain)
     push(server.url, active, active_job=True)
-    state, now = real.api(), time.time()
+    state = real.api()
     queue = state["queues"]["default"]
     assert queue["size"] == 2
     for latency in (state["latency"], queue["latency"], *[job["latency"] for job in queue["jobs"]]):
-        assert latency == pytest.approx(CLAIMED, abs=SLACK)
+        assert -1 <= latency - CLAIMED <= time.time() - began + 1
     by_jid = {job["jid"]: job for job in queue["jobs"]}
     for job in by_jid.values():
-        assert job["created_at"] == pytest.approx(now - WRITTEN, abs=SLACK)
-        assert job["enqueued_at"] == pytest.approx(now - CLAIMED, abs=SLACK)
+        assert is_ago(job["created_at"], WRITTEN, began)
+        assert is_ago(job["enqueued_at"], CLAIMED, began)
     assert by_jid[jid(active)]["class"] == ACTIVE_JOB_CLASS
     assert by_jid[jid(active)]["display_class"] == "NoteActive"
     assert by_jid[jid(active)]["display_args"] == [7]
     pages = real.pages("/", "/queues", "/queues/default")
     for text in ("NoteActive", "blue", "payload"):
         assert text in pages["/queues/default"]
-    assert times(pages["/queues"]) == [pytest.approx(now - CLAIMED, abs=SLACK)]
+    assert [is_ago(shown, CLAIMED, began) for shown in times(pages["/queues"])] == [True]
 
 
 def test_kinds_run_as_the_classes_that_the_sink_names(server, client, real):

@@ -2,38 +2,49 @@
 
 from __future__ import annotations
 
+import itertools
 import json
+import math
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from types import SimpleNamespace
 from typing import Any
-from unittest.mock import ANY, patch
+from unittest.mock import ANY
 from uuid import uuid4
 
 import pytest
 
+from sinks.aws import call_sender
 from sinks.aws.throttling import ConcurrencyLimit
 from sinks.base import DELIVERED, Batch, Defer, Reject, Retry, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import message
 from tests.facts import Facts
-from tests.harness.clock import replace_clock
+from tests.harness.clock import replace_clock, replace_time
 from tests.harness.timeouts import send_timeout
 from tests.servers.base import free_port, wait_until
 from tests.servers.sqs_answers import Call, Cut, Failures, Fault, Raw, Silence, Slow
 from tests.servers.sqs_stub import SqsStub
-from tests.sqs_sinks import once, opened, send, unavailable
+from tests.sqs_sinks import opened, send, unavailable
 
 NONEXISTENT = "AWS.SimpleQueueService.NonExistentQueue"
 
 
 @contextmanager
-def in_less_than(seconds: float) -> Iterator[None]:
-    began = time.monotonic()
-    yield
-    assert time.monotonic() - began < seconds
+def hanging(calls: float = math.inf) -> Iterator[Callable[[Call], None]]:
+    """Give an answer for the stub, with which its first `calls` hang until the end of the block."""
+    ended, numbers = threading.Event(), itertools.count()
+
+    def answer(call: Call) -> None:
+        if next(numbers) < calls:
+            ended.wait()
+
+    try:
+        yield answer
+    finally:
+        ended.set()
 
 
 @pytest.mark.parametrize(
@@ -240,11 +251,10 @@ def test_late_answer_ends_in_time_and_is_unknown(sqs_stub: SqsStub) -> None:
     one = message(1, key="k")
     with opened(sqs_stub.client, queue="orders.fifo") as sink:
         assert send(sink, [message(0)]) == [DELIVERED]
-        sqs_stub.on_send = once(Slow(6.0))
-        with send_timeout(sink, 2.0), in_less_than(30.0):
-            assert unavailable(sink, [one]).unknown is True
-        # The call that hangs holds up no other, and what it brings at last is no second copy.
-        with in_less_than(30.0):
+        with hanging(calls=1) as sqs_stub.on_send:
+            with send_timeout(sink, 2.0):
+                assert unavailable(sink, [one]).unknown is True
+            # The call that hangs holds up no other, and what it brings at last is no second copy.
             assert send(sink, [message(2), one]) == [DELIVERED] * 2
     wait_until(lambda: len(sqs_stub.taken) == 4)
     assert sorted(sqs_stub.bodies()) == sorted(f'[{number}, "payload"]' for number in range(3))
@@ -268,19 +278,18 @@ def test_without_read_timeout_a_send_waits_longer_than_a_look_up(sqs_stub: SqsSt
         list(sink.examine(Backlog(destinations=("orders",)), 20.0))
 
 
-def test_slow_service_gets_as_much_as_fits_into_the_time(sqs_stub: SqsStub) -> None:
+def test_slow_service_gets_as_much_as_fits_into_the_time(sqs_stub: SqsStub, monkeypatch) -> None:
     """The messages do not fit together. Each request takes 8 s, and none starts in the second half of the time."""
-    clock = SimpleNamespace(monotonic=lambda: 8.0 * len(sqs_stub.sends()))
+    replace_time(monkeypatch, call_sender, monotonic=lambda: 8.0 * len(sqs_stub.sends()))
     sqs_stub.limit = 2000
-    with patch("sinks.aws.call_sender.time", clock), opened(sqs_stub.client, in_flight=1, send_timeout=40.0) as sink:
+    with opened(sqs_stub.client, in_flight=1, send_timeout=40.0) as sink:
         outcomes = send(sink, [message(number, payload=b'"%b"' % (b"x" * 1200)) for number in range(10)])
     assert len(sqs_stub.sent) == outcomes.count(DELIVERED) == 3
     assert set(outcomes[len(sqs_stub.sent) :]) == {Retry("not sent: no time was left", counted=False)}
 
 
 def test_slow_questions_end_in_time_and_nothing_was_sent(sqs_stub: SqsStub) -> None:
-    sqs_stub.on_question = lambda call: Slow(6.0)
-    with opened(sqs_stub.client, send_timeout=1.0) as sink, in_less_than(30.0):
+    with hanging() as sqs_stub.on_question, opened(sqs_stub.client, send_timeout=1.0) as sink:
         assert unavailable(sink, [message(1)]).unknown is False
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from sinks.base import DELIVERED, Defer, Reject
 from sinks.testing import message
-from tests.servers.base import LOCALHOST
+from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.elasticmq import ElasticMq
 from tests.servers.proxy import BOTH, FaultProxy
 from tests.sqs_sinks import opened, outcomes_or_nothing, send
@@ -92,10 +92,12 @@ def test_short_schedule_is_held_back_by_the_queue(elasticmq: ElasticMq) -> None:
         assert send(sink, [later, message(2), much_later], claimed_us=now_us) == [DELIVERED] * 3
     bodies = [each["Body"] for each in elasticmq.take(queue)]
     assert '[2, "payload"]' in bodies
-    while '[1, "payload"]' not in bodies:
-        assert time.monotonic() - began < 60
-        time.sleep(0.05)
-        bodies += [each["Body"] for each in elasticmq.take(queue)]
+
+    def has_come() -> bool:
+        bodies.extend(each["Body"] for each in elasticmq.take(queue))
+        return '[1, "payload"]' in bodies
+
+    wait_until(has_come, timeout=60)
     assert time.monotonic() - began >= 1.5
     assert sorted(bodies) == ['[1, "payload"]', '[2, "payload"]']
 

@@ -8,9 +8,9 @@ same could be true of tags in a key, of an anchor behind a tag, and of a documen
 from __future__ import annotations
 
 import contextlib
-import time
 
 import pytest
+import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -137,11 +137,20 @@ def test_another_document_is_refused(text: str) -> None:
     ],
     ids=["many laughs", "a long text often", "[[[", "- - -", "{a: {a:", "? ? ?", "digits", "too large", "no comma"],
 )
-def test_a_hostile_document_costs_little(text: str) -> None:
-    began = time.process_time()
+def test_a_hostile_document_costs_little(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Few of its events are parsed. Work that grew with the square of a scalar's length would outlast the test."""
+    parse, events = yaml.parse, []
+
+    def counted(*arguments, **options):
+        for event in parse(*arguments, **options):
+            events.append(event)
+            assert len(events) < 3 * DEEPEST
+            yield event
+
+    monkeypatch.setattr(yaml, "parse", counted)
     with pytest.raises(Unreadable):
         read(text)
-    assert time.process_time() - began < 5
+    assert events or len(text) > LARGEST
 
 
 @given(st.text())

@@ -11,8 +11,16 @@ import time
 import pytest
 
 from relay.claims.outages.circuit import NEWS_PER_MINUTE, PROBE_MESSAGES, Circuit
+from tests.harness.clock import replace_clock
 
 FULL = 1000
+NOW = 1000.0
+
+
+@pytest.fixture
+def still(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The clock stands at `NOW`."""
+    replace_clock(monkeypatch, lambda: NOW)
 
 
 def let_probe(circuit: Circuit) -> None:
@@ -60,17 +68,15 @@ def test_one_at_a_time_probes_with_few_messages() -> None:
     assert circuit.allowance("two", FULL) == PROBE_MESSAGES, "the next probe is anybody's"
 
 
+@pytest.mark.usefixtures("still")
 def test_probes_become_rarer_up_to_a_limit() -> None:
     circuit, waits = Circuit(), []
     for _ in range(8):
-        asked_at = time.monotonic()
         circuit.failed("it is down")
-        waits.append(circuit._probe_at - asked_at)
+        waits.append(circuit._probe_at - NOW)
     # 0.25, 0.5, 1, 2, 4 s, with jitter down to the half.
     for wait, longest in zip(waits, (0.25, 0.5, 1.0, 2.0, 4.0, 4.0, 4.0, 4.0), strict=True):
-        assert wait >= longest / 2
-    assert min(waits[:2]) < 1.0
-    assert max(waits) < 60
+        assert longest / 2 <= wait <= longest
 
 
 def test_what_may_be_claimed_doubles_with_each_success() -> None:
@@ -87,26 +93,26 @@ def test_what_may_be_claimed_doubles_with_each_success() -> None:
     assert circuit._limit is None, "it is closed"
 
 
+@pytest.mark.usefixtures("still")
 def test_a_new_outage_begins_with_short_waits_and_a_probe() -> None:
     circuit = Circuit()
     for _ in range(8):
         circuit.failed("it is down")
     ramp(circuit, 3)
-    asked_at = time.monotonic()
     assert circuit.failed("it is down again")
-    assert circuit._probe_at - asked_at < 1.9
+    assert circuit._probe_at - NOW <= 0.25
     let_probe(circuit)
     assert circuit.allowance("one", FULL) == PROBE_MESSAGES
     assert ramp(circuit, 2) == [20, 40]
 
 
+@pytest.mark.usefixtures("still")
 def test_a_throttled_sink_is_led_up_to_half_of_what_it_took_and_then_slowly_on() -> None:
     circuit = Circuit()
     for _ in range(8):
         circuit.failed("it is down")
-    asked_at = time.monotonic()
     circuit.failed("too many requests", delivered=100)
-    assert circuit._probe_at - asked_at < 1.9, "it answers, so it is asked again soon"
+    assert circuit._probe_at - NOW <= 0.25, "it answers, so it is asked again soon"
     assert ramp(circuit, 6) == [20, 40, 50, 60, 70, 80]
     for _ in range(200):
         circuit.worked(FULL)

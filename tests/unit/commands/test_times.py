@@ -111,7 +111,8 @@ def test_a_refused_time_names_the_cause(parse: Any, text: str, cause: str) -> No
 def test_a_time_of_day_is_todays() -> None:
     time = moment("00:00:00 UTC")
     assert time.timetz().isoformat() == "00:00:00+00:00"
-    assert timedelta(0) <= datetime.now(UTC) - time < timedelta(hours=25)
+    now = datetime.now(UTC)
+    assert now - timedelta(hours=25) < time <= now
 
 
 @pytest.mark.parametrize("seconds", [0, 1, 90, 5_400, 172_800, 604_800, 2_000 * 86_400])

@@ -68,7 +68,7 @@ def test_a_thread_that_fails_ends_with_the_process() -> None:
 
     thread = stopping.thread("maintenance", run)
     thread.start()
-    assert failed.wait(10)
+    assert failed.wait(60)
     stopping.abort()
-    thread.join(10)
+    thread.join(60)
     assert not thread.is_alive()

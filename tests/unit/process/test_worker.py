@@ -18,6 +18,7 @@ from relay.process import sleep
 from relay.process.sleep import BUSY_POLL_S, LONGEST_S, SHORTEST_S, STAND_BY_S, Watch
 from relay.process.worker import Worker
 from relay.shutdown import Shutdown
+from tests.harness.clock import replace_time
 from tests.servers.base import wait_until
 
 
@@ -68,10 +69,10 @@ def polling(*answers: float | None, idle_for: float = 0.0) -> tuple[Worker, Wait
 
 def test_it_goes_on_at_once_while_there_is_work() -> None:
     worker, waits = polling(0.0, idle_for=100)
-    before, worker.idle = worker.idle, True
+    before, worker.idle, began = worker.idle, True, time.monotonic()
     worker.round()
     assert (waits.seconds, worker.idle, before) == ([], False, False)
-    assert time.monotonic() - worker.sleep._worked_at < 50, "it is busy now"
+    assert worker.sleep._worked_at >= began, "it is busy now"
 
 
 @pytest.mark.parametrize(
@@ -93,13 +94,11 @@ def test_it_waits_a_quarter_of_how_long_it_was_idle(idle_for: float, least: floa
     assert worker.idle
 
 
-def test_it_waits_shortly_at_first() -> None:
-    taken = []
-    for _ in range(50):
-        worker, waits = polling(None)
-        worker.round()
-        taken += waits.seconds
-    assert min(each for each in taken if each is not None) < 10 * SHORTEST_S
+def test_it_waits_shortly_at_first(monkeypatch) -> None:
+    worker, waits = polling(None)
+    replace_time(monkeypatch, sleep, monotonic=lambda: worker.sleep._worked_at)
+    worker.round()
+    assert waits.seconds[0] <= SHORTEST_S
 
 
 @pytest.mark.parametrize(
@@ -113,7 +112,7 @@ def test_it_waits_shortly_at_first() -> None:
     ],
 )
 def test_it_polls_only_after_work_that_nobody_told_it_of(monkeypatch, watch, told, waited_s, polls) -> None:
-    monkeypatch.setattr("relay.process.sleep.time", Mock(monotonic=Mock(side_effect=count(time.monotonic(), 1e-4))))
+    replace_time(monkeypatch, sleep, monotonic=Mock(side_effect=count(time.monotonic(), 1e-4)))
     worker, waits = polling(None, 0.0, 0.0, None, idle_for=100)
     worker.sleep.watch, worker.engine.waited_s = watch, waited_s
     worker.round()
@@ -140,7 +139,6 @@ def test_the_schedulers_poll_stands_in_for_its_own() -> None:
 
 
 def test_a_long_sleep_pings_the_database_and_ends_when_that_fails(monkeypatch) -> None:
-    clock = Mock(monotonic=lambda: sum(waits.seconds) + started)
     worker, waits = polling(None, idle_for=100)
     started, pings = time.monotonic(), []
 
@@ -150,7 +148,7 @@ def test_a_long_sleep_pings_the_database_and_ends_when_that_fails(monkeypatch) -
             raise DatabaseUnavailable("the connection was lost")
         return [(True,)]
 
-    monkeypatch.setattr(sleep, "time", clock)
+    replace_time(monkeypatch, sleep, monotonic=lambda: sum(waits.seconds) + started)
     # A real wait always overruns a little.
     waits.wait = lambda seconds: waits.seconds.append(seconds + 0.001)
     worker.engine.queue.database.query, worker.sleep.quiet_until = query, started + 1000

@@ -49,7 +49,7 @@ def proxy() -> Iterator[FaultProxy]:
 
 @contextlib.contextmanager
 def client(proxy: FaultProxy) -> Iterator[socket.socket]:
-    with socket.create_connection((LOCALHOST, proxy.port), timeout=5) as connection:
+    with socket.create_connection((LOCALHOST, proxy.port), timeout=60) as connection:
         yield connection
 
 
@@ -135,9 +135,9 @@ def test_a_stall_holds_bytes_back_until_it_resumes(proxy: FaultProxy) -> None:
             with pytest.raises(TimeoutError):
                 new.recv(1)
             proxy.resume()
-            new.settimeout(5)
+            new.settimeout(60)
             assert receive(new, 3) == b"too"
-        old.settimeout(5)
+        old.settimeout(60)
         assert receive(old, 4) == b"held"
 
 
@@ -156,7 +156,7 @@ def test_new_connections_are_refused_and_old_ones_left_alone(proxy: FaultProxy) 
         ask(old, b"hello")
         proxy.refuse()
         with pytest.raises(ConnectionRefusedError):
-            socket.create_connection((LOCALHOST, proxy.port), timeout=5)
+            socket.create_connection((LOCALHOST, proxy.port), timeout=60)
         assert ask(old, b"still here") == b"still here"
         proxy.resume()
     with client(proxy) as new:
