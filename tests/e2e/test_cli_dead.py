@@ -113,12 +113,12 @@ def test_a_requeued_message_is_what_it_was_and_starts_again(relay: Command, conn
     bury(conn, 5)
     conn.execute("update relay.dead set past_errors = array['long ago'], dedupe_key = 'd', kind = 'Send' where id = 3")
     before = conn.execute(f"select id, {CARRIED} from relay.dead where id in (2, 3) order by id".encode()).fetchall()
+    began = value(conn, "select now()")
     assert relay("dead", "requeue", "3", "2", "--yes") == "requeued 2 messages\n"
     assert listed(relay) == [1, 4, 5]
     assert conn.execute(f"select id, {CARRIED} from relay.outbox order by id".encode()).fetchall() == before
     row = conn.execute(
-        "select attempts, run_at, last_error, past_errors, due_at > now() - '1m'::interval, shard "
-        "from relay.outbox where id = 3"
+        "select attempts, run_at, last_error, past_errors, due_at >= %s, shard from relay.outbox where id = 3", [began]
     ).fetchone()
     assert row is not None
     attempts, run_at, last_error, past_errors, due_just_now, shard = row

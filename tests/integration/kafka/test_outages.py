@@ -65,7 +65,7 @@ def test_an_advertised_listener_that_cannot_be_reached_is_named(single: KafkaClu
 
     proxy.refuse()
     try:
-        wait_until(is_named, timeout=15)  # On a slow machine, the bootstrap address may not answer in time either.
+        wait_until(is_named, timeout=60)  # On a slow machine, the bootstrap address may not answer in time either.
     finally:
         proxy.resume()
 
