@@ -13,6 +13,21 @@ def matches(pattern: str, name: str) -> bool:
     return fnmatchcase(name, pattern.replace("[", "[[]"))
 
 
+def overlap(first: str, second: str) -> bool:
+    """Return whether some name matches both patterns."""
+    # Each pair has the lengths of two beginnings that can stand for the same text.
+    reached = {(0, 0)}
+    for one in range(len(first) + 1):
+        for other in range(len(second) + 1):
+            if (one, other) in reached:
+                marks = first[one : one + 1], second[other : other + 1]
+                if "*" in marks:
+                    reached |= {(one + 1, other), (one, other + 1)}
+                elif marks[0] == marks[1] or "?" in marks:
+                    reached.add((one + 1, other + 1))
+    return (len(first), len(second)) in reached
+
+
 def like(pattern: str) -> str:
     """Translate a kind pattern with `*` and `?` into a pattern for SQL's LIKE."""
     for mark in ("\\", "%", "_"):

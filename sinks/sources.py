@@ -50,7 +50,7 @@ class Consume(SinkOptions):
     Kafka takes several, and patterns with `*` and `?`.
     """
     kinds: Annotated[Names, Field(min_length=1)] = ("*",)
-    """The patterns of the kinds to run. Other messages are acknowledged without a run."""
+    """The patterns of the kinds to run. Other messages are acknowledged without a run, but stay in an SQS queue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +114,8 @@ class Record:
     max_attempts: int | None = None
     problem: str | None = None
     """The reason why it cannot be read. `message` then has its raw content."""
+    may_be_passed_over: bool = False
+    """True if `crashes` also counts the consumers that did not want it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +147,15 @@ class Source(ABC):
         and `close` tell the broker.
         """
 
+    def pass_over(self, records: Sequence[Record]) -> Sequence[float]:
+        """Note that this consumer does not want these records. It neither blocks nor raises.
+
+        A broker without groups must keep them for other consumers. Return, for each record that it keeps, the
+        `time.monotonic()` until which no consumer gets it.
+        """
+        self.acknowledge(records)
+        return ()
+
     def release(self, records: Sequence[Record]) -> None:
         """Note that these records, which have not started, are for other consumers. It neither blocks nor raises."""
 
@@ -165,6 +176,13 @@ class Source(ABC):
         Raises:
             CannotRewind: nothing was changed.
         """
+
+    def conflict_with(self, other: Source) -> str | None:
+        """Return the cause and the remedy if each message would reach only one of the two sources; else None.
+
+        It goes by the configuration alone, and does not connect. The text goes on from 'sink "OTHER" also reads'.
+        """
+        return None
 
 
 class CannotRewind(Exception):

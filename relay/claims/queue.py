@@ -74,6 +74,8 @@ class SharedState:
         """For each consumer that cannot read its broker, the reason."""
         self.source_is_drained: list[Callable[[], bool]] = []
         """For each consumer, a function that asks the broker whether the group has acknowledged all messages."""
+        self.passed_over: list[list[float]] = []
+        """For each consumer, the `time.monotonic()` until which each message that it has left to others is hidden."""
         self.last_settles: dict[float, float] = {}
         """The time of the last committed settle, by the start time of its server; both in seconds since 1970."""
 

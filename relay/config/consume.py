@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache
 from typing import Any, cast
 
 from relay.config.key_paths import nearest
 from relay.config.settings import SinkSettings
 from relay.config.sources import Sources
+from relay.config.validation import build
 from sinks.base import BadOption
-from sinks.sources import Consumable, Owner, Source
+from sinks.sources import Consumable, Consume, Owner, Source, Subscription
 
 
 def source_name(sources: Sources, name: str) -> str | None:
@@ -63,7 +66,43 @@ def with_source(
             _check(sink, source, sources, makes_source=check)
         except BadOption as error:
             sources.problem((*path, error.name), error.expected)
+        else:
+            # Both sinks get the problem: if one of them ran, it would take the messages of the other.
+            for other, conflict in _conflicts(sources, sink, read) if check else ():
+                cause = f'each message would reach only one sink, as sink "{other}" also reads {conflict}'
+                sources.problem((*path, "consume"), f"messages that no other sink takes ({cause})")
     return sink
+
+
+def _conflicts(
+    sources: Sources, sink: SinkSettings, read: Callable[[Sources, str], SinkSettings | None]
+) -> Iterator[tuple[str, str]]:
+    """Yield each other sink that would take messages away from `sink`, with the text of `Source.conflict_with`.
+
+    Sinks that are invalid are left out, because they report their own problems.
+    """
+
+    @cache
+    def broker_of(name: str) -> Consumable | None:
+        scratch = sources.copy()
+        found = read(scratch, name) if name in sources.at("sinks") and not source_name(sources, name) else None
+        if scratch.problems or found is None or not issubclass(found.sink_class, Consumable):
+            return None
+        return cast(Consumable, found.sink_class(found.config))
+
+    own = open_source(sink)
+    for other in sources.at("sinks"):
+        if other == sink.name or not source_name(sources, other):
+            continue
+        scratch, path = sources.copy(), ("sinks", other, "consume")
+        scratch.resolve(path)
+        keys = build(scratch, Consume, path)
+        if scratch.problems or keys is None or (broker := broker_of(keys.sink)) is None:
+            continue
+        subscription = Subscription(keys.group or other, keys.destinations, keys.kinds, False, sink.lease)
+        with suppress(BadOption):
+            if conflict := own.conflict_with(broker.source(subscription, Owner())):
+                yield other, conflict
 
 
 def _check(sink: SinkSettings, source: SinkSettings, sources: Sources, *, makes_source: bool) -> None:

@@ -29,13 +29,13 @@ def naming_unreachable_listener(options: Mapping[str, Any]) -> Iterator[None]:
         yield
     except SinkUnavailable as error:
         found = _UNREACHABLE.search(library_log.last_failure(str(options["client.id"])))
-        if not (found and _VAGUE.search(error.reason)) or found["address"] in _bootstrap_addresses(options):
+        if not (found and _VAGUE.search(error.reason)) or found["address"] in bootstrap_addresses(options):
             raise
         reason = f"cannot reach {found['address']}, which a broker has in advertised.listeners: {found['cause']}"
         raise SinkUnavailable(reason, unknown=error.unknown) from error
 
 
-def _bootstrap_addresses(options: Mapping[str, Any]) -> set[str]:
+def bootstrap_addresses(options: Mapping[str, Any]) -> set[str]:
     """Return them as librdkafka's log has them: without a protocol, and with a port."""
     addresses = (one.rpartition("/")[2] for one in re.split(r"[,\s]+", str(options.get("bootstrap.servers"))))
     return {one if re.search(r":\d+$", one) else f"{one}:9092" for one in addresses}

@@ -19,11 +19,12 @@ from sinks.envelopes.reading import Unreadable, record_of, text_of, unreadable
 from sinks.kafka.client import POLL_INTERVAL_S
 from sinks.kafka.errors import as_outage, denied, describe, library_log, log
 from sinks.kafka.groups import Partition
+from sinks.kafka.listeners import bootstrap_addresses
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import TopicReader, consumer_of, offsets_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
-from sinks.patterns import matches
+from sinks.patterns import matches, overlap
 from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
 
 COMMIT_INTERVAL_S: Final = 0.1
@@ -108,6 +109,14 @@ class KafkaSource(Source):
             starts = [TopicPartition(*one, ends[one] if at < 0 else at) for one, at in found.items()]
             # Kafka refuses this if a consumer has joined meanwhile.
             offsets_of(consumer.commit(offsets=starts, asynchronous=False))
+
+    def conflict_with(self, other: Source) -> str | None:
+        if not (isinstance(other, KafkaSource) and other._group == self._group):
+            return None
+        common = [topic for topic in self._topics if any(overlap(topic, theirs) for theirs in other._topics)]
+        if not (common and bootstrap_addresses(self._options) & bootstrap_addresses(other._options)):
+            return None
+        return f'topic "{common[0]}" in group "{self._group}". Give each sink its own consume.group'
 
     # The membership.
 

@@ -26,6 +26,7 @@ from sinks.redis.cluster import slot_of
 from sinks.redis.connection import Argument, pairs, request
 from sinks.redis.server import ServerFence
 from sinks.redis.slots import TAGS, SlotFence
+from sinks.redis.url import Location
 from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
 
 log = Events("sinks.redis")
@@ -63,9 +64,11 @@ class StreamSource(Source):
         servers: Callable[[], ServerFence | SlotFence],
         disconnect: Callable[[], None],
         *,
+        place: Location,
         timeout: float,
         maxlen: int | None,
     ) -> None:
+        self._place = place
         self._stream, self._group, self._ordered = stream, subscription.group, subscription.ordered
         self._owner, self._servers, self._disconnect = owner, servers, disconnect
         self._longest_block_s, self._maxlen = timeout / 4, maxlen
@@ -134,6 +137,13 @@ class StreamSource(Source):
         # The id of an entry, because one in the future would hide all entries until then.
         before = self._plain("XREVRANGE", self._stream, f"({max(to_ms, 1)}-0", "-", "COUNT", 1)
         self._plain("XGROUP", "SETID", self._stream, self._group, before[0][0] if before else 0)
+
+    def conflict_with(self, other: Source) -> str | None:
+        if not (isinstance(other, StreamSource) and (other._stream, other._group) == (self._stream, self._group)):
+            return None
+        if not self._place.is_same_database(other._place):
+            return None
+        return f'stream "{self._stream}" in group "{self._group}". Give each sink its own consume.group'
 
     # The membership.
 

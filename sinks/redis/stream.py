@@ -106,6 +106,7 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
             owner,
             own._reading,
             own.close,
+            place=self.place,
             timeout=config.send_timeout,
             maxlen=config.options.maxlen,
         )

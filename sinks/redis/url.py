@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, Literal
 from urllib.parse import SplitResult, unquote, urlsplit
 
@@ -41,6 +41,12 @@ class Location:
             return f"redis {at}/{database}"
         hosts = ",".join(sorted(f"{host}:{port}" for host, port in self.addresses))
         return f"redis {self.kind} {hosts}/{self.service}/{database}"
+
+    def is_same_database(self, other: Location) -> bool:
+        """Return whether the URLs show that both are one database. One common sentinel or node is enough."""
+        return str(self) == str(replace(other, addresses=self.addresses)) and (
+            self.kind == "server" or not {*self.addresses}.isdisjoint(other.addresses)
+        )
 
 
 def parse(url: str) -> Location:

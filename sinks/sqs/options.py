@@ -7,6 +7,7 @@ import re
 import string
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from urllib.parse import urlsplit
 
 from pydantic import BeforeValidator, ValidationInfo, field_validator, model_validator
 
@@ -167,6 +168,19 @@ def names_of(queue: str) -> dict[str, str]:
     """Return the parameters of `GetQueueUrl` for a queue that is given by its name or its ARN."""
     arn = _ARN.fullmatch(queue)
     return {"QueueName": queue} if arn is None else {"QueueOwnerAWSAccountId": arn[1], "QueueName": arn[2]}
+
+
+def account_and_name(queue: str) -> tuple[str | None, str]:
+    """Return the account and the name of a queue. The account is None if only the name is given."""
+    *before, name = re.split("[:/]", queue.rstrip("/"))
+    return (before[-1] if before else None), name
+
+
+def emulator_of(endpoint: str | None) -> str | None:
+    """Return the host and port of an endpoint, or None if it is one of AWS's, which all lead to the same queues."""
+    if endpoint is None or _location_of(f"{endpoint}/")[0] is not None:
+        return None
+    return urlsplit(endpoint).netloc.rpartition("@")[2].lower()
 
 
 def location_options(queue: str) -> dict[str, str]:

@@ -3,6 +3,9 @@
 The messages of one response share a lease, which is their visibility timeout. A FIFO queue gives out nothing of a group
 while one of its messages is in flight, and then gives the group to any consumer. So in an ordered sink a stored failure
 stays in flight for `HANDOVER_S`, in which every busy consumer reads the waiting keys.
+
+A queue has no consumer groups, so a message that this consumer does not want may be another's. It is hidden for a
+while instead of deleted. SQS counts that like a receive that ended in a crash.
 """
 
 from __future__ import annotations
@@ -20,20 +23,24 @@ from botocore.config import Config
 
 from sinks.aws.attributes import ENCODING, PACKED, STORED_SIZE
 from sinks.aws.errors import AwsError, aws_errors
+from sinks.aws.options import client_options, region_of
 from sinks.aws.sink import MAX_ENTRIES
 from sinks.base import BadOption, SinkConfig, SinkUnavailable, read_headers
 from sinks.envelopes.reading import Unreadable, record_of, unreadable
 from sinks.references import REFERENCE
 from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
 from sinks.sqs.client import SqsClient
-from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue
+from sinks.sqs.options import QUEUE_FORMS, SqsOptions, account_and_name, emulator_of, is_queue
 
 POLL_S: Final = 2
 """The length of a long poll. A stop waits for it, or its messages would stay invisible for a lease."""
 HANDOVER_S: Final = 2.0
 LONGEST_LEASE_S: Final = 43_200
+LONGEST_HIDING_S: Final = 300
+"""The most seconds for which a message that was passed over is hidden."""
 
 _FIELDS: Final = ("message_id", "kind", "created_at")
+_IDENTITY: Final = ("profile_name", "aws_access_key_id")
 
 
 @dataclass(slots=True, eq=False)
@@ -53,6 +60,7 @@ class SqsSource(Source):
         self._queue = _queue_of(config, subscription)
         self._lease_s = min(max(round(subscription.lease_s), 1), LONGEST_LEASE_S)
         self._in_flight = config.options.in_flight
+        self._is_choosy = "*" not in subscription.kinds
         self._client: SqsClient | None = None
         self._url = ""
         self._threads: ThreadPoolExecutor | None = None
@@ -63,7 +71,8 @@ class SqsSource(Source):
         self._ended: list[Record] = []
         self._cooling: deque[tuple[float, Record]] = deque()
         """The stored failures of an ordered sink, each with the `time.monotonic()` from which it may be deleted."""
-        self._released: list[Record] = []
+        self._released: list[tuple[Record, int]] = []
+        """The records to give back, each with the seconds for which it stays hidden."""
         self._asked = self._receives = self._deletes = 0
         """The messages that the running receives may bring, the number of those, and that of the running deletes."""
         self._has_backlog = False
@@ -90,8 +99,15 @@ class SqsSource(Source):
         else:
             self._ended += records
 
+    def pass_over(self, records: Sequence[Record]) -> Sequence[float]:
+        # The wait doubles slowly: the consumer that wants a message may miss it a few times by chance, while one that
+        # nobody wants must cost ever fewer calls.
+        hidden = [(record, min(2 ** (record.crashes // 4), LONGEST_HIDING_S)) for record in records]
+        self._released += hidden
+        return [time.monotonic() + seconds for _, seconds in hidden]
+
     def release(self, records: Sequence[Record]) -> None:
-        self._released += records
+        self._released += [(record, 0) for record in records]
 
     def close(self) -> None:
         if self._threads is not None:
@@ -102,7 +118,7 @@ class SqsSource(Source):
             self._finish_calls()
             for receipt in self._receipts.values():
                 if receipt.handles and not receipt.lease.is_lost():
-                    self._change_visibility(list(receipt.handles), 0, lambda _: None)
+                    self._change_visibility(dict.fromkeys(receipt.handles, 0), lambda _: None)
                 receipt.lease.lose()
             self._finish_calls()
             self._threads.shutdown(wait=False, cancel_futures=True)
@@ -122,6 +138,20 @@ class SqsSource(Source):
 
     def rewind(self, to_ms: int) -> None:
         raise CannotRewind("SQS deletes a message that is acknowledged: relay replay sends it again from the history")
+
+    def conflict_with(self, other: Source) -> str | None:
+        if not isinstance(other, SqsSource):
+            return None
+        (account, name), (other_account, other_name) = account_and_name(self._queue), account_and_name(other._queue)
+        if name != other_name or _service_of(self._config) != _service_of(other._config):
+            return None
+        advice = f'queue "{name}", and SQS has no groups. Give each sink its own queue, or one sink all the handlers'
+        if account and other_account:
+            return advice if account == other_account else None
+        # A bare name is in the account of the credentials.
+        if any(self._config.client.get(key) != other._config.client.get(key) for key in _IDENTITY):
+            return None
+        return advice if account == other_account else f"{advice}. If the accounts differ, name both queues by ARN"
 
     # Calls.
 
@@ -219,6 +249,7 @@ class SqsSource(Source):
             return unreadable(error, place, key, data, headers | fields, lease, handle)
         # SQS also counts a message that a stopping consumer gives back. One such stop is allowed for.
         record.crashes = max(int(system.get("ApproximateReceiveCount", 1)) - 2, 0)
+        record.may_be_passed_over = self._is_choosy
         return record
 
     # Keeping and ending.
@@ -230,8 +261,8 @@ class SqsSource(Source):
                 del self._receipts[receipt.lease]
             else:
                 receipt.renew_at = now + self._lease_s / 4
-                handles = list(receipt.handles)
-                self._change_visibility(handles, self._lease_s, partial(self._renewed, receipt, now))
+                seconds = dict.fromkeys(receipt.handles, self._lease_s)
+                self._change_visibility(seconds, partial(self._renewed, receipt, now))
 
     def _renewed(self, receipt: _Receipt, started: float, response: Mapping[str, Any] | None) -> None:
         # A single entry fails if its message was deleted meanwhile.
@@ -248,9 +279,9 @@ class SqsSource(Source):
             entries = [{"Id": str(nth), "ReceiptHandle": record.position} for nth, record in enumerate(records)]
             self._start("delete_message_batch", partial(self._deleted, records), Entries=entries)
         while self._released:
-            records, self._released = self._released[:MAX_ENTRIES], self._released[MAX_ENTRIES:]
-            self._forget(records)
-            self._change_visibility([record.position for record in records], 0, lambda _: None)
+            released, self._released = self._released[:MAX_ENTRIES], self._released[MAX_ENTRIES:]
+            self._forget([record for record, _ in released])
+            self._change_visibility({record.position: seconds for record, seconds in released}, lambda _: None)
 
     def _deleted(self, records: list[Record], response: Mapping[str, Any] | None) -> None:
         self._deletes -= 1
@@ -266,9 +297,10 @@ class SqsSource(Source):
             if receipt := self._receipts.get(record.lease):
                 receipt.handles.discard(record.position)
 
-    def _change_visibility(self, handles: list[str], seconds: int, on_end: Callable[[Any], None]) -> None:
+    def _change_visibility(self, seconds_by_handle: Mapping[str, int], on_end: Callable[[Any], None]) -> None:
         entries = [
-            {"Id": str(nth), "ReceiptHandle": one, "VisibilityTimeout": seconds} for nth, one in enumerate(handles)
+            {"Id": str(nth), "ReceiptHandle": handle, "VisibilityTimeout": seconds}
+            for nth, (handle, seconds) in enumerate(seconds_by_handle.items())
         ]
         self._start("change_message_visibility_batch", on_end, Entries=entries)
 
@@ -284,6 +316,11 @@ def _queue_of(config: SinkConfig[SqsOptions], subscription: Subscription) -> str
     if subscription.ordered and not (queue.endswith(".fifo") and str(options.group or "{key}") == "{key}"):
         raise BadOption("order", '"none": SQS keeps the order of keys only in a FIFO queue whose group is "{key}"')
     return queue
+
+
+def _service_of(config: SinkConfig[SqsOptions]) -> tuple[str | None, str | None]:
+    """Return the region that a sink calls, and the address of its emulator if it has one."""
+    return region_of(config), emulator_of(client_options(config).get("endpoint_url"))
 
 
 def _unpack(body: bytes, headers: dict[str, Any]) -> bytes:

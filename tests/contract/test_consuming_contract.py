@@ -66,7 +66,7 @@ def test_a_binary_cloudevent_in_a_transaction_is_unwrapped_and_its_marker_is_no_
 
 
 @brokers()
-def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox):
+def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox, broker):
     shop = shop(max_attempts=3, consume={"kinds": ["order.*"]})
     shop.write(*numbered(20), {"n": 20, "fails": 2}, {"n": 21, "fails": FOR_EVER}, {"n": 22, "rejects": True})
     shop.write({"n": 23, "fails": FOR_EVER}, max_attempts=1)
@@ -78,7 +78,9 @@ def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox
     with outbox.relay() as relay:
         shop.wait_for(22)
         wait_until(lambda: outbox.count(table="dead") == 4)
-        shop.wait_until_acknowledged()
+        wait_until(lambda: not outbox.count("sink = 'orders'"), what="all being sent")
+        # SQS has no groups, so it keeps the unwanted message for another consumer.
+        wait_until(lambda: shop.lag() == (1 if broker == "sqs" else 0), interval=0.1, timeout=60)
         wait_until(lambda: outbox.sql("select kind, attempts from relay.outbox") == [("order.deferred", 0)])
         wait_until(lambda: relay.metric("relay_messages_total", sink="billing", outcome="delivered") == 22)
         assert relay.metric("relay_messages_total", sink="billing", outcome="dead") == 4

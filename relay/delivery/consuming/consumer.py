@@ -14,6 +14,7 @@ from contextlib import suppress
 from contextvars import Context, copy_context
 from enum import Enum, auto
 from functools import lru_cache
+from heapq import heappop, heappush
 from itertools import pairwise
 from typing import Final, cast
 from uuid import uuid4
@@ -42,6 +43,8 @@ IDLE_WAIT_S: Final = 0.25
 """The longest wait for a record, in seconds. A stop or a pause is noticed this late."""
 BUSY_WAIT_S: Final = 0.02
 """The same while jobs are running, because the end of a job cannot interrupt a wait for the broker."""
+WARNING_INTERVAL_S: Final = 600.0
+"""The fewest seconds between two warnings about messages that are left to other consumers."""
 
 
 class Way(Enum):
@@ -97,6 +100,10 @@ class Consumer:
         self._not_run = 0
         """The records of the last fetch that needed no slot."""
         self._record_bytes = 1
+        self._hidden_until: list[float] = []
+        """A heap, with a time for each message that this consumer has left to others."""
+        self._warn_at = -math.inf
+        shared.passed_over.append(self._hidden_until)
         shared.source_is_drained.append(self._is_drained)
 
     def run(self) -> None:
@@ -113,12 +120,19 @@ class Consumer:
         self._store.run(self.ended.wait)
 
     def _is_drained(self) -> bool:
-        """Return whether the group has acknowledged all messages; False in an outage. Any thread may ask."""
+        """Return whether the group has acknowledged all that it wants; False in an outage. Any thread may ask."""
         if self._backlog.messages:
             return False
         source = cast(Consumable, self._broker).source(self._settings.subscription, Owner())
         try:
-            return not source.lag()
+            lag = source.lag()
+            hidden_until = [until for heap in self._shared.passed_over for until in heap.copy()]
+            if not 0 < lag <= len(hidden_until):
+                return not lag
+            # Only a message that is hidden throughout a count is surely part of it. The second count is quick, as the
+            # source is connected by now.
+            lag, now = source.lag(), time.monotonic()
+            return lag <= sum(until > now for until in hidden_until)
         except SinkUnavailable:
             return False
         finally:
@@ -182,22 +196,37 @@ class Consumer:
             self._admit(records)
 
     def _admit(self, records: Sequence[Record]) -> None:
-        wanted, skipped, size, largest = [], [], self._backlog.size, self._settings.message_bytes
+        shadows: list[Record] = []
+        unwanted: list[Record] = []
+        wanted, size, largest = [], self._backlog.size, self._settings.message_bytes
         for record in records:
             message = record.message
             if record.problem is None and (SHADOW in message.headers or not self._is_wanted(message.kind)):
-                skipped.append(record)
+                # No consumer runs a shadow copy, so none has to be left to another.
+                (shadows if SHADOW in message.headers else unwanted).append(record)
                 continue
             if len(message.data) > largest:
                 record.problem = record.problem or too_large(len(message.data), largest)
             wanted.append(record)
-        self._source.acknowledge(skipped)
+        self._source.acknowledge(shadows)
+        self._pass_over(unwanted)
         self._backlog.add(wanted)
-        self._not_run = len(skipped)
+        self._not_run = len(shadows) + len(unwanted)
         self._record_bytes = (self._backlog.size - size) // max(len(wanted), 1) + 1
         if self._settings.ordered:
             for lease in {record.lease for record in wanted}:
                 self._store.note_lease(lease)
+
+    def _pass_over(self, records: Sequence[Record]) -> None:
+        heap, now = self._hidden_until, time.monotonic()
+        while heap and heap[0] <= now:
+            heappop(heap)
+        for until in self._source.pass_over(records):
+            heappush(heap, until)
+        if records and heap and now >= self._warn_at:
+            self._warn_at = now + WARNING_INTERVAL_S
+            text = "messages of other kinds stay in the queue for another consumer: give each service its own queue"
+            log.warning(text, code="messages_passed_over", sink=self.name, kind=records[0].message.kind)
 
     def _note_broker(self, problem: str | None) -> None:
         problems, source = self._shared.source_problems, self._broker.config.name

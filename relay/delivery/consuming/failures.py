@@ -205,7 +205,8 @@ class FailureStore:
             "after": float(after_s),
             "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
             "rejected": isinstance(outcome, Reject),
-            "suspect": record.crashes >= SUSPECT_CRASHES,
+            # If the count may be harmless, the outbox counts afresh, and still finds a message that kills its process.
+            "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
             "max_attempts": max_attempts,
         }
 
