@@ -36,7 +36,7 @@ _URI_REFERENCE = re.compile(r"(?:[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f
 _ABSOLUTE_URI = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:.*")
 # A reader takes what begins with application/cloudevents for a structured event.
 _MEDIA_TYPE = re.compile(r"(?!(?i:application/cloudevents))[\w!#$&^.+-]+/[\w!#$&^.+-]+(?:\s*;[ -~]*)?", re.ASCII)
-_JSON_TYPE = re.compile(r"[^;]*[/+](?i:json)\s*(?:;.*)?")
+JSON_TYPE: Final = re.compile(r"[^;]*[/+](?i:json)\s*(?:;.*)?")
 
 
 def _check_source(source: str | None, info: ValidationInfo) -> str | None:
@@ -136,7 +136,7 @@ def content_type_of(message: Message) -> str:
     default = "application/json" if message.body is None else "application/octet-stream"
     if not isinstance(given, str) or not _MEDIA_TYPE.fullmatch(given):
         return default
-    return given if message.body is not None or _JSON_TYPE.fullmatch(given) else default
+    return given if message.body is not None or JSON_TYPE.fullmatch(given) else default
 
 
 def _split_headers(headers: Mapping[str, Any]) -> tuple[dict[str, Any], list[tuple[str, str | None]]]:

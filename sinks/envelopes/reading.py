@@ -1,35 +1,32 @@
-"""Turns what a sink has sent to a broker back into its message, from the raw format or from a CloudEvent."""
+"""Turns a broker's record into a message: from our raw format, or from a CloudEvent of any producer."""
 
 from __future__ import annotations
 
-import base64
 import json
+import re
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from sinks.base import Message, read_headers
 from sinks.envelopes.cloudevents import CONTENT_TYPE, JSON_EVENT
+from sinks.envelopes.json_events import Event, Malformed, is_json, read_event
 from sinks.references import REFERENCE
 from sinks.sources import JOB, UNREADABLE, Lease, Record
+from sinks.wire import header_text
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _ID_BITS: Final = 2**63 - 1
 _DEFAULT_TYPES: Final = ("application/json", "application/octet-stream")
+_OWN_ATTRIBUTES: Final = ("specversion", "id", "source", "type", "time", "datacontenttype", "partitionkey")
+"""The attributes that do not become headers."""
+_LEAP_SECOND: Final = re.compile(r"(?<=\d\d:\d\d:)60")
 
 
 class Unreadable(Exception):
-    """A record is not one of our messages. The text gives the reason, and none of the record's data."""
-
-
-def _refuse(constant: str) -> NoReturn:
-    raise ValueError(constant)
-
-
-_check_json: Final = json.JSONDecoder(parse_int=len, parse_float=len, parse_constant=_refuse).decode
-"""Accepts what PostgreSQL's type `json` does: numbers of any length, and no NaN."""
+    """A record is neither our message nor a CloudEvent. The text gives the reason, and none of the record's data."""
 
 
 def record_of(
@@ -39,27 +36,28 @@ def record_of(
 
     Args:
         fields: the texts `message_id`, `kind` and `created_at`, as far as the broker has them.
-        headers: the other headers. The message takes this dictionary over.
+        headers: the other headers. They stay unchanged, for the dead message of a record that cannot be read.
     """
-    job: dict[str, Any] = {}
+    headers, is_text = dict(headers), False
     try:
-        if headers:
-            if REFERENCE in headers:
-                raise Unreadable("its payload is stored elsewhere, and a local sink does not fetch large payloads")
-            if event := _event_of(fields, data, headers):
-                attributes, data = event
-                fields, key = _unwrap(attributes, headers), key or attributes.get("partitionkey")
-            job = _take_job(headers)
+        if REFERENCE in headers:
+            raise Unreadable("its payload is stored elsewhere, and a local sink does not fetch large payloads")
+        if event := _event_of(fields, data, headers):
+            attributes, data, is_text = event
+            fields, key = _unwrap(attributes, headers), key or _text(attributes, "partitionkey")
+        job = _take_job(headers)
         message_id, kind = UUID(fields["message_id"]), fields["kind"]
         created = fields.get("created_at")
         created_us = (datetime.fromisoformat(created) - _EPOCH) // _MICROSECOND if created else time.time_ns() // 1000
+    except Malformed as error:
+        raise Unreadable(f"it is no valid CloudEvent: {error}") from None
     except KeyError as error:
         raise Unreadable(f"it has no {error.args[0]}") from None
     except (ValueError, TypeError, AttributeError, RecursionError):
         raise Unreadable("its message_id, its created_at or its envelope is malformed") from None
     if not (isinstance(kind, str) and 0 < len(kind) <= 255):
         raise Unreadable("its kind does not have 1 to 255 characters")
-    payload, body = (data, None) if "body" not in job and _is_json(data) else (None, data)
+    payload, body = (data, None) if not (is_text or "body" in job) and is_json(data) else (None, data)
     # No row has this id. It is as unique and as stable as the `message_id`.
     number = -(message_id.int & _ID_BITS)
     values = (number, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
@@ -78,43 +76,70 @@ def text_of(value: bytes | None) -> str:
     return value.decode(errors="replace") if value else ""
 
 
-def _is_json(data: bytes) -> bool:
-    try:
-        _check_json(data.decode())
-    except (ValueError, RecursionError):
-        return False
-    return True
-
-
-def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> tuple[dict[str, Any], bytes] | None:
-    """Return the attributes and the data of a CloudEvent; None if the record is raw.
+def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> Event | None:
+    """Return the CloudEvent of a record, and remove its parts from `headers`; None if the record is raw.
 
     The record decides and not the configuration, because a log keeps the records from before a change of envelope.
     """
-    is_raw = len(fields) == 3
-    if "ce_specversion" in headers and not is_raw:
+    if len(fields) == 3:
+        # Redis and SQS have the raw fields beside our events. A writer's own event has another id, and is a payload.
+        if headers.get(CONTENT_TYPE) != JSON_EVENT:
+            return None
+        if not data.startswith(b'{"specversion":"1.0","id":"%b"' % fields["message_id"].encode()):
+            return None
+        del headers[CONTENT_TYPE]
+        return read_event(data)
+    # Of several spellings, the one in small letters is the greatest.
+    type_header = max((name for name in headers if name.lower() == CONTENT_TYPE), default=CONTENT_TYPE)
+    content_type = headers.get(type_header)
+    is_structured = str(content_type).partition(";")[0].strip().lower() == "application/cloudevents+json"
+    if "ce_specversion" in headers:
         attributes = {name[3:]: headers.pop(name) for name in list(headers) if name.startswith("ce_")}
-        headers |= fields
-        return {**attributes, "datacontenttype": headers.pop(CONTENT_TYPE, None)}, data
-    if headers.get(CONTENT_TYPE) != JSON_EVENT:
+        if not is_structured:
+            headers |= fields
+            return Event({**attributes, "datacontenttype": headers.pop(type_header, None)}, data)
+    elif "message_id" in fields and "kind" in fields and content_type != JSON_EVENT:
         return None
-    # Redis and SQS have the raw fields beside an event. A writer's own event has another id.
-    if is_raw and not data.startswith(b'{"specversion":"1.0","id":"%b"' % fields["message_id"].encode()):
+    # SQS and Redis have no binding that would make a producer send the content type.
+    if not (is_structured or (b'"specversion"' in data and _has_version(data))):
         return None
-    del headers[CONTENT_TYPE]
-    # The payload is cut out, so that it keeps its bytes.
-    head, has_payload, rest = data.partition(b',"data":')
-    attributes = json.loads(head + b"}" if has_payload else data)
-    return attributes, rest[:-1] if has_payload else base64.b64decode(attributes.pop("data_base64", ""))
+    headers.pop(type_header, None)
+    return read_event(data)
+
+
+def _has_version(data: bytes) -> bool:
+    try:
+        return "specversion" in read_event(data).attributes
+    except Malformed:
+        return False
 
 
 def _unwrap(attributes: dict[str, Any], headers: dict[str, Any]) -> dict[str, Any]:
     """Return the raw fields of an event, and add its extensions to `headers`."""
-    own = ("specversion", "id", "source", "type", "time", "datacontenttype", "partitionkey")
-    headers |= {name: value for name, value in attributes.items() if name not in own}
+    headers |= {name: value for name, value in attributes.items() if name not in _OWN_ATTRIBUTES}
     if attributes.get("datacontenttype") not in (None, *_DEFAULT_TYPES):
         headers[CONTENT_TYPE] = attributes["datacontenttype"]
-    return {"message_id": attributes["id"], "kind": attributes["type"], "created_at": attributes.get("time")}
+    # RFC 3339 allows small letters and leap seconds, and Python does not.
+    created = _LEAP_SECOND.sub("59", attributes.get("time", "").upper())
+    return {"message_id": _message_id_of(attributes), "kind": attributes["type"], "created_at": created}
+
+
+def _message_id_of(attributes: dict[str, Any]) -> str:
+    """Return an event's id if it is a UUID. Any other is unique only within its source, so both give the UUID.
+
+    Handlers keep these ids to recognize duplicates, so the formula must never change.
+    """
+    if not (given := _text(attributes, "id")):
+        raise Unreadable("it has no id")
+    try:
+        return str(UUID(given))
+    except ValueError:
+        return str(uuid5(NAMESPACE_URL, json.dumps([_text(attributes, "source"), given])))
+
+
+def _text(attributes: dict[str, Any], name: str) -> str | None:
+    """Return an attribute as the text that it has in binary mode. Raises `ValueError` if it is no valid Unicode."""
+    return header_text(attributes[name]).encode().decode() if name in attributes else None
 
 
 def _take_job(headers: dict[str, Any]) -> dict[str, Any]:
