@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 
 from tests.compat.deployment import Deployment, in_stream
@@ -12,6 +13,8 @@ from tests.servers.redis import DEFAULT_VERSION, run_redis
 IN_DOUBT = ("stream", "ordered", "jobs", "once", "fifo")
 """Sinks whose broker has taken messages from a relay that was killed before its settle."""
 JID = "abcdef00000040008000abcd"
+LAST_YEAR = "update relay.schedules set next_tick = next_tick - interval '1 year' where name = %s"
+"""Makes a yearly schedule due, as if its time had come."""
 
 
 @dataclass
@@ -68,10 +71,21 @@ def fill(release, postgres, kafka, elasticmq, folder):
             sections["adopt"]["notes"] = {"library": "table", "table": "notes", "sink": "moved", "kind": "kind"}
             sections["cutover"]["notes"] = {}
             deployment.sql("create table notes (id bigserial primary key, kind text not null, payload jsonb not null)")
+        if release.schema >= 40:
+            sinks["events"] = {"type": "redis-stream", "url": redis.url, "stream": "events", **ordered}
+            consume = {"consume": {"sink": "events", "group": "shop"}, "handlers": {"*": "schema40:handle"}}
+            sinks["billing"] = {"type": "local", **consume, **ordered}
+            # Half a year away, so that the real clock brings no tick.
+            yearly = {"cron": f"0 0 1 {(datetime.now(UTC).month + 5) % 12 + 1} *", "timezone": "America/Lima"}
+            sections["schedules"] = {
+                name: {**yearly, "kind": "paused.made", "payload": [f"tick: {name}"]} for name in ("written", "due")
+            }
         deployment.configure(sinks, **sections)
         deployment.must(release, "migrate")
         deployment.must(release, "apply")
         filled = Filled(deployment, sinks, sections, client, topic, queue, {})
+        if release.schema >= 40:
+            deployment.sql(LAST_YEAR, "written")
         with deployment.relay(release) as relay:
             _failed_and_waiting(filled)
             if release.schema >= 20:
@@ -85,11 +99,16 @@ def fill(release, postgres, kafka, elasticmq, folder):
             if release.schema >= 39:
                 for command in ("cutover start notes", "cutover set notes 100"):
                     deployment.must(release, *command.split())
+            if release.schema >= 40:
+                _states_of_schema_40(filled)
             with deployment.refusing_settles():
                 _in_doubt(filled, kafka, elasticmq)
                 with _reserving_a_job(filled) if release.schema >= 39 else nullcontext():
                     relay.kill()
         filled.write("stream.made", "ready")
+        if release.schema >= 40:
+            deployment.sql(LAST_YEAR, "due")
+            filled.written |= {"tick: written": "paused", "tick: due": "paused"}
         yield filled
 
 
@@ -138,6 +157,22 @@ def _states_of_schema_20(filled):
     wait_until(lambda: deployment.count("outbox", "native is not null"), what="an adopted job")
     wait_until(lambda: deployment.count("outbox", "hold is not null") == 2 and deployment.count("dead", "expired"))
     wait_until(lambda: deployment.count("destinations") and deployment.count("figures"))
+
+
+def _states_of_schema_40(filled):
+    deployment = filled.deployment
+    failures = {"consumed and dead": "bad", "consumed and retrying": "later", "consumed behind a retry": "made"}
+    for name, ending in failures.items():
+        filled.write(f"events.{ending}", name, key="'other'" if ending == "bad" else "'failing'")
+        filled.written[name] = "billing"
+
+    def are_stored():
+        return [deployment.count(table, "sink = 'billing'") for table in ("dead", "outbox")] == [1, 2]
+
+    wait_until(are_stored, what="the consumer's failures")
+    wait_until(lambda: not filled.redis.xpending("events", "shop")["pending"], what="their acknowledgement")
+    wait_until(lambda: not deployment.count("outbox", "sink = 'events'"), what="their settle")
+    wait_until(lambda: deployment.count("schedules", "last_tick is not null"), what="a tick")
 
 
 @contextmanager

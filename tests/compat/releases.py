@@ -28,10 +28,11 @@ COMMITS = {
     37: "d8ea1a5",
     38: "3021cbe",
     39: "e41588e",
+    40: "550dd60",
 }
 """The commit of each release, by its schema version."""
-PREVIOUS = max(schema for schema in COMMITS if schema < len(list(ROOT.glob("sql/migrations/*.sql"))))
-"""The latest release from which an upgrade migrates. The system tier checks it, and the long tier all others."""
+PREVIOUS = max(COMMITS)
+"""The latest of them, which has the most to keep. The system tier checks it, and the long tier all others."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
 SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one != PREVIOUS)) for one in COMMITS]

@@ -1,4 +1,4 @@
-"""Schedules while a relay of a release, which knows none, runs beside a new one."""
+"""Schedules while a relay of a release, which may know none, runs beside a new one."""
 
 from datetime import datetime, timedelta
 from itertools import pairwise

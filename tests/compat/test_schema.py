@@ -92,8 +92,10 @@ def test_every_object_stays_and_the_schema_equals_a_new_one(release, released, r
         assert {line for line in lines(released.url, query) if "_v1" not in line} == lines(relay_database_url, query)
 
 
-def test_a_migration_and_its_grants_are_one_transaction(released):
+def test_a_migration_and_its_grants_are_one_transaction(release, released):
     """Else an application could meet a new column or function that it may not use yet."""
+    if release.schema == migrations()[-1].version:
+        pytest.skip("no migration follows it")
     before = lines(released.url, OBJECTS)
     released.sql(REFUSE_GRANTS)
     refused = released.run(TREE, "migrate")

@@ -3,6 +3,7 @@
 import json
 import re
 from contextlib import contextmanager
+from datetime import datetime
 from functools import partial
 
 import pytest
@@ -74,6 +75,7 @@ COMMANDS = {
     ],
     35: [f"messages show {JID} --json", "apply --drain --json"],
     39: ["adopt plan notes --sink-type redis-stream --json", "adopt inventory notes --payload --json"],
+    40: ["messages list --running --json", "messages list --sink billing --json", "dead list --sink billing --json"],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
@@ -116,6 +118,11 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
     deployment.must(TREE, "migrate")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
+    if release.schema >= 40:
+        positions = dict(deployment.sql("select name, next_tick from relay.schedules"))
+        assert_failures_are_listed_and_hold_their_key(deployment)
+        filled.write("events.made", "consumed after the upgrade", key="'failing'")
+        filled.written["consumed after the upgrade"] = "billing"
     (deployment.folder / "healed").touch()
     steps = [
         "apply", "resume paused", "dead requeue --all --yes", "messages now --state later --state retrying --yes",
@@ -124,6 +131,8 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     if release.schema >= 20:
         steps += ["release-hold --all"]
         deployment.sql("update todo set run_at = now()")
+    if release.schema >= 40:
+        steps += ["keys release failing --sink billing"]
     for step in steps:
         deployment.must(TREE, *step.split())
     with deployment.relay(TREE):
@@ -132,13 +141,16 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
         if release.schema >= 39:
             left = "select from notes union all select from relay.reserved_jobs"
             wait_until(lambda: not deployment.sql(left), what="the reserved job being moved")
+        if release.schema >= 40:
+            wait_until(lambda: not deployment.count("schedules", "next_tick < now()"), what="the due tick")
+            wait_until(lambda: len(deployment.in_file("billing")) >= 4, timeout=90, what="the consumer's jobs")
         wait_until(lambda: not deployment.count("outbox"), timeout=90, interval=0.1, what="an empty outbox")
 
     payloads = {sink: in_stream(filled.redis, sink) for sink in ("stream", "ordered", "moved")}
     payloads["jobs"] = [json.dumps(json.loads(job)["args"]) for job in filled.redis.lrange("queue:default", 0, -1)]
     payloads["once"] = [record.value for record in kafka.read(filled.topic)]
     payloads["fifo"] = [message["Body"] for message in elasticmq.take(filled.queue)]
-    for sink in ("file", "keys", "paused", "nowhere"):
+    for sink in ("file", "keys", "paused", "nowhere", "billing"):
         payloads[sink] = [copy["data"] for copy in deployment.in_file(sink)]
     found = {(sink, name): count for sink in payloads for name, count in copies(payloads[sink]).items()}
     assert found == {(sink, name): 1 for name, sink in filled.written.items()}
@@ -149,6 +161,21 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     if release.schema >= 20:
         assert deployment.count("history", "key = 'd'") == 1
         deployment.must(TREE, "verify", "todo")
+    if release.schema >= 40:
+        of_key = [name for name in copies(payloads["billing"]) if name != "consumed and dead"]
+        assert of_key == ["consumed and retrying", "consumed behind a retry", "consumed after the upgrade"]
+        assert deployment.count("dead") == 0
+        ticks = [copy["headers"] for copy in deployment.in_file("paused") if "relay.tick" in copy["headers"]]
+        sent = {one["relay.schedule"]: datetime.fromisoformat(one["relay.tick"]) for one in ticks}
+        assert sent == dict.fromkeys(positions, positions["due"])
+        assert deployment.sql("select next_tick from relay.schedules") == [(positions["written"],)] * 2
+
+
+def assert_failures_are_listed_and_hold_their_key(deployment):
+    for command, kinds in (("dead", ["events.bad"]), ("messages", ["events.later", "events.made"])):
+        listed = deployment.must(TREE, command, "list", "--sink", "billing", "--json").stdout
+        assert sorted(re.findall(r'"kind": ?"(.*?)"', listed)) == kinds
+    assert deployment.sql("select relay.is_key_waiting('billing', 'failing')") == [(True,)]
 
 
 def fields(value, path=""):
@@ -158,7 +185,8 @@ def fields(value, path=""):
     if isinstance(value, list):
         return {path, *(found for item in value for found in fields(item, f"{path}[]"))}
     kind = "number" if type(value) in (int, float) else type(value).__name__
-    return {path} if value is None else {path, f"{path}: {kind}"}
+    # Which of these two is null depends on how soon the broker answers.
+    return {path} if value is None or path.endswith((".consume.lag", ".consume.reason")) else {path, f"{path}: {kind}"}
 
 
 def test_commands_keep_their_exit_codes_and_json_fields(release, before_and_after):
