@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import django
 from django.apps import apps
-from django.db import close_old_connections
 
 from relay.django import task_runner
 from sinks.local import Defer, Message, Reject
@@ -27,8 +26,4 @@ def run_task(message: Message) -> None:
         raise Defer(f"the task cannot be imported: {error}") from error
     except task_runner.NotATask as error:
         raise Reject(str(error)) from error
-    close_old_connections()
-    try:
-        task_runner.run(task, message.payload, message.attempts - 1)
-    finally:
-        close_old_connections()
+    task_runner.run(task, message.payload, message.attempts - 1)

@@ -20,6 +20,7 @@ from typing import Final, cast
 
 from sinks.hosting import signals
 from sinks.hosting.watcher import WATCHER
+from sinks.local.django_connections import default_executor
 from sinks.local.endings import DONE, Ending, Failures
 from sinks.local.event_loop import wait_in_this_thread
 from sinks.local.execution import Execution
@@ -52,6 +53,7 @@ class Child:
             return
         threading.Thread(target=self._listen, daemon=True).start()
         with asyncio.Runner() as runner:
+            runner.get_loop().set_default_executor(default_executor())
             wait = partial(wait_in_this_thread, runner.get_loop())
             try:
                 application = start_application(options, wait)

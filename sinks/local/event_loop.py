@@ -10,6 +10,7 @@ from typing import Any
 
 from sinks.events import Events
 from sinks.executors import EventLoop
+from sinks.local.django_connections import default_executor
 from sinks.local.programs import record_programs
 
 log = Events("sinks.local")
@@ -28,6 +29,7 @@ def shared_loop() -> EventLoop:
         with _loop_lock:
             if _loop is None or _loop.loop.is_closed():
                 _loop = EventLoop("async handlers", _log_loop_restart)
+                _loop.loop.set_default_executor(default_executor())
                 record_programs(_loop.loop)
     return _loop
 

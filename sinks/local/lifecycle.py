@@ -8,8 +8,9 @@ from typing import Any
 
 from sinks.events import Events
 from sinks.hosting.watcher import WATCHER
+from sinks.local.django_connections import with_sound_connections
 from sinks.local.event_loop import Wait, call_hook
-from sinks.local.handlers import Application, NotImportable, load
+from sinks.local.handlers import Application, HandlerMap, NotImportable, load
 from sinks.local.options import LocalOptions
 from sinks.local.tracebacks import describe_error, format_error
 
@@ -25,7 +26,7 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
     Raises:
         NotImportable: an import or `on_start` has failed.
     """
-    application = load(options)
+    application = _hosted(load(options))
     if options.on_start is not None and options.on_start not in _started:
         if (error := call_hook(application.hooks["on_start"], wait)) is not None:
             raise NotImportable(f"on_start {options.on_start}: {describe_error(error)}") from error
@@ -33,6 +34,16 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
     if options.on_stop is not None:
         WATCHER.at_exit[options.on_stop] = partial(_stop, application.hooks["on_stop"], wait, options.log_error_text)
     return application
+
+
+def _hosted(application: Application) -> Application:
+    """Return the application as a relay calls it. `run_jobs` does without this: a test owns its connections."""
+    handlers = {
+        kind: one._replace(run=with_sound_connections(one.run, is_async=one.is_async))
+        for kind, one in application.handlers.by_kind.items()
+    }
+    hooks = {key: with_sound_connections(hook) for key, hook in application.hooks.items()}
+    return Application(HandlerMap(handlers), hooks)
 
 
 def _stop(hook: Callable[[], Any], wait: Wait, with_text: bool) -> None:

@@ -16,3 +16,9 @@ def outbox_connection(db):
 def test_outbox_is_empty_and_has_routes(outbox, marks):
     tasks.fail.enqueue()
     assert [len(outbox.published(sink=sink)) for sink in (None, "tasks")] == [1, 1]
+
+
+def test_running_jobs_keeps_the_tests_transaction(outbox, settings):
+    tasks.wait.enqueue("me")
+    assert len(outbox.run_jobs(settings.BASE_DIR / "relay.toml")) == 1
+    assert outbox.published() == []

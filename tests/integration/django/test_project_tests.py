@@ -30,13 +30,13 @@ def test_parallel_run_of_djangos_runner(site):
 
 @every_django
 def test_pytest_django_without_migrations(site):
-    assert " 4 passed" in site.run(*PYTEST, PROJECT / "shop/cases_for_pytest.py", "--no-migrations").stdout
+    assert " 5 passed" in site.run(*PYTEST, PROJECT / "shop/cases_for_pytest.py", "--no-migrations").stdout
 
 
 @pytest.mark.long
 def test_pytest_django_in_parallel(site):
     files = [PROJECT / "shop" / name for name in ("cases.py", "cases_for_pytest.py")]
-    assert " 25 passed" in site.run(*PYTEST, *files, "--numprocesses", "2").stdout
+    assert " 26 passed" in site.run(*PYTEST, *files, "--numprocesses", "2").stdout
 
 
 @pytest.mark.long

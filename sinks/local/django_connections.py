@@ -1,0 +1,133 @@
+"""Looks after Django's database connections around an application's functions, as Django does around a request.
+
+Django keeps one connection for each thread, and replaces a lost or old one only when a request begins or ends. A job is
+no request, so its thread would keep a lost connection for good.
+
+Nothing here imports Django. The application may do that at any time, even in a job, so each call looks anew.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Collection
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from importlib.util import find_spec
+from inspect import isawaitable
+from typing import Any, Final, ParamSpec, TypeVar
+
+from relay.private_parts import private_parts
+from sinks.local.running import Interrupted
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def with_sound_connections(function: Callable[..., Any], *, is_async: bool = False) -> Callable[..., Any]:
+    """Return a handler or hook that gets no lost connection, and leaves none that is too old or in a transaction."""
+    if not _has_django():
+        return function
+
+    def call(*arguments: object) -> Any:
+        result = function(*arguments) if is_async else _call(function, *arguments)
+        return _ORM_THREAD.around(result) if result is not None and isawaitable(result) else result
+
+    return call
+
+
+def default_executor() -> ThreadPoolExecutor:
+    """Return the threads for an event loop's `asyncio.to_thread`, each of which may get a connection of its own."""
+    return (_Threads if _has_django() else ThreadPoolExecutor)(thread_name_prefix="asyncio")
+
+
+class _Threads(ThreadPoolExecutor):
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        return super().submit(_call, partial(fn, *args, **kwargs))
+
+
+class _OrmThread:
+    """The one thread in which `sync_to_async`, and so `aget`, runs the queries of all async functions of a process."""
+
+    def __init__(self) -> None:
+        self._users = 0
+        self._queued: set[bool] = set()
+        """The values of `may_close` that wait for the thread. Quick jobs must not pile up work behind a slow query."""
+
+    async def around(self, work: Awaitable[T]) -> T:
+        self._queue_review()
+        self._users += 1
+        try:
+            return await work
+        finally:
+            self._users -= 1
+            self._queue_review()
+
+    def _queue_review(self) -> None:
+        # Closing the connection would end the open cursor of another job, as of `aiterator`.
+        may_close = not self._users
+        if may_close not in self._queued and _handler() is not None:
+            with private_parts("asgiref"):
+                executor = sys.modules["asgiref.sync"].SyncToAsync.single_thread_executor
+            self._queued.add(may_close)
+            # The thread works in order, so a job need not wait for this. It refuses work while Python exits.
+            try:
+                executor.submit(self._review, may_close)
+            except RuntimeError:
+                self._queued.discard(may_close)
+
+    def _review(self, may_close: bool) -> None:
+        self._queued.discard(may_close)
+        _review(may_close=may_close)
+
+
+_ORM_THREAD: Final = _OrmThread()
+
+
+def _call(function: Callable[..., T], *arguments: object) -> T:
+    of_caller = _review()
+    try:
+        return function(*arguments)
+    finally:
+        # The function has ended, so a late interrupt must not change its outcome.
+        with suppress(Interrupted):
+            _discard(set(_review()).difference(of_caller))
+
+
+def _review(*, may_close: bool = True) -> list[str]:
+    """Close this thread's broken and old connections, and have the others checked before their next use.
+
+    Returns the aliases of those that are inside `atomic`, which are left alone.
+    """
+    if (handler := _handler()) is None:
+        return []
+    in_transaction = []
+    for connection in handler.all(initialized_only=True):
+        if connection.in_atomic_block:
+            in_transaction.append(connection.alias)
+            continue
+        if may_close:
+            with suppress(Exception):  # A failure to close is no failure of the job.
+                connection.close_if_unusable_or_obsolete()
+        # Also without CONN_HEALTH_CHECKS: a connection that was lost while idle would cost a job an attempt.
+        connection.health_check_enabled, connection.health_check_done = True, False
+    return in_transaction
+
+
+def _discard(aliases: Collection[str]) -> None:
+    """Roll back what a function has left open, as after an interrupt. Later jobs would join it, and never commit."""
+    for alias in aliases:
+        handler = _handler()
+        with suppress(Exception):
+            handler[alias].close()
+        del handler[alias]  # Django never reopens a connection that was closed inside `atomic`.
+
+
+def _handler() -> Any:
+    """Return `django.db.connections`; None until the application has used it."""
+    handler = getattr(sys.modules.get("django.db"), "connections", None)
+    return handler if handler is not None and "settings" in vars(handler) else None
+
+
+def _has_django() -> bool:
+    return "django" in sys.modules or find_spec("django") is not None
