@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from relay.adopt import plan_sinks, table_checks
 from relay.adopt.cutover import head_start
+from relay.adopt.cutover.producers import Lack
 from relay.adopt.inventory import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
@@ -235,12 +236,16 @@ class Planner:
             plan.version, plan.skipped, plan.unknown = inventory.version, inventory.problems, inventory.unknown
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
-        self._add_grants(plan, adoption)
-        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in library.cautions()]
+        withheld = self._add_grants(plan, adoption)
+        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in (*library.cautions(), *withheld)]
         return plan
 
-    def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> None:
-        """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share."""
+    def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
+        """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share.
+
+        Returns a warning for each role that inserts jobs, and gets no grant for the head start.
+        """
+        lacks: list[Lack] = []
         with self._database.transaction() as conn:
             conn.execute(statement("adopt/inventory/begin"))
             fits = not table_checks.problems(conn, adoption.at, may_be_hidden=True)
@@ -251,13 +256,15 @@ class Planner:
                         statement(f"adopt/cutover/head_start/{name}") for name in ("wait_briefly", "reset_wait")
                     )
                     plan.trigger = [f"{one.strip()};" for one in (wait, *trigger.create, reset)]
-                plan.grants += [*(grant for _, grant in head_start.missing_grants(conn, adoption)), *plan.trigger]
+                lacks = head_start.missing_grants(conn, adoption)
+                plan.grants += [*(grant for lack in lacks for grant in lack.grants), *plan.trigger]
             elif fits:
                 plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
             plan.grants.append("grant pg_read_all_stats to relay_worker;")
             plan.problem = (
                 plan.problem or "; ".join(table_checks.hidden_rows(conn, adoption.at, "relay_worker")) or None
             )
+        return [lack.warning("head start") for lack in lacks if lack.obstacle]
 
     def _configure(
         self, plan: Plan, suggested: Mapping[str, Any], place: Mapping[str, Any], keys: Mapping[str, Any]

@@ -20,7 +20,7 @@ from psycopg import errors as pg
 from psycopg.sql import SQL, Identifier, Literal
 
 from relay.adopt import table_checks
-from relay.adopt.cutover import reservations
+from relay.adopt.cutover import producers, reservations
 from relay.adopt.library import Library, identifier
 from relay.adopt.sql_text import code_tokens
 from relay.adopt.transfer import MoveMode, filters
@@ -102,12 +102,13 @@ def why_none(adoption: AdoptionSettings) -> str:
     return f"{LOW_SHARE_WARNING}: {reason}; see: relay docs migrating/cutover.md#head-start"
 
 
-def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[tuple[str, str]]:
-    """Return each role whose jobs would get no head start, with a GRANT that it lacks. The schema need not exist."""
+def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[producers.Lack]:
+    """Return each role whose jobs would get no head start. The schema need not exist."""
     library: Library = adoption.at
-    needed = ["select", *library.finishing()] if library.reserves_jobs() else []
-    asked = {**names(adoption), "privileges": needed}
-    return conn.execute(statement("adopt/cutover/head_start/missing_grants"), asked).fetchall()
+    if library.reserves_jobs():
+        on_native = ["select", "insert", *library.finishing()]
+        return producers.lacks(conn, library, ["head_starts", "own_reserved_jobs"], on_native)
+    return producers.lacks(conn, library, ["head_starts"], [])
 
 
 class HeadStart:
@@ -143,7 +144,7 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
         conn.execute(statement("adopt/inventory/begin"))
         if table_checks.problems(conn, adoption.at):
             return
-        trigger, grants = trigger_of(conn, adoption), missing_grants(conn, adoption)
+        trigger, lacks = trigger_of(conn, adoption), missing_grants(conn, adoption)
     if trigger is None or not adoption.head_start:
         on_notice(one_line(f"warning: {why_none(adoption)}"))
         return
@@ -151,8 +152,8 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
         _alter(
             database, trigger.create, on_notice, f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
         )
-    for role, grant in grants:
-        on_notice(one_line(f'warning: jobs of role "{role}" get no head start until you run: {grant}'))
+    for lack in lacks:
+        on_notice(one_line(f"warning: {lack.warning('head start')}"))
 
 
 def is_installed(database: Database, adoption: AdoptionSettings, trigger: Trigger) -> bool:

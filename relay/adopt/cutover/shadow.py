@@ -13,7 +13,7 @@ import psycopg
 from psycopg import errors as pg
 from psycopg.sql import SQL, Composed, Identifier, Literal
 
-from relay.adopt.cutover import steps
+from relay.adopt.cutover import producers, steps
 from relay.adopt.jobs import Job
 from relay.adopt.library import Library
 from relay.adopt.transfer import JOB_ERRORS, Batch, Move, MoveMode, SkippedJob, content_of, read_jobs, write
@@ -104,11 +104,10 @@ def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCal
 
 
 def missing_grants(database: Database, adoption: AdoptionSettings) -> list[str]:
-    """Return a warning for each role whose jobs get no shadow copy, because it is not a member of relay_writer."""
-    return [
-        f'jobs that role "{role}" inserts get no copy until you run: grant relay_writer to "{role}"'
-        for (role,) in database.query(statement("adopt/cutover/shadow/uncopied_roles"), _names(adoption))
-    ]
+    """Return a warning for each role whose jobs get no shadow copy."""
+    # A role that may save copies can make one up, with any value in any column.
+    with database.transaction() as conn:
+        return [lack.warning("copy") for lack in producers.lacks(conn, adoption.at, ["shadow_jobs"], ["insert"])]
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> int:
@@ -142,7 +141,7 @@ def _alter(database: Database, adoption: AdoptionSettings, verb: str) -> None:
         except pg.InsufficientPrivilege:
             raise ActionRequired(
                 f"this role may not {verb} the trigger for shadow copies. Run this as the owner of the table, who must "
-                f"be a member of relay_writer, and then this command again: {change.as_string(conn).strip()}"
+                f"be allowed to execute relay.shadow_job, and then this command again: {change.as_string(conn).strip()}"
             ) from None
 
 

@@ -12,14 +12,6 @@ create trigger {trigger} after insert on {jobs} for each row execute function re
 -- name: set
 update relay.cutovers set shadow = %(shadow)s where adoption = %(adoption)s
 
--- name: uncopied_roles
--- Roles that can log in and insert jobs, and whose jobs get no copy.
-select r.rolname::text
-  from pg_roles r
- where r.rolcanlogin and has_any_column_privilege(r.oid, format('%%I.%%I', %(schema)s::text, %(table)s::text), 'insert')
-   and not (has_schema_privilege(r.oid, 'relay', 'usage') and has_column_privilege(r.oid, 'relay.shadow_jobs', 'job', 'insert'))
- order by 1
-
 -- name: lock
 -- Locks the oldest saved jobs that fit into a batch, but at least one. Only one relay at a time does so, to keep their order.
 select s.id

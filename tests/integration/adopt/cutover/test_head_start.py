@@ -150,12 +150,12 @@ def test_rights_and_a_producer_never_fails(half: Half) -> None:
         assert warning == Facts("owner ... table")
         half.sql(statements)
         (grant,) = half.turn_on(database)
-    assert f'grant relay_writer to "{producer}"' in grant
+    assert producer in grant
     owner = "select pg_get_userbyid(proowner) = current_user, prosecdef from pg_proc where proname ~ '^relay_head'"
     assert half.sql(owner) == [(True, False)]
     half.renew()
     assert half.reserved(f"set role {producer}") == 0
-    half.sql(f"grant relay_writer to {producer}")
+    half.sql(grant.partition("you run: ")[2])
     assert half.reserved(f"set role {producer}") > 70
     with psycopg.connect(url) as other:
         other.execute("lock table relay.head_starts")

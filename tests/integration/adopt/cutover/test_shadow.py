@@ -86,10 +86,10 @@ def test_rights_and_rows_that_are_no_jobs(outbox: Outbox, redis_url: str, redis_
     outbox.sql(f"grant select, insert, update, delete on jobs to {producer}, {worker}")
     outbox.environment["RELAY_DATABASE"] = json.dumps({"url": make_conninfo(outbox.url, user=worker, password="x")})
     outbox.sql(cutover("shadow", code=1).partition("again: ")[2])
-    assert f'grant relay_writer to "{producer}"' in cutover("shadow")
+    (warning,) = (line for line in cutover("shadow").splitlines() if producer in line)
     insert = f"set role {producer}; insert into jobs (kind, payload) values ('Send', '[]')"
     outbox.sql(insert)
-    outbox.sql(f"grant relay_writer to {producer}")
+    outbox.sql(warning.partition("you run: ")[2])
     forge = "set role {}; insert into relay.shadow_jobs (adoption, source, job) values ('jobs', '{}', '{}')"
     for junk in ("", "(,,,,)", "(x,,,,)", "(,Send,,1,)"):
         outbox.sql(forge.format(producer, "jobs", junk))

@@ -141,7 +141,7 @@ def test_a_reserved_job_passes_no_job_of_its_key(shop):
     [
         "drop schema relay cascade",
         "revoke delete on jobs from {app}",
-        "revoke relay_writer from {app}",
+        "revoke usage on schema relay from {app}",
         "alter table jobs add later text default 'must not be lost'",
         "alter table jobs drop account",
         "alter table relay.reserved_jobs add check (false)",
@@ -211,14 +211,17 @@ def test_a_writer_reaches_only_the_reserved_jobs_of_its_own_tables(shop):
     assert sorted(set(map(int, shop.messages()))) == list(range(1, 21)), "a row that is no job stops no other"
 
 
-def test_the_plan_grants_what_a_producer_lacks(shop):
+def test_a_producer_that_may_only_insert_gets_no_further_rights(shop):
     shop.create(TABLE, rights="insert")
     shop.describe(KEYS)
-    assert f"grant select, delete on public.jobs to {shop.roles['app']};" in shop.plan()[0]["grants"]
-    shop.start(100)
+    warning = Facts(f"{shop.roles['app']} ... select, delete ... public.jobs")
+    assert shop.plan()[0]["questions"][-1] == warning
+    assert shop.start(100) == warning
     shop.mover()
     shop.app.execute(ADD)
-    assert shop.value(RESERVED) == 20
+    assert (shop.value(WAITING), shop.value(RESERVED)) == (20, 0)
+    with pytest.raises(psycopg.errors.InsufficientPrivilege):
+        shop.app.execute(ROWS)
 
 
 @pytest.mark.parametrize(

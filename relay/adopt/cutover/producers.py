@@ -1,0 +1,53 @@
+"""The grants for the roles that insert jobs. A cut-over's triggers run as those roles.
+
+A role is offered only what a trigger needs, and only if that lets it do nothing that the native table refuses it. Any
+other role goes on inserting, and the trigger leaves its jobs alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+import psycopg
+
+from relay.adopt.library import Library
+from relay.statements import statement
+
+
+class Lack(NamedTuple):
+    """A role for whose jobs a trigger cannot work yet."""
+
+    role: str
+    grants: list[str]
+    """The statements that let the trigger work; empty if there is an `obstacle`."""
+    obstacle: str | None
+    """The reason why no grant is offered."""
+
+    def warning(self, missed: str) -> str:
+        """Return the text that says that the role's jobs get no `missed`, such as "copy", and why."""
+        why = f", because {self.obstacle}" if self.obstacle else f" until you run: {' '.join(self.grants)}"
+        return f'jobs of role "{self.role}" get no {missed}{why}'
+
+
+def lacks(
+    conn: psycopg.Connection[Any], library: Library, objects: Sequence[str], on_native: Sequence[str]
+) -> list[Lack]:
+    """Return each role that can insert jobs, and lacks something that a trigger needs.
+
+    Args:
+        objects: the tables and views in the schema `relay` that the trigger uses. The schema need not exist.
+        on_native: the privileges that a role must already have on all columns of the native table.
+    """
+    schema, table = library.table
+    asked = {"schema": schema, "table": table, "objects": list(objects), "on_native": list(on_native)}
+    found = []
+    for role, grants, limited, missing in conn.execute(statement("adopt/cutover/producers/missing_grants"), asked):
+        obstacle = None
+        if limited is not None:
+            whose = "its inserts" if limited == role else f'the inserts of its member "{limited}"'
+            obstacle = f"row security limits {whose}"
+        elif missing:
+            obstacle = f"it lacks {', '.join(missing)} on the whole table {schema}.{table}"
+        found.append(Lack(role, [] if obstacle else grants, obstacle))
+    return found

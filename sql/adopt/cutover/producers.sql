@@ -1,0 +1,64 @@
+-- The roles that insert jobs, and the grants that a cut-over's triggers need, because they run as those roles. No grant may let a
+-- role do what its rights on the native table forbid. So none is relay_writer, whose members can write any message to any sink.
+
+-- name: missing_grants
+-- Each producer that lacks a privilege, with the statements that grant it those on the relay's `objects`, and with those of
+-- `on_native` that it lacks on the whole native table. `limited` names the producer, or else a role that would inherit its grants,
+-- whose new rows must pass a policy. The schema relay need not exist yet.
+with native as (
+  select c.oid, c.relnamespace, c.relowner, c.relacl, c.relrowsecurity, c.relforcerowsecurity
+    from pg_class c join pg_namespace n on n.oid = c.relnamespace
+   where n.nspname = %(schema)s and c.relname = %(table)s
+), policies as (
+  select p.polroles, p.polpermissive, pg_get_expr(coalesce(p.polwithcheck, p.polqual), p.polrelid) as condition
+    from pg_policy p join native c on c.oid = p.polrelid
+   where p.polcmd in ('*', 'a')
+), privileged as materialized (
+  select r.oid, r.rolname::text as role, r.rolcanlogin, is_exempt or passes_some as may_insert, is_exempt or passes_all as is_free
+    from pg_roles r
+   cross join native c
+   cross join lateral (select not c.relrowsecurity or r.rolbypassrls
+                              or not c.relforcerowsecurity and pg_has_role(r.oid, c.relowner, 'usage')) exemption (is_exempt)
+   cross join lateral (
+         select count(*) filter (where p.polpermissive and p.condition <> 'false') > 0
+                  and count(*) filter (where not p.polpermissive and p.condition = 'false') = 0,
+                count(*) filter (where p.polpermissive and p.condition = 'true') > 0
+                  and count(*) filter (where not p.polpermissive and p.condition <> 'true') = 0
+           from policies p
+          where exists (select from unnest(p.polroles) as given (id)
+                         where case when given.id = 0 then true else pg_has_role(r.oid, given.id, 'usage') end)
+         ) checks (passes_some, passes_all)
+   where not r.rolsuper and r.rolname !~ '^pg_|^relay_worker$'
+     and has_any_column_privilege(r.oid, c.oid, 'insert')
+     and not exists (select from pg_auth_members m where m.member = r.oid and m.roleid = to_regrole('relay_worker'))
+), producers as (
+  -- The roles that can insert a job, and can log in or have the privilege in their own name. Relays insert only in a rollback.
+  select r.oid, r.role, c.oid as native,
+         (select heir.role from privileged heir
+           where not heir.is_free and pg_has_role(heir.oid, r.oid, 'usage')
+           order by heir.oid <> r.oid, heir.role limit 1) as limited
+    from privileged r cross join native c
+   where r.may_insert
+     and (r.rolcanlogin or r.oid = c.relowner or r.oid in (select g.grantee from aclexplode(c.relacl) g)
+          or r.oid in (select g.grantee from pg_attribute a cross join aclexplode(a.attacl) g where a.attrelid = c.oid))
+), needs (object, privileges, tested_column, tested_privilege) as (
+  values ('head_starts', 'select', 'ends', 'select'),
+         ('own_reserved_jobs', 'select, delete, insert (adoption, source, job_id, job), update (reserved_at)', 'job', 'insert'),
+         ('shadow_jobs', 'insert (adoption, source, job)', 'job', 'insert')
+), lacking as materialized (
+  select p.role, p.limited,
+         array(select format('grant usage on schema relay to %%I;', p.role)
+                where not exists (select from pg_namespace n
+                                   where n.nspname = 'relay' and has_schema_privilege(p.oid, n.oid, 'usage')))
+         || array(select format('grant %%s on relay.%%I to %%I;', w.privileges, w.object, p.role)
+                    from needs w
+                   where w.object = any (%(objects)s::text[])
+                     and (select has_column_privilege(p.oid, t.oid, w.tested_column, w.tested_privilege)
+                            from pg_class t join pg_namespace n on n.oid = t.relnamespace
+                           where n.nspname = 'relay' and t.relname = w.object) is not true
+                   order by w.object) as grants,
+         array(select needed from unnest(%(on_native)s::text[]) needed
+                where not has_table_privilege(p.oid, p.native, needed)) as on_native
+    from producers p
+)
+select role, grants, limited, on_native from lacking where grants <> '{}' or on_native <> '{}' order by role
