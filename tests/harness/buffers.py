@@ -8,10 +8,13 @@ from operator import sub
 from unittest.mock import patch
 
 import psycopg
+import pytest
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
 from relay.statements import folder, statement, statement_names
+from tests.servers.base import wait_until
+from tests.servers.given import given
 
 GROWING = ("outbox", "dead", "stuck_keys", "history_batches", "audit")
 """The tables that an outage or a few years make large."""
@@ -22,6 +25,46 @@ select sum(pg_stat_get_xact_blocks_fetched(oid))::bigint, sum(pg_stat_get_xact_t
   from pg_class
  where relname >= 'audit' and relname < 'stuck_keyt' and relname ~ '^(outbox|dead|stuck_keys|history|audit)'
 """
+
+# A launcher ends once autovacuum is off. Cancelling spares the wait for a worker's current table.
+DISTURBERS = b"""
+select case when backend_type = 'autovacuum worker' then pg_cancel_backend(pid) end
+  from pg_stat_activity
+ where pid <> pg_backend_pid() and (backend_type like 'autovacuum%' or backend_xid is not null)
+"""
+
+
+@contextmanager
+def undisturbed(server):
+    """Keeps other transactions off a server, so that a statement's pages depend only on the test's own steps.
+
+    A scan marks the index entries of dead rows, and later scans skip them. It cannot do so while any older transaction
+    is open: one with a snapshot in the same database, or one with an id in any database. An automatic ANALYZE is both,
+    and comes when it likes, whatever the settings of the measured table are.
+
+    Waiting for such transactions by drawing an id does not help. A commit that wrote nothing else is not flushed, and
+    until it is, the 32 transactions that share its slot in the commit log get no hint bits, which marking needs too.
+
+    A developer's own server is left as it is.
+    """
+    if server == given("POSTGRES_URL"):
+        yield
+        return
+    with psycopg.connect(server, autocommit=True) as conn:
+        conn.execute("alter system set autovacuum = off")
+        try:
+            conn.execute("select pg_reload_conf()")
+            wait_until(lambda: not conn.execute(DISTURBERS).rowcount, what="the end of other transactions")
+            yield
+        finally:
+            conn.execute("alter system reset autovacuum")
+            conn.execute("select pg_reload_conf()")
+
+
+@pytest.fixture
+def quiet_server(postgres):
+    with undisturbed(postgres):
+        yield
 
 
 @cache

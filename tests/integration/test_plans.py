@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from pathlib import Path
 
+import psycopg
 import pytest
 
 from relay.admin.apply import apply
@@ -12,17 +13,16 @@ from relay.config.load import load
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.statements import statement
+from tests.harness.buffers import quiet_server, undisturbed  # noqa: F401
 from tests.harness.plans import ExplainedDatabase, Plan
 from tests.harness.walk import BATCH, CONFIGURATION, PROMOTED, run, walk
-from tests.servers.postgres import OLDEST_VERSION, every_postgres
+from tests.servers.base import wait_until
+from tests.servers.postgres import DEFAULT_VERSION, OLDEST_VERSION, every_postgres
 
 STATISTICS = [
     "of an empty table",
     *(pytest.param(one, marks=pytest.mark.long) for one in ("fresh", "none", "of another load", "in a replication")),
 ]
-CLAIMS = ("claim_rows", "claim_shards")
-MOST_REPLANNINGS = 4
-"""Of about 14 calls of each of these functions."""
 READY = """
 insert into relay.outbox (sink, kind, key, payload)
 select case when n % 2 = 0 then 'rows' else 'keys' end, 'made', 'key ' || n % 500, to_json(repeat('x', 100))
@@ -44,6 +44,16 @@ insert into relay.outbox (sink, shard, kind, payload, run_at)
 select 'gone', n % 7, 'made', '{}'::json, now() + interval '1 day' from generate_series(1, 30000) n
 union all
 select 'rows', 0, 'made', '{}', null::timestamptz from generate_series(1, 300) n
+"""
+ENDLESS_ANALYZE = """
+create function slow(n int) returns int immutable language plpgsql as $$
+begin
+  perform pg_sleep(600) from pg_stat_activity where pid = pg_backend_pid() and backend_type = 'autovacuum worker';
+  return n;
+end $$;
+create table other (n int);
+create index on other (slow(n));
+insert into other select generate_series(1, 100)
 """
 
 HOT = {
@@ -92,6 +102,7 @@ def fill(url: str, statistics: str) -> None:
 @every_postgres
 @pytest.mark.parametrize("plan", ["custom", "generic"])
 @pytest.mark.parametrize("statistics", STATISTICS)
+@pytest.mark.usefixtures("quiet_server")
 def test_no_statement_reads_more_than_it_needs(
     relay_database_url: str, settings: Settings, statistics: str, plan: str
 ) -> None:
@@ -105,6 +116,7 @@ def test_no_statement_reads_more_than_it_needs(
 
 @every_postgres
 @pytest.mark.parametrize("statistics", STATISTICS)
+@pytest.mark.usefixtures("quiet_server")
 def test_nor_through_a_pooler_which_keeps_no_settings(
     relay_database_url: str, settings: Settings, statistics: str
 ) -> None:
@@ -121,6 +133,7 @@ def test_nor_through_a_pooler_which_keeps_no_settings(
     indirect=True,
 )
 @pytest.mark.parametrize("statistics", STATISTICS)
+@pytest.mark.usefixtures("quiet_server")
 def test_nor_does_a_statement_inside_a_function(relay_database_url: str, settings: Settings, statistics: str) -> None:
     fill(relay_database_url, statistics)
     with closing(ExplainedDatabase(relay_database_url)) as database:
@@ -132,6 +145,22 @@ def test_nor_does_a_statement_inside_a_function(relay_database_url: str, setting
     check_amounts(database.plans)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("postgres", [DEFAULT_VERSION], indirect=True)
+def test_an_automatic_analyze_changes_no_count(postgres: str, relay_database_url: str, settings: Settings) -> None:
+    fill(relay_database_url, "of an empty table")
+    run(relay_database_url, ENDLESS_ANALYZE, "alter system set autovacuum_naptime = 1", "select pg_reload_conf()")
+    try:
+        with psycopg.connect(relay_database_url, autocommit=True) as conn:
+            asleep = "select from pg_stat_activity where datname = current_database() and wait_event = 'PgSleep'"
+            wait_until(lambda: conn.execute(asleep).rowcount, timeout=90, what="the automatic ANALYZE")
+    finally:
+        run(postgres, "alter system reset autovacuum_naptime", "select pg_reload_conf()")
+    with undisturbed(postgres), closing(ExplainedDatabase(relay_database_url)) as database:
+        walk(database, settings)
+    check_amounts(database.plans)
+
+
 def check_ways(plans: list[Plan]) -> None:
     assert {(plan.name, *plan.slow_nodes("outbox")) for plan in plans if plan.slow_nodes("outbox")} == set()
 
@@ -140,11 +169,7 @@ def check_amounts(plans: list[Plan]) -> None:
     assert {plan.name for plan in plans} >= HOT
     assert {(plan.name, plan.most_rows) for plan in plans if plan.most_rows > MOST_ROWS} == set()
     costly = [plan for plan in plans if plan.most_pages > page_budget(plan)]
-    # A function's call includes its planning, which reads the catalog again after each automatic ANALYZE.
-    replanned = [plan for plan in costly if plan.name.startswith(CLAIMS) and plan.most_pages <= page_budget(plan) + 200]
-    assert {(plan.name, plan.most_pages, plan.most_rows) for plan in costly if plan not in replanned} == set()
-    for claim in CLAIMS:
-        assert sum(plan.name.startswith(claim) for plan in replanned) <= MOST_REPLANNINGS
+    assert {(plan.name, plan.most_pages, plan.most_rows) for plan in costly} == set()
 
 
 def page_budget(plan: Plan) -> float:

@@ -5,9 +5,11 @@ from uuid import uuid4
 
 import pytest
 
-from tests.harness.buffers import metered
+from tests.harness.buffers import metered, quiet_server  # noqa: F401
 from tests.integration.growth.shapes import fill
 from tests.integration.growth.work import working
+
+pytestmark = pytest.mark.usefixtures("quiet_server")
 
 MESSAGES = 20_000
 

@@ -5,7 +5,7 @@ To cover a new statement, let `work.py` run the code that uses it.
 
 import pytest
 
-from tests.harness.buffers import may_grow, metered
+from tests.harness.buffers import may_grow, metered, quiet_server  # noqa: F401
 from tests.harness.walk import BATCH
 from tests.integration.growth.listed import IN_ONE_SHAPE, LOOKUPS, NOT_RUN, SCANS
 from tests.integration.growth.shapes import SHAPES, fill
@@ -32,6 +32,7 @@ CASES = [
 
 
 @pytest.mark.parametrize(("shape", "analyzed"), CASES)
+@pytest.mark.usefixtures("quiet_server")
 def test_a_statement_is_flat_or_listed(postgres, relay_template, tmp_path, shape, analyzed):
     def measure(messages):
         meters = {}
