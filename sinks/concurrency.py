@@ -92,6 +92,7 @@ class Call:
     destination: str | None
     origin: Origin
     on_end: Callable[[Call, Sequence[Result]], None]
+    on_stuck: Callable[[Call], None] = field(default=lambda call: None, kw_only=True)
 
     def end(self, results: Sequence[Result]) -> None:
         """Report one result for each message, from any thread. That thread may then start the next calls. Only the
@@ -102,6 +103,12 @@ class Call:
     def fail(self, error: BaseException) -> None:
         """End the call with an exception."""
         self.end([failed(error)] * len(self.messages))
+
+    def release_slot(self) -> None:
+        """Report that the call is stuck, from any thread, also repeatedly. It keeps its messages until it ends, but no
+        longer counts against any limit.
+        """
+        self.on_stuck(self)
 
 
 class Concurrent(ABC):

@@ -5,11 +5,12 @@ from __future__ import annotations
 import math
 import time
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, cast
+from uuid import UUID
 
 from relay.claims.claim import Claim
 from relay.claims.queue import Queue
@@ -27,7 +28,7 @@ from sinks.scheduling.scheduler import Scheduler
 
 MOST_BATCHES = 3
 """The batches' worth of bytes at which a worker stops claiming. One of them is kept for idle destinations. The worker's
-two largest claims do not count, so that huge, slow messages do not stop the others.
+two largest claims do not count, so that huge, slow messages do not stop the others. Nor do those of stuck jobs.
 """
 
 
@@ -49,6 +50,8 @@ class CallEngine(Engine):
         self._scheduled: list[ActiveClaim] = []
         """In an ordered sink, the claims that still own their whole shards."""
         self._suspects = Suspects(queue.in_flight)
+        self._stuck: Collection[UUID] = ()
+        """The tokens of the claims that have a stuck job."""
 
     @property
     def scheduler(self) -> Scheduler:
@@ -80,7 +83,10 @@ class CallEngine(Engine):
         # If a claim follows anyway, the settle costs no round trip of its own.
         jobs = self._scheduler.collect(early=not self._claimer.knows_next and self._room() > 0)
         self._time_calls(jobs)
-        self._unsettled_endings += self._endings.of(jobs)
+        stuck = self._scheduler.stuck_jobs()
+        self._stuck = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck}
+        self._suspects.dismiss(self._stuck)
+        self._unsettled_endings += self._endings.of(jobs, stuck)
         while self._unsettled_endings:
             self._settle(self._unsettled_endings.popleft())
         if self._surplus.refill(jobs):
@@ -139,7 +145,7 @@ class CallEngine(Engine):
             or self._suspects.stop_claims
         ):
             return False
-        sizes = sorted(claim.size for claim in self.queue.in_flight.values())
+        sizes = sorted(claim.size for claim in self.queue.in_flight.values() if claim.token not in self._stuck)
         return sum(sizes[:-2]) < MOST_BATCHES * self._settings.batch_bytes
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, cast
@@ -70,13 +70,17 @@ class Endings:
         self._groups.update(dict.fromkeys(jobs, group))
         return group
 
-    def of(self, ended: Sequence[Job]) -> list[Ending]:
-        """Return the settles that are due now that these jobs have ended."""
+    def of(self, ended: Sequence[Job], stuck: Collection[Job] = ()) -> list[Ending]:
+        """Return the settles that are due now that these jobs have ended. No group waits for `stuck` jobs alone."""
         endings = [Ending([job for job in ended if job not in self._groups] if self._groups else ended)]
         for job in ended if self._groups else ():
             if (group := self._groups.pop(job, None)) is not None:
                 group.left -= 1
                 endings += [] if group.left else [group.ending]
+        for group, count in Counter(self._groups[job] for job in stuck if job in self._groups).items() if stuck else ():
+            if group.left == count:
+                group.left, jobs = 0, group.ending.jobs
+                endings.append(group.ending._replace(jobs=[job for job in jobs if not self._groups.pop(job, None)]))
         if self._probe is not None and not self._probe.left:
             self._probe = None
         return [part for ending in endings for part in _without_crashes(ending) if part.jobs]

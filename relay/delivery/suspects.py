@@ -49,6 +49,11 @@ class Suspects:
             self._quiet_until = active.received_at + LONGEST_WAIT_S
         return True
 
+    def dismiss(self, stuck: Collection[UUID]) -> None:
+        """Let the next suspect start if the current one has one of the `stuck` tokens. It may never end."""
+        if self._admitted is not None and self._admitted.claim.token in stuck:
+            self._admitted = None
+
     def waiting(self) -> ActiveClaim | float | None:
         """Return the suspect that may start now, or else the seconds for which it still waits. None if none waits."""
         if (current := self.current) is None or current.is_scheduled:

@@ -56,11 +56,14 @@ class InRelay(Run):
     def _overrun(self) -> None:
         if self not in (stuck := self._runner.stuck):
             self.kill()
-            stuck.add(self)
+            stuck[self] = None
             if WATCHER.runs.get(self._identity) is self:
                 log.warning("job does not stop, and keeps its message", code="handler_stuck", **self._log_fields())
             else:  # It has ended this moment.
-                stuck.discard(self)
+                stuck.pop(self, None)
+        # Further stuck jobs keep their slots, so that threads have a bound. `/livez` fails then.
+        if self in list(stuck)[: self._runner.options.concurrency]:
+            self.call.release_slot()
 
     def _conclude(self, execution: Execution, error: BaseException | None, failures: Failures) -> Report:
         """Wait for the programs of an interrupted job, and call the hooks. Both may block."""

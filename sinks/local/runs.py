@@ -45,7 +45,8 @@ class Runner:
     options: LocalOptions
     threads: ThreadPool
     failures: Failures
-    stuck: set[Run] = field(default_factory=set)
+    stuck: dict[Run, None] = field(default_factory=dict)
+    """The stuck runs, oldest first."""
 
 
 class Run(Watched):
@@ -131,7 +132,7 @@ class Run(Watched):
             if ending.traceback is not None:
                 fields = {**self._log_fields(), "attempt": self.call.messages[0].attempts}
                 log.warning("job failed", code="handler_failed", **fields, exception=ending.traceback)
-        runner.stuck.discard(self)
+        runner.stuck.pop(self, None)
         self.call.end([outcome])
 
     def _log_fields(self) -> dict[str, Any]:

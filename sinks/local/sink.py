@@ -65,11 +65,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         return {"batch_messages": options.concurrency + PREFETCHED}
 
     def capacity(self, destination: str | None = None) -> Capacity:
-        if not self._runner.stuck:
-            return self._capacity
-        # Stuck jobs get as many slots again. Further ones take the slots of others, so their threads have a bound.
-        calls = self._options.concurrency + min(len(self._runner.stuck), self._options.concurrency)
-        return Capacity(calls, calls)
+        return self._capacity
 
     def fingerprint(self) -> str:
         # Without `jobs`, so that a relay with a new module of jobs starts beside the old relays.

@@ -95,7 +95,9 @@ class Scheduler:
         self._startable: dict[_Destination, None] = {}
         """The destinations that may have a waiting job and a free slot of their own."""
         self._calls: dict[ScheduledCall, list[Job]] = {}
-        """The calls that have a slot, oldest first, with their jobs."""
+        """The calls that have started and are not closed, oldest first, with their jobs."""
+        self._stuck: set[ScheduledCall] = set()
+        """Those of them that have released their slots."""
         self._origins: set[Origin] = set()
         self._slots = self._running = self._running_bytes = self._waiting = self._behind = 0
         """The slots in use, the jobs and bytes in them, the jobs that need only a slot, and those behind another."""
@@ -189,6 +191,13 @@ class Scheduler:
         with self._lock:
             return next(iter(self._calls), None)
 
+    def stuck_jobs(self) -> list[Job]:
+        """Return the jobs that still run, although their calls have released their slots. Nothing may wait for them."""
+        if not self._stuck:
+            return []
+        with self._lock:
+            return [job for call in self._stuck for job in self._calls[call]]
+
     def slow_destinations(self, full_s: float, also: Collection[str]) -> dict[str, int]:
         """Return how many more jobs each slow destination has room for, and each of `also`.
 
@@ -275,15 +284,29 @@ class Scheduler:
         if one.capacity.messages > 1:
             size = self._fill(jobs, one, size)
             messages = [job.message for job in jobs]
-        call, count = ScheduledCall(messages, one.name, origin, self._end, size, now), len(jobs)
+        call = ScheduledCall(messages, one.name, origin, self._end, size, now, on_stuck=self._release_slot)
         self._calls[call] = jobs
-        origin.unstarted -= count
-        one.running += 1
-        one.origin, one.message_bytes = origin, size // count
-        self._slots += not one.capacity.is_apart
-        self._running += count
-        self._running_bytes += size
+        origin.unstarted -= len(jobs)
+        one.origin, one.message_bytes = origin, size // len(jobs)
+        self._count_slot(call, one, 1)
         return call
+
+    def _count_slot(self, call: ScheduledCall, one: _Destination, change: int) -> None:
+        """Add a call to the load with a `change` of 1, or take it off with -1."""
+        one.running += change
+        self._slots += 0 if one.capacity.is_apart else change
+        self._running += change * len(call.messages)
+        self._running_bytes += change * call.size
+
+    def _release_slot(self, call: Call) -> None:
+        with self._lock:
+            if not isinstance(call, ScheduledCall) or call.ended or call in self._stuck:
+                return
+            one = self._destinations[call.destination]
+            self._stuck.add(call)
+            self._count_slot(call, one, -1)
+            self._startable[one], self._collect_at = None, 0.0
+        self._on_due()
 
     def _fill(self, jobs: list[Job], one: _Destination, size: int) -> int:
         """Add further jobs to the first of a call, as far as they fit. Return the bytes of all."""
@@ -324,6 +347,9 @@ class Scheduler:
         with self._lock:
             if not isinstance(call, ScheduledCall) or call.ended:
                 return
+            if call in self._stuck:  # It is counted again, so that it closes like any other.
+                self._stuck.remove(call)
+                self._count_slot(call, self._destination(call.destination), 1)
             now, one = time.monotonic(), self._destinations[call.destination]
             call.ended, call.results = now, results
             if is_accepted := DELIVERED in results:
@@ -351,10 +377,7 @@ class Scheduler:
     def _close(self, call: ScheduledCall, one: _Destination) -> None:
         """Free a call's slot, give its jobs their outcomes, and let their lanes go on."""
         jobs = self._calls.pop(call)
-        one.running -= 1
-        self._slots -= not one.capacity.is_apart
-        self._running -= len(jobs)
-        self._running_bytes -= call.size
+        self._count_slot(call, one, -1)
         delivered = 0
         for position, job in enumerate(jobs):
             job.call, result = call, call.results[position]

@@ -174,8 +174,10 @@ class Consumer:
         settings, backlog = self._settings, self._backlog
         if backlog.has_ready or not (room := self.scheduler.room()):
             return 0
-        fitting = -((backlog.size - MOST_BATCHES * settings.batch_bytes) // self._record_bytes)
-        return max(0, min(room + 2 * self._not_run, 2 * settings.batch_messages - backlog.messages, fitting))
+        stuck = [len(job.message.data) for job in self.scheduler.stuck_jobs()]
+        size, messages = backlog.size - sum(stuck), backlog.messages - len(stuck)
+        fitting = -((size - MOST_BATCHES * settings.batch_bytes) // self._record_bytes)
+        return max(0, min(room + 2 * self._not_run, 2 * settings.batch_messages - messages, fitting))
 
     def _fetch(self, most: int) -> None:
         wait_s = min(BUSY_WAIT_S if self._backlog.taken and most else IDLE_WAIT_S, self.scheduler.until_due())

@@ -33,7 +33,8 @@ class SharedSlots(Concurrent):
         return self._sink().capacity(destination)
 
     def start(self, call: Call) -> None:
-        call.on_end, sink = partial(self._end, call.on_end), self._sink()
+        call.on_end, call.on_stuck = partial(self._free, call.on_end), partial(self._free, call.on_stuck)
+        sink = self._sink()
         with self._lock:
             if self._waiting or len(self._running) >= sink.capacity().calls:
                 self._waiting[call] = None
@@ -60,7 +61,8 @@ class SharedSlots(Concurrent):
         call.end([NOT_STARTED])
         return True
 
-    def _end(self, on_end: Callable[[Call, Sequence[Result]], None], call: Call, results: Sequence[Result]) -> None:
+    def _free(self, report: Callable[..., None], call: Call, *results: Sequence[Result]) -> None:
+        """Pass on the slot of a call that has ended or is stuck, and then `report` that to the call's scheduler."""
         with self._lock:
             self._running.discard(call)
             # A call may end within its start. One loop then starts the next ones, or the stack would overflow.
@@ -76,7 +78,7 @@ class SharedSlots(Concurrent):
                     self._sink().start(following)
             except BaseException as error:  # noqa: BLE001 - no message may stop the relay
                 following.fail(error)
-        on_end(call, results)
+        report(call, *results)
 
     def _next(self) -> Call | None:
         with self._lock:
