@@ -17,7 +17,6 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -85,21 +84,23 @@ def as_user(user: str | None) -> dict[str, Any]:
     return {"user": user, "group": pwd.getpwnam(user).pw_gid, "extra_groups": []} if user else {}
 
 
-_GIVEN_PORTS: deque[int] = deque(maxlen=500)
+PORTS = range(12_000, 22_000)
+"""No outgoing connection takes one of these before its server starts: Linux takes theirs from 32768 on."""
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens on now and that was not given out here lately. No outgoing connection gets it
-    before its server starts: Linux takes theirs from 32768 on. Processes that test at once draw different ports."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    while True:
-        port = random.randrange(12_000 + worker, 22_000, workers)
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind((LOCALHOST, port))
-            if port not in _GIVEN_PORTS:
-                _GIVEN_PORTS.append(port)
-                return port
+    """A TCP port that nobody listens on now. All test runs of this user take the ports in turn, so none gets the port
+    of a server that is about to start, or to start again."""
+    last = cache_dir() / "last-port"
+    with locked("ports"):
+        port = int((last.exists() and last.read_text()) or random.choice(PORTS))
+        while True:
+            port = port + 1 if port + 1 in PORTS else PORTS.start
+            with socket.socket() as probe, contextlib.suppress(OSError):
+                probe.bind((LOCALHOST, port))
+                break
+        last.write_text(str(port))
+    return port
 
 
 def port_open(port: int, host: str = LOCALHOST) -> bool:
