@@ -12,11 +12,14 @@ import threading
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from http.client import HTTPConnection
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 import psycopg
+
+from tests.servers.base import LOCALHOST, free_port, wait_until
 
 LEASE_S = 3
 AIMED = 0.8
@@ -34,6 +37,8 @@ class Launch:
     file: Path
     """Its relay.toml. What it says goes into a file of the same name that ends with ".log"."""
     env: Mapping[str, str] = field(default_factory=dict)
+    serves_http: bool = False
+    """Whether it has health checks. Each start gets a new port, because its predecessor may still run."""
 
     def command(self, *arguments: str) -> list[str]:
         return [sys.executable, "-m", "relay", "--config", str(self.file), *arguments]
@@ -65,6 +70,8 @@ class Relays:
         self._conn: psycopg.Connection | None = None
         self._running: list[subprocess.Popen[bytes]] = []
         self._frozen: dict[int, threading.Timer] = {}
+        self._ports: dict[int, int] = {}
+        """The port of each relay that serves HTTP, by its process id."""
 
     def __enter__(self) -> Self:
         first = self.launches[0]
@@ -114,6 +121,16 @@ class Relays:
         relay = self._running.pop()
         relay.send_signal(signal.SIGTERM)
         self.left.append((self.launches[len(self._running)].log, relay))
+
+    def keep_only_first(self) -> None:
+        """Ask all others to end, and wait until they have."""
+        while len(self._running) > 1:
+            self.leave()
+        wait_until(lambda: all(relay.poll() is not None for _, relay in self.left), timeout=60, what="their end")
+
+    def answers(self, check: str) -> bool:
+        """Whether all pass a health check, "livez" or "readyz"."""
+        return all(_status(self._ports[relay.pid], check) == 200 for relay in self._running)
 
     def freeze(self, least: float = LEASE_S + 0.5, most: float = LEASE_S + 8.0) -> None:
         """SIGSTOP one for longer than its lease; by then another one has its messages."""
@@ -200,10 +217,19 @@ class Relays:
         return index
 
     def _start(self, launch: Launch) -> subprocess.Popen[bytes]:
+        port = free_port() if launch.serves_http else 0
+        command = launch.command("run", *(["--http", f"{LOCALHOST}:{port}"] if port else []))
         with launch.log.open("ab") as log:
-            return subprocess.Popen(
-                launch.command("run"), env={**os.environ, **launch.env}, cwd=launch.file.parent, stderr=log
-            )
+            relay = subprocess.Popen(command, env={**os.environ, **launch.env}, cwd=launch.file.parent, stderr=log)
+        self._ports[relay.pid] = port
+        return relay
+
+
+def _status(port: int, path: str) -> int | None:
+    with contextlib.suppress(OSError), contextlib.closing(HTTPConnection(LOCALHOST, port, timeout=20)) as connection:
+        connection.request("GET", f"/{path}")
+        return connection.getresponse().status
+    return None
 
 
 def _wake(relay: subprocess.Popen[bytes]) -> None:

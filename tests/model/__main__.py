@@ -23,6 +23,9 @@ from tests.servers.postgres import DEFAULT_VERSION
 from tests.servers.profile import LOCAL, add_option
 from tests.servers.redis import DEFAULT_VERSION as DEFAULT_REDIS
 
+PLANTED_PATIENCE_S = 15.0
+"""The wait for progress in a copy with a bug. A stall is expected there, so each wait runs out."""
+
 
 def main() -> None:
     asked = arguments()
@@ -39,7 +42,7 @@ def main() -> None:
 
 def survey(asked: argparse.Namespace, seeds: Iterable[int], report: Report) -> None:
     """Let each seed's world live."""
-    plans = [decide(seed, asked.seconds, asked.sinks, asked.steps, asked.parts) for seed in seeds]
+    plans = [decide(seed, asked) for seed in seeds]
     results = []
     with stage({sink for plan in plans for sink in plan.sinks}, asked.postgres, asked.redis, asked.profile) as servers:
         for plan in plans:
@@ -56,8 +59,9 @@ def search(asked: argparse.Namespace, seeds: Iterable[int], report: Report) -> N
             find(name, seeds, asked.seconds, servers, report)
 
 
-def decide(seed: int, seconds: float, sinks: Sequence[str], steps: Sequence[str], parts: Sequence[str]) -> Plan:
-    return make_plan(seed, seconds, sinks, {name: STEPS[name].needs for name in steps}, parts)
+def decide(seed: int, asked: argparse.Namespace) -> Plan:
+    steps = {name: STEPS[name].needs for name in asked.steps}
+    return make_plan(seed, asked.seconds, asked.sinks, steps, asked.parts, has_all_parts=asked.all_parts)
 
 
 def find(name: str, seeds: Iterable[int], seconds: float, servers: Stage, report: Report) -> None:
@@ -65,12 +69,13 @@ def find(name: str, seeds: Iterable[int], seconds: float, servers: Stage, report
     plant = PLANTS[name]
     with planted(name) as tree:
         for seed in seeds:
-            plan = make_plan(seed, seconds, plant.sinks, dict.fromkeys(plant.steps, frozenset()), plant.parts)
+            steps = dict.fromkeys(plant.steps, frozenset[str]())
+            plan = make_plan(seed, seconds, plant.sinks, steps, plant.parts, has_all_parts=True)
             relays = [{**keys, **plant.keys} for keys in plan.relays]
             if "turns" in plant.parts:
                 relays = list(map(with_small_batches, relays))
-            plan = replace(plan, relays=relays, parts=frozenset(plant.parts))
-            result = run(plan, servers, tree)
+            jobs = {sink: {**keys, **plant.keys} for sink, keys in plan.jobs.items()}
+            result = run(replace(plan, relays=relays, jobs=jobs), servers, tree, PLANTED_PATIENCE_S)
             found = [violation for violation in result.violations if violation.invariant in plant.finds]
             print(f"planted: {name}: seed {seed}", *(found or result.violations), sep="\n", flush=True)
             if result.folder:
@@ -81,7 +86,7 @@ def find(name: str, seeds: Iterable[int], seconds: float, servers: Stage, report
     report.add(f"planted: {name}: found", 0, "times", at_least=1)
 
 
-def arguments() -> argparse.Namespace:
+def arguments(words: Sequence[str] | None = None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.model")
     parser.add_argument("--seeds", type=int, default=20, help="how many")
     parser.add_argument("--seconds", type=float, default=60.0, help="that each of them lives before it is healed")
@@ -89,6 +94,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--sinks", type=_names(SINKS), default=list(SINKS), help="comma-separated: " + ", ".join(SINKS))
     parser.add_argument("--steps", type=_names(STEPS), default=list(STEPS), help="comma-separated: " + ", ".join(STEPS))
     parser.add_argument("--parts", type=_names(PARTS), default=list(PARTS), help="comma-separated: " + ", ".join(PARTS))
+    parser.add_argument("--all-parts", action="store_true", help="each world has all of --parts that fit its sinks")
     parser.add_argument(
         "--planted", type=_names(PLANTS), nargs="?", const=list(PLANTS), default=[],
         help="run copies of the product with a bug, which must be found; all, or comma-separated: " + ", ".join(PLANTS),
@@ -98,7 +104,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--redis", default=DEFAULT_REDIS, help="version")
     parser.add_argument("--keep", action="store_true", help="leave benchmarks/results alone")
     add_option(parser)
-    asked = parser.parse_args()
+    asked = parser.parse_args(words)
     if asked.wheels:
         asked.sinks = [name for name in asked.sinks if name in FROM_WHEELS]
         asked.parts = [name for name in asked.parts if name != "pooler"]
@@ -119,6 +125,7 @@ def again(seed: int, asked: argparse.Namespace) -> str:
     """The command that runs this seed's plan once more: what it may choose from is part of it."""
     command = ["python", "-m", "tests.model", "--seeds", 1, "--seed", seed, "--seconds", f"{asked.seconds:g}"]
     command += ["--postgres", asked.postgres, "--redis", asked.redis, *["--cloud"] * (asked.profile != LOCAL)]
+    command += ["--all-parts"] * asked.all_parts
     for option, every in {"sinks": SINKS, "steps": STEPS, "parts": PARTS}.items():
         if getattr(asked, option) != list(every):
             command += [f"--{option}", ",".join(getattr(asked, option))]

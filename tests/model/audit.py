@@ -19,6 +19,7 @@ create table public.model_enqueued (
   number bigint, kind text, dedupe_key text, before pg_snapshot, answer uuid, after pg_snapshot,
   xact xid8 default pg_current_xact_id()
 );
+create table public.model_ticks (schedule text, tick timestamptz, written_at timestamptz default clock_timestamp());
 grant insert, select on public.model_audit, public.model_enqueued to public;
 create function public.model_audit() returns trigger language plpgsql security definer
 set search_path = pg_catalog, pg_temp as $$
@@ -35,6 +36,19 @@ create trigger model_audit after insert on relay.outbox for each row execute fun
 create trigger model_audit after insert on relay.dead for each row execute function public.model_audit('dead');
 create trigger model_audit_gone after delete on relay.outbox for each row when (old.dedupe_key is not null)
   execute function public.model_audit('gone');
+create function public.model_tick() returns trigger language plpgsql security definer
+set search_path = pg_catalog, pg_temp as $$
+declare
+  v_tick constant timestamptz := new.headers ->> 'relay.tick';
+begin
+  insert into public.model_ticks (schedule, tick) values (new.headers ->> 'relay.schedule', v_tick);
+  new.payload := json_build_array(10 * extract(epoch from v_tick)::bigint + (new.payload ->> 2)::int,
+                                  new.payload ->> 1);
+  return new;
+end
+$$;
+create trigger model_tick before insert on relay.outbox for each row when (new.payload ->> 0 = 'tick')
+  execute function public.model_tick();
 """
 READ = """
 select what, id, sink, number, later, (extract(epoch from pg_xact_commit_timestamp(xact::xid)) * 1000000)::bigint

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from tests.crash.brokers import Copy
-from tests.model import audit, duplicates, replays, turns, waiting
+from tests.model import audit, duplicates, jobs, replays, schedules, turns, waiting
 from tests.model.audit import Committed
 from tests.model.sinks import SEEDED, Destination, source_of
 from tests.model.world import World
@@ -19,7 +19,7 @@ from tests.model.writers import SHARED
 INVARIANTS = (
     "lost", "ghosts", "out of order", "second copies", "duplicates", "dead without reason", "stranded", "status untrue",
     "crashed", "window exceeded", "replays", "cancelled and sent", "held and sent", "expiry", "unfair",
-    "no progress", "no recovery", "unbounded harm",
+    "no progress", "no recovery", "no alarm", "unbounded harm", "ticks",
 )  # fmt: skip
 SHOWN = 20
 FORGOTTEN_S = 40.0
@@ -56,6 +56,8 @@ def check(world: World, drained: bool) -> Iterator[Violation]:
         yield from _check_history(world, committed[source_of(world.sinks).name])
     if drained and "turns" in world.plan.parts and (late := tuple(turns.wrong(world))):
         yield Violation("unfair", "the last flood", late)
+    if ticks := tuple(schedules.wrong(world)):
+        yield Violation("ticks", "schedules", ticks)
     yield from _status(world)
     if world.untrue:
         yield Violation("status untrue", "operators", tuple(world.untrue))
@@ -94,8 +96,8 @@ def _check_sink(world: World, sink: Destination, committed: Committed, changed: 
     for invariant, numbers in changed.wrong(sink.name, copies, committed.died, fenced=fenced):
         yield from found(invariant, numbers)
     yield from found("ghosts", copies.keys() - committed.ids.keys())
-    if not sink.may_die:
-        yield from found("dead without reason", {*dead}, dead)
+    innocent = {number for number, error in dead.items() if not sink.may_die or error == jobs.SNOOZED}
+    yield from found("dead without reason", innocent, dead)
     if sink.exact:
         yield from found("second copies", {number for number, count in copies.items() if count > 1})
     if sink.ordered:

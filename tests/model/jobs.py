@@ -1,23 +1,53 @@
 """What local sinks run. One function for each of them, so that each has a file of what was done.
 
-A payload is [number, key, what to do…]: such jobs fail as they say, until the file "healed" is there.
+A payload is [number, key, what to do…]: such jobs fail as they say, until the file "healed" is there. One that
+says "hang" waits for as long as the `Gate` is closed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import fcntl
 import json
 import os
 import random
 import time
 from pathlib import Path
 
-from sinks.local import Defer, Message, Reject, Retry
+from sinks.local import Defer, Message, Reject, Retry, Snooze
 
 FOLDER = "MODEL_FOLDER"
 LONGEST_S = 0.03
 REFUSING = "refusing"
 """The file that exists during the last trial of `liveness.py`."""
+HANGING = "{sink}.hanging.{number}"
+"""The file that a job creates before it hangs."""
+SNOOZED = "it snoozes as the message says"
+
+
+class Gate:
+    """A lock on a file. A thread that waits for it is in a system call, where no exception reaches it."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path = folder / "gate"
+        self._held: int | None = None
+
+    def close(self) -> None:
+        if self._held is None:
+            # A new file, because a frozen relay may have the lock of the last one.
+            self._held = os.open(new := self._path.with_suffix(".new"), os.O_CREAT)
+            fcntl.flock(self._held, fcntl.LOCK_EX)
+            new.replace(self._path)
+
+    def open(self) -> None:
+        if self._held is not None:
+            fcntl.flock(self._held, fcntl.LOCK_UN)
+            os.close(self._held)
+            self._held = None
+
+    def wait(self) -> None:
+        with self._path.open() as file:
+            fcntl.flock(file, fcntl.LOCK_SH)
 
 
 def local_threads(message: Message) -> None:
@@ -57,6 +87,9 @@ def _work(message: Message, name: str) -> None:
     number, key, *what = message.args
     if is_refused(folder, name, what):
         raise Defer("as the message says")
+    if what[:1] == ["hang"]:
+        (folder / HANGING.format(sink=name, number=number)).touch()
+        Gate(folder).wait()
     if not (folder / "healed").exists():
         if (folder / "down").exists():
             raise Defer("the test switched it off")
@@ -69,6 +102,11 @@ def _work(message: Message, name: str) -> None:
                 raise SystemExit(3)
             case ["reject"]:
                 raise Reject("as the message says")
+            case ["snooze"] if random.random() < 0.7:
+                raise Snooze(reason=SNOOZED)
+            case ["time out", times] if message.attempts <= times:
+                while not (folder / "healed").exists():
+                    time.sleep(0.01)
             case _:
                 pass
     time.sleep(uneven_s(2.5))

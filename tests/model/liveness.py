@@ -13,14 +13,11 @@ from collections.abc import Iterator
 from relay.claims.outages import circuit, destinations
 from tests.model import jobs
 from tests.model.sinks import Destination
-from tests.model.world import World
+from tests.model.world import PATIENCE_S, World
 from tests.servers.base import wait_until
 
 REFUSED = 60
 ACCEPTED = 30
-PROGRESS_S = 60.0
-RECOVERY_S = 45.0
-"""Deadlines of several times the promised bounds, for a busy machine."""
 WRITE = """
 insert into relay.outbox (kind, key, payload)
 select %s, 'trial-' || n, json_build_array(n, 'trial-' || n, %s::text) from unnest(%s::bigint[]) n
@@ -42,27 +39,25 @@ def trial(world: World) -> Iterator[tuple[str, str]]:
     for sink in sinks:
         _write(world, sink, "refused", REFUSED)
     # The others come only when the refusals have had their effect.
-    wait_until(lambda: all(_refusals(world, sink) for sink in sinks), timeout=PROGRESS_S, what="the first refusals")
+    wait_until(lambda: all(_refusals(world, sink) for sink in sinks), timeout=PATIENCE_S, what="the first refusals")
     for sink in sinks:
         _write(world, sink, "accepted", ACCEPTED)
-    yield from (("no progress", text) for text in _waiting(world, sinks, "accepted", PROGRESS_S))
+    yield from _waiting(world, sinks, "accepted", "no progress")
     yield from (("unbounded harm", text) for text in _harm(world, sinks, time.monotonic() - began, logged))
     (world.folder / jobs.REFUSING).unlink()
-    yield from (("no recovery", text) for text in _waiting(world, sinks, "refused", RECOVERY_S))
+    yield from _waiting(world, sinks, "refused", "no recovery")
 
 
 def _write(world: World, sink: Destination, what: str, count: int) -> None:
     world.sql(WRITE, f"to.{sink.name}", what, [world.writers.number() for _ in range(count)])
 
 
-def _waiting(world: World, sinks: list[Destination], what: str, seconds: float) -> Iterator[str]:
-    deadline = time.monotonic() + seconds
-    for sink in sinks:
-        while (left := world.sql(LEFT, sink.name, what)) != [(0,)] and time.monotonic() < deadline:
-            world.relays.keep_alive()
-            time.sleep(0.2)
-        if left != [(0,)]:
-            yield f"{sink.name}: {left} {what} messages wait after {seconds:g} s"
+def _waiting(world: World, sinks: list[Destination], what: str, invariant: str) -> Iterator[tuple[str, str]]:
+    def waiting() -> list[str]:
+        return [sink.name for sink in sinks if world.sql(LEFT, sink.name, what) != [(0,)]]
+
+    if not world.comes_true(lambda: not waiting()):
+        yield from world.stalled(f"{what} messages of {waiting()} wait after {world.patience_s:g} s", invariant)
 
 
 def _harm(world: World, sinks: list[Destination], seconds: float, logged: int) -> Iterator[str]:

@@ -43,6 +43,7 @@ END_ANY = """delete from relay.claims c where c.token = (
 ROUTE, CLAIM, SETTLE, CANCEL, DEDUPE = (
     f"sql/functions/{name}.sql" for name in ("route", "claim", "settle", "cancel", "dedupe")
 )
+SCHEDULER = "sinks/scheduling/scheduler.py"
 
 PLANTS: Mapping[str, Plant] = {
     "settle without token": Plant(
@@ -192,6 +193,38 @@ PLANTS: Mapping[str, Plant] = {
         ("pause writes", "look", "look"),
         {"lease": "20s", "send_timeout": "10s", "batch_messages": 100, "workers": 2},
         parts=("window",),
+    ),
+    "stuck jobs fill the batch": Plant(
+        [
+            (
+                SCHEDULER,
+                "self._most_messages - self._running\n",
+                "self._most_messages - self._running - len(self._stuck)\n",
+            )
+        ],
+        frozenset({"no progress"}),
+        ("local_threads",),
+        ("look",),
+        {"workers": 1, "batch_messages": 1},
+        parts=("stops",),
+    ),
+    "no check sees waiting jobs": Plant(
+        [
+            ("relay/process/health.py", " + WATCHER.stuck(self._after)", ""),
+            ("relay/admin/status.py", "sink.oldest_due_seconds > max_age", "False"),
+        ],
+        frozenset({"no alarm"}),
+        ("local_threads",),
+        ("look",),
+        {"workers": 1},
+        parts=("stops",),
+    ),
+    "a tick without a lock": Plant(
+        [("sql/schedules.sql", " and s.next_tick = %(tick)s and s.cron", " and s.cron")],
+        frozenset({"ticks"}),
+        ("stream", "jobs"),
+        ("disturb database",),
+        parts=("schedules",),
     ),
 }
 

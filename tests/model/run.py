@@ -8,20 +8,19 @@ import shutil
 import tempfile
 import time
 import traceback
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.model import evidence, liveness, replays, turns
+from tests.model import evidence, liveness, replays, schedules, stops, turns
 from tests.model.check import Violation, check
 from tests.model.plan import Plan
 from tests.model.stage import Stage
 from tests.model.steps import STEPS, servers
 from tests.model.steps.commands import finish
-from tests.model.world import World, new_world
+from tests.model.world import PATIENCE_S, World, new_world
 from tests.servers.base import wait_until
 
-LOCK_TIME_LIMIT_S = 60.0
-"""Without anything being delivered."""
 STOPPED_WITHIN_S = 60.0
 LEFT = """
 select (select count(*) from relay.outbox) + (select count(*) from relay.claims)
@@ -53,26 +52,22 @@ class Result:
     """Where its logs are kept; None: nothing was wrong."""
 
 
-def run(plan: Plan, stage: Stage, tree: Path | None = None) -> Result:
+def run(plan: Plan, stage: Stage, tree: Path | None = None, patience_s: float = PATIENCE_S) -> Result:
     """Go through it all.
 
     Args:
         tree: the relays run this copy of the product.
+        patience_s: the wait for progress, after which the work counts as stalled.
     """
     folder = Path(tempfile.mkdtemp(prefix=f"relay-model-{plan.seed}-"))
     violations: list[Violation] = []
     committed = refused = caught = 0
     try:
-        with new_world(plan, stage, folder, tree) as world:
+        with new_world(plan, stage, folder, tree, patience_s) as world:
             try:
                 live(world)
-                drained = drain(world)
-                if drained and "refusals" in plan.parts:
-                    violations += [Violation(name, "the last trial", (how,)) for name, how in liveness.trial(world)]
-                    drained = drain(world)
-                if drained and "turns" in plan.parts:
-                    turns.race(world)
-                    drained = drain(world)
+                violations += [Violation(name, "the last trials", (how,)) for name, how in trials(world)]
+                drained = world.sql(LEFT) == [(0,)]
                 stop(world)
                 violations += check(world, drained)
                 if violations:
@@ -99,6 +94,21 @@ def live(world: World) -> None:
     world.end_work()
     finish(world)
     replays.finish(world)
+
+
+def trials(world: World) -> Iterator[tuple[str, str]]:
+    """Drain the healed world, and hold the trials of its parts. Yield each broken promise, and how."""
+    if "schedules" in world.plan.parts:
+        for how in schedules.finish(world):
+            yield from world.stalled(how)
+    drained = drain(world)
+    # The last one leaves a single relay.
+    for part, trial in {"refusals": liveness.trial, "turns": turns.race, "stops": stops.trial}.items():
+        if drained and part in world.plan.parts:
+            yield from trial(world) or ()
+            drained = drain(world)
+    if not drained:
+        yield from world.stalled("messages are left, and none is delivered")
 
 
 def _do(world: World, name: str, seed: int) -> None:
@@ -135,7 +145,7 @@ def drain(world: World) -> bool:
     """Wait until nothing is left to deliver; whether that came true. A slow machine may take its time, as long as it
     gets on."""
     fewest, since = math.inf, time.monotonic()
-    while time.monotonic() < since + LOCK_TIME_LIMIT_S:
+    while time.monotonic() < since + world.patience_s:
         world.relays.keep_alive()
         for sink in world.sinks:
             if sink.blocks:
@@ -151,7 +161,7 @@ def drain(world: World) -> bool:
 
 def stop(world: World) -> None:
     """Ask all relays to end, and wait until they did."""
-    for _ in world.relays.launches:
+    for _ in world.relays.pids:
         world.relays.leave()
     left = [relay for _, relay in world.relays.left]
     try:

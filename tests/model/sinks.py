@@ -126,15 +126,23 @@ def source_of(sinks: Sequence[Destination]) -> RedisDestination:
 
 
 class LocalDestination(Destination):
-    """Functions of `jobs.py`, which fail on demand."""
+    """Functions of `jobs.py`, which fail on demand. The plan decides where they run, and with which limits."""
 
     may_die = True
     refuses = True
 
     def __init__(self, name: str, keys: Mapping[str, Any], stage: Stage, wires: Wires) -> None:
         handlers = {"*": f"tests.model.jobs:{name}"}
-        super().__init__(name, {"type": "local", "handlers": handlers, "timeout": "20s", **keys})
+        super().__init__(name, {"type": "local", "handlers": handlers, **keys})
         self._file = wires.folder / f"{name}.jsonl"
+
+    @property
+    def concurrency(self) -> int:
+        return self._keys["concurrency"]
+
+    @property
+    def has_threads(self) -> bool:
+        return self._keys["executor"] == "thread"
 
     def held(self) -> Iterator[Copy]:
         if self._file.exists():
@@ -262,10 +270,10 @@ SINKS: Mapping[str, Make] = {
     "stream_strict": _redis("stream_strict", type="redis-stream", stream="stream_strict", shards=3, strict=True),
     "jobs": _redis("jobs", type="sidekiq", queue="jobs"),
     "jobs_keys": _redis("jobs_keys", type="sidekiq", queue="jobs_keys", shards=64),
-    "local_threads": _local("local_threads", concurrency=4),
-    "local_processes": _local("local_processes", concurrency=2, executor="process"),
-    "local_skip": _local("local_skip", concurrency=3, shards=8, after_dead="skip"),
-    "local_block": _local("local_block", concurrency=3, shards=5, after_dead="block"),
+    "local_threads": _local("local_threads"),
+    "local_processes": _local("local_processes"),
+    "local_skip": _local("local_skip", shards=8, after_dead="skip"),
+    "local_block": _local("local_block", shards=5, after_dead="block"),
     "hooks": _other("hooks", HttpDestination),
     "hooks_keys": _other("hooks_keys", HttpDestination, shards=8),
     "slots": _other("slots", SlotsDestination),

@@ -34,6 +34,8 @@ from tests.servers.postgres import migrate, new_database
 
 COMMAND_S = 200.0
 STARTED_WITHIN_S = 300.0
+PATIENCE_S = 60.0
+"""The wait for something that is promised to happen soon: many times its usual seconds, for a busy machine."""
 OPERATORS = 2
 POOL_SIZE = 20
 ROOT = Path(__file__).parents[2]
@@ -55,6 +57,8 @@ class World:
     relays: Relays
     writers: Writers
     consumers: Consumers
+    gate: jobs.Gate
+    patience_s: float
     log: list[str] = field(default_factory=list)
     """What was done when."""
     answers: list[subprocess.CompletedProcess[str]] = field(default_factory=list)
@@ -169,6 +173,27 @@ class World:
         self.answers.append(done)
         return done
 
+    def comes_true(self, condition: Callable[[], object]) -> bool:
+        """Wait for a condition; whether it came true in time."""
+        try:
+            wait_until(lambda: self.relays.keep_alive() or condition(), timeout=self.patience_s, interval=0.2)
+        except TimeoutError:
+            return False
+        return True
+
+    def raises_alarm(self, sink: str | None = None) -> bool:
+        """Whether a health check fails, or `status --check`. Dead messages are no alarm for work that waits."""
+        if not (self.relays.answers("livez") and self.relays.answers("readyz")):
+            return True
+        options = ["--max-age", "2s", "--max-dead", "1000000", *(["--sink", sink] if sink else [])]
+        return self.command("status", "--check", *options).returncode == 3
+
+    def stalled(self, how: str, invariant: str = "no progress") -> Iterator[tuple[str, str]]:
+        """Yield the promises that are broken because healthy work waits for good, each with `how`."""
+        yield invariant, how
+        if not self.raises_alarm():
+            yield "no alarm", how
+
     def discarded(self, sink: str, died: set[int]) -> set[int]:
         """Those of these messages that an operator may have discarded."""
         return died if sink in self.discards else set()
@@ -182,7 +207,7 @@ class World:
 
 
 @contextmanager
-def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iterator[World]:
+def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None, patience_s: float) -> Iterator[World]:
     """Make it, and start relays and writers.
 
     Args:
@@ -210,16 +235,18 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None) -> Iter
         consumers = stack.enter_context(consuming(url, stage, sinks, there="window" in plan.parts))
         for sink in sinks:
             sink.add_keys({"fair_by": "{header.tenant}"} if plan.is_fair(sink.name) else {})
+            sink.add_keys(plan.jobs.get(sink.name, {}))
         configure(plan, sinks, folder)
         env = {"PYTHONPATH": path, jobs.FOLDER: str(folder)}
         launches = [
-            Launch(folder / f"relay-{number}.toml", env | wires.environment(number))
+            Launch(folder / f"relay-{number}.toml", env | wires.environment(number), serves_http=True)
             for number in range(len(plan.relays))
         ]
         relays = stack.enter_context(Relays(url, launches, random.Random(plan.writers + 1)))
         wait_until(lambda: _relays(url) == len(launches), timeout=STARTED_WITHIN_S, what="all relays having started")
         writers = stack.enter_context(Writers(url, plan, stage.profile))
-        yield World(plan, stage, folder, url, wires, pooler, sinks, relays, writers, consumers)
+        stack.callback((gate := jobs.Gate(folder)).open)
+        yield World(plan, stage, folder, url, wires, pooler, sinks, relays, writers, consumers, gate, patience_s)
 
 
 def _pooler(url: str) -> Restartable[tuple[str, Server]]:

@@ -28,6 +28,9 @@ FATES = {"commit": 60, "roll back": 12, "late": 10, "late roll back": 4, "savepo
 """How often a transaction ends how."""
 LATE_S = (0.3, 4.0)
 WHATS: Sequence[list[Any]] = (["fail", 1], ["fail", 3], ["error", 1], ["exit", 1], ["reject"])
+STOPS: Sequence[list[Any]] = (["snooze"], ["time out", 1], ["time out", 2])
+STOPPED = 0.02
+"""Part of the jobs that do one of `STOPS`, in a world with stops."""
 REFUSED = 0.02
 """Part of the messages that some brokers refuse, in a world with refusals."""
 DEDUPE_KEYS = 6
@@ -147,6 +150,8 @@ class Writers:
         job = "duplicates" in self._plan.parts and chance.random() < DUPLICATES
         # What waits for its time, or is dead, meets others that come.
         what = chance.choice(WHATS) if chance.random() < (0.2 if job else 0.05) else []
+        if "stops" in self._plan.parts and chance.random() < STOPPED:
+            what = chance.choice(STOPS)
         if "refusals" in self._plan.parts and chance.random() < REFUSED:
             what = ["refused"]
         payload = self._profile.padded(json.dumps([number, key or "", *what]))

@@ -55,6 +55,19 @@ def test_a_lost_claim_writes_nothing_and_claims_nothing(worker):
     assert worker.claim().ids == [1, 2, 3]
 
 
+def test_a_lost_claim_does_not_end_the_claim_that_has_its_messages_now(worker):
+    worker.insert(1, 2)
+    lost = worker.claim(2)
+    worker.sink.expire_claims()
+    worker.sink.upkeep()
+    worker.queue.shared.start_hint.go_back(1)
+    successor = worker.claim(2)
+    with pytest.raises(LostClaim):
+        settle(worker, lost)
+    assert worker.sink.sql("select token, ids from relay.claims") == [(successor.token, [1, 2])]
+    assert worker.rows() == [(1,), (2,)]
+
+
 def test_a_next_claim_that_fails_undoes_the_settle_which_is_then_made_alone(worker):
     worker.insert(1, 2, 3)
     claim = worker.claim(2)

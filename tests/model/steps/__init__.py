@@ -6,7 +6,7 @@ import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from tests.model import replays, turns
+from tests.model import replays, stops, turns
 from tests.model.sinks import SINKS
 from tests.model.steps import commands, faults, servers
 from tests.model.world import World
@@ -47,6 +47,7 @@ STEPS: Mapping[str, Step] = {
     "hold requests": Step(faults.hold_requests, REDIS),
     "hold sqs": Step(faults.hold_sqs, SQS),
     "fail jobs": Step(faults.fail_jobs, LOCAL | _sinks("hooks")),
+    "hang jobs": Step(stops.hang, frozenset({"stops"})),
     "crash postgres": Step(servers.crash_postgres),
     "kill pooler": Step(servers.kill_pooler, POOLER),
     "freeze pooler": Step(servers.freeze_pooler, POOLER),
