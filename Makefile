@@ -32,15 +32,18 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-system needs compiled test-fast test-long coverage reference check format docs recording schema release dist constraints crash drill model soak fuzz bench clean
+.PHONY: help venv demo test test-promises test-system test-engine needs compiled test-fast test-long test-touched coverage reference check format docs recording schema release dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
 	@echo 'make demo              the main job on embedded servers, in under a minute'
 	@echo 'make test-fast         after each change: the quickest part of make test'
 	@echo 'make test              check, and the product against PostgreSQL, Redis, Kafka and SQS; any user can run it'
+	@echo 'make test-engine       all that CI runs on the engine, jobs and consumers; needs root on Debian'
+	@echo 'make test-promises     kills, the model checker and outages, as in CI; needs root on Debian'
 	@echo 'make test-system       the rest of CI: Rails, the chart, the browser, rollouts; needs root on Debian'
 	@echo 'make test-long         drills, clusters and other versions; PART=clusters runs one part of tests/tiers.py'
+	@echo 'make test-touched      name and run the long parts that changes since the last release touch; SINCE=COMMIT'
 	@echo 'make coverage          the tests of CI, with a report of the lines that they miss'
 	@echo 'make reference         write the generated pages of the manual, and the JSON Schema of relay.toml'
 	@echo 'make check             format, lint, types, layers, and the links of the manual'
@@ -97,10 +100,19 @@ test: venv
 	@$(MAKE) --no-print-directory --jobs 3 downloads-core check compiled
 	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) -m core
 
+# Each of these tests runs several relays with short leases. Beside more processes, they would mostly test starvation.
+test-promises: needs downloads-promises
+	$(BIN)/pytest --numprocesses 3 --dist worksteal $(DURATIONS) -m promises
+
+test-engine: needs
+	@$(MAKE) --no-print-directory --jobs 2 downloads-promises compiled
+	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'engine and not promises'
+	@$(MAKE) --no-print-directory test-promises
+
 # Some of these tests take over a minute, so the usual limit for a test that hangs would end them on a slow machine.
 test-system: needs
 	@$(MAKE) --no-print-directory --jobs 2 downloads-system compiled
-	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'not core and not long'
+	$(BIN)/pytest $(AT_ONCE) $(DURATIONS) --timeout 300 -m 'system and not promises and not long'
 
 needs:
 	@$(PYTHON) -m tests.needs
@@ -117,6 +129,9 @@ test-fast: venv
 
 test-long: needs $(VENV)/fuzz-installed
 	@$(MAKE) --no-print-directory --keep-going $(addprefix long-,$(or $(PART),$(shell $(BIN)/python -m tests.tiers)))
+
+test-touched: venv
+	@parts=$$($(BIN)/python -m tests.touched $(SINCE)) && { [ -z "$$parts" ] || $(MAKE) --no-print-directory test-long PART="$$parts"; }
 
 # Single files take many minutes here, so the processes share them. Beside so many servers, a small test is slow too.
 long-%: AT_ONCE = --numprocesses 6 --dist worksteal

@@ -1,4 +1,4 @@
-"""What the core and system tiers download. Run with a tier's name, it lists what is missing, and fetches it.
+"""What the tiers of CI download. Run with a tier's name, it lists what is missing, and fetches it.
 
 A test would also fetch what it needs, but other tests would then wait for it. A test fails if it asks for a download
 that is not listed for its tier. So the core tier cannot come to need root or Debian unnoticed.
@@ -46,7 +46,14 @@ CORE = {
     "Kafka, from Maven, for its sink": [(maven_jars, *kafka.JARS)],
     "ElasticMQ, from Maven, as a stand-in for SQS": [(maven_jars, elasticmq.JARS)],
 }
-DOWNLOADS = CORE | {
+PROMISES = CORE | {
+    "Redis 7 and PgBouncer 1.18, from Debian, for Sidekiq and for pooled connections": [
+        (debian_root, "bookworm", "redis-server"),
+        (debian_root, "bookworm", "pgbouncer"),
+    ],
+    "PgBouncer 1.24, from Debian, in front of a primary whose standby is away": [(debian_root, "trixie", "pgbouncer")],
+}
+DOWNLOADS = PROMISES | {
     "Rails, from Debian, for the gem": [(debian_root, rails.NEWEST, *rails.PACKAGES, *rails.ONLY_NEWEST)],
     "Kubernetes, etcd and Helm, from conda-forge, for the chart": [
         (conda_program, "kube-apiserver", "kubernetes-server", kubernetes.KUBERNETES_VERSION),
@@ -55,10 +62,6 @@ DOWNLOADS = CORE | {
     ],
     "Chromium, installed by apt unless it is there, for the dashboard": [(find_chromium,)],
     "BullMQ, Graphile Worker and pg-boss, from npm, as queues to leave": [(npm_package, *one) for one in NPM.items()],
-    "Redis 7 and PgBouncer 1.18, from Debian, for Sidekiq and for pooled connections": [
-        (debian_root, "bookworm", "redis-server"),
-        (debian_root, "bookworm", "pgbouncer"),
-    ],
     "Kafka 4.4, from Maven, for share groups": [(maven_jars, *kafka.SHARE_GROUP_JARS)],
     "NATS, from Debian, for its sink": [(debian_root, "trixie", "nats-server")],
     "RabbitMQ, from conda-forge, for its sink": [
@@ -87,7 +90,7 @@ DOWNLOADS = CORE | {
     "An earlier release of ours, from git history and PyPI, for upgrades": [(releases.install, releases.PREVIOUS)],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""
-TIERS = {"core": CORE, "system": DOWNLOADS}
+TIERS = {"core": CORE, "promises": PROMISES, "system": DOWNLOADS}
 FALLBACKS = {
     "core": {
         ("conda_program", "redis-server", *redis.CONDA_PACKAGE),
@@ -98,7 +101,7 @@ FALLBACKS = {
 """What the calls above fetch in turn, on a machine that lacks a program."""
 ALLOWED = {
     tier: FALLBACKS["core"]
-    | FALLBACKS[tier]
+    | FALLBACKS.get(tier, set())
     | {(function.__name__, *arguments) for calls in listed.values() for function, *arguments in calls}
     for tier, listed in TIERS.items()
 }

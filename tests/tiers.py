@@ -1,4 +1,4 @@
-"""Which command runs which test. Each test is in one tier: `core`, `system` or `long`.
+"""Which command runs which test. Each test is in one tier: `core`, `promises`, `system` or `long`.
 
 All paths are prefixes, relative to this folder.
 """
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).parent
-TIERS = ("core", "system", "long")
+TIERS = ("core", "system", "promises", "long")
 
 
 def _files(folder, names):
@@ -49,6 +49,23 @@ CORE = (
     *_files("e2e", "cli_adopt cli_cutover cli_keys cli_status python_jobs readme"),
 )
 """The tests of `make test`, without those that are marked `system` or `long`. Any user can run them."""
+PROMISES = (
+    *_files("e2e", "broker_restarts crash model"),
+    *_files("faults", "consumer_crashes order_two_workers"),
+    *_files("survive", "postgres_standby_away"),
+)
+"""The tests of `make test-promises`, without those that are marked `long`. Each runs several relays under faults."""
+ENGINE = (
+    *PROMISES,
+    "faults/",
+    *(f"unit/{name}/" for name in ("claims", "process", "sinks")),
+    *(f"integration/{name}/" for name in ("claims", "consuming", "maintenance", "order", "process")),
+    *_files("contract", "consuming_contract local_contract"),
+    *_files("integration", "plans"),
+    *_files("e2e", "jobs local python_jobs running_jobs"),
+)
+"""The tests of `make test-engine`, without those that are marked `long`: what CI runs of the engine, jobs and consumers."""
+PATHS_BY_MARKER = {"fast": FAST, "core": CORE, "promises": PROMISES, "engine": ENGINE}
 JAVA_FIXTURES = {"kafka", "elasticmq"}
 
 LONG_PARTS = {
@@ -72,6 +89,14 @@ def pytest_addoption(parser):
     parser.addoption("--part", choices=LONG_PARTS, help="run only this part of the long tier")
 
 
+def pytest_ignore_collect(collection_path, config):
+    """Import only the files that `-m` can select. Each test process would otherwise spend seconds on the others."""
+    paths = PATHS_BY_MARKER.get(config.getoption("markexpr").partition(" and not ")[0])
+    if paths and collection_path.match("test_*.py") and collection_path.is_relative_to(TESTS):
+        return None if collection_path.relative_to(TESTS).as_posix().startswith(paths) else True
+    return None
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     """Mark every test with its folder and its tier, and apply `--part`."""
@@ -92,16 +117,27 @@ def pytest_collection_modifyitems(config, items):
 def _markers(item):
     path, marked = _path(item), {mark.name for mark in item.iter_markers()}
     yield path.partition("/")[0]
-    if marked & {"system", "long"}:
+    if "long" in marked:
         return
-    yield "core" if path.startswith(CORE) else "system"
-    if path.startswith(FAST) and "full" not in marked and JAVA_FIXTURES.isdisjoint(item.fixturenames):
-        yield "fast"
+    if path.startswith(ENGINE):
+        yield "engine"
+    if path.startswith(PROMISES):
+        yield "promises"
+    elif "system" in marked or not path.startswith(CORE):
+        yield "system"
+    else:
+        yield "core"
+        if path.startswith(FAST) and "full" not in marked and JAVA_FIXTURES.isdisjoint(item.fixturenames):
+            yield "fast"
+
+
+def long_part_of(path):
+    """Return the part that has the long tests of a file."""
+    return next(name for name, paths in LONG_PARTS.items() if path.startswith(paths))
 
 
 def _long_part(item):
-    parts = LONG_PARTS.items() if tier_of(item) == "long" else ()
-    return next((name for name, paths in parts if _path(item).startswith(paths)), None)
+    return long_part_of(_path(item)) if tier_of(item) == "long" else None
 
 
 def _path(item):

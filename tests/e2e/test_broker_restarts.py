@@ -152,7 +152,7 @@ class Nats(RestartedBroker):
         return [copy_of(one.data, one.headers["message_id"]) for one in self.server.read("crash")]
 
 
-@pytest.mark.long
+@pytest.mark.one_case
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("broker", RestartedBroker.__subclasses__(), ids=lambda broker: broker.name)
 def test_nothing_is_lost_or_out_of_order_and_duplicates_are_allowed_ones(broker, relay_database_url, tmp_path):

@@ -9,9 +9,14 @@ import pytest
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.long
-def test_relays_that_are_killed_lose_double_and_disorder_nothing() -> None:
-    command = [sys.executable, "-m", "tests.crash", "--kills", "12", "--rate", "150", "--keep"]
+@pytest.mark.one_case
+@pytest.mark.parametrize(
+    "options",
+    ["--kills 9 --seed 1 --sinks jobs,keys,kafka-once,sqs,hooks-keys", "--kills 12 --rate 150"],
+    ids=["one seed", "all sinks"],
+)
+def test_relays_that_are_killed_lose_double_and_disorder_nothing(options: str) -> None:
+    command = [sys.executable, "-m", "tests.crash", *options.split(), "--keep"]
     done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=880)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "kafka-once: lost: 0" in done.stderr

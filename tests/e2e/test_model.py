@@ -1,4 +1,4 @@
-"""A short run of the randomized checker; `make model` runs a long one."""
+"""Short runs of the randomized checker, with fixed seeds so that a failure can be repeated. `make model` runs long."""
 
 from __future__ import annotations
 
@@ -7,14 +7,30 @@ import sys
 
 import pytest
 
-SEED = "3"
-"""Any would do; the same one each time, so that a failure can be repeated."""
+from tests.model.__main__ import arguments, decide
+
 LOCK_TIME_LIMIT_S = 600.0
+JOBS = [
+    *("--sinks", "local_threads,local_processes,local_skip,local_block"),
+    *("--parts", "stops,schedules,duplicates", "--all-parts"),
+]
+BROKERS = [
+    *("--sinks", "stream,stream_keys,jobs,jobs_keys,stream_strict,hooks_keys,local_skip"),
+    *("--parts", "schedules,duplicates,waiting,shared keys,turns,window,refusals,pooler,history"),
+]
+WORLDS = {
+    "jobs": ["--seed", "9", *JOBS],
+    "changed messages": ["--seed", "15", *BROKERS],
+    "brokers": ["--seed", "17", *BROKERS],
+}
+SHORT = ["--seeds", "1", "--seconds", "12"]
+
+pytestmark = pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)
 
 
 def run(*arguments: str) -> tuple[int, str]:
     """Run it; return its exit code and what it said. It ends its servers also where it takes too long."""
-    command = [sys.executable, "-m", "tests.model", *arguments]
+    command = [sys.executable, "-m", "tests.model", *arguments, "--keep"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         try:
             said, _ = process.communicate(timeout=LOCK_TIME_LIMIT_S)
@@ -24,27 +40,40 @@ def run(*arguments: str) -> tuple[int, str]:
     return process.returncode, said
 
 
-@pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)
-@pytest.mark.long
-def test_a_random_world_keeps_every_promise() -> None:
-    code, said = run("--seeds", "1", "--seconds", "12", "--seed", SEED, "--wheels", "--keep")
+@pytest.mark.parametrize(
+    "world",
+    [*WORLDS.values(), pytest.param(["--seed", "3", "--wheels"], marks=pytest.mark.long)],
+    ids=[*WORLDS, "any sinks"],
+)
+def test_a_random_world_keeps_every_promise(world: list[str]) -> None:
+    code, said = run(*SHORT, *world)
     assert code == 0, said
-    assert f"seed {SEED}: lost: 0" in said
+    assert f"seed {world[1]}: lost: 0" in said
 
 
-@pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)
-@pytest.mark.long
-def test_a_bug_that_was_planted_is_found() -> None:
+def test_the_seeds_still_draw_what_they_were_chosen_for() -> None:
+    """A change of the plans moves every draw. Choose other seeds then."""
+    plans = [decide(asked.seed, asked) for asked in (arguments([*SHORT, *world]) for world in WORLDS.values())]
+    executors = {(sink == "local_skip", keys["executor"]) for plan in plans for sink, keys in plan.jobs.items()}
+    assert executors >= {(False, "thread"), (False, "process"), (True, "thread")}, "plain and async jobs"
+    assert any(keys.get("batch_messages") == keys["concurrency"] for plan in plans for keys in plan.jobs.values())
+    assert {part for plan in plans for part in plan.parts} >= {"stops", "schedules", "refusals", "waiting", "history"}
+    assert {step.name for plan in plans for step in plan.steps} >= {"hang jobs", "freeze", "crash postgres"}
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize(
+    ("bug", "seeds", "seconds", "invariant"),
+    [
+        ("stuck jobs fill the batch", 1, 1, "no progress"),
+        ("no check sees waiting jobs", 1, 1, "no alarm"),
+        ("a tick without a lock", 4, 10, "ticks"),
+        ("prior token dropped", 4, 15, "second copies"),
+        ("a probe always takes the oldest messages", 1, 3, "no progress"),
+    ],
+)
+def test_a_bug_that_was_planted_is_found(bug: str, seeds: int, seconds: int, invariant: str) -> None:
     """All of them: `python -m tests.model --planted`. What a bug breaks shows within a world or two."""
-    code, said = run("--planted", "prior token dropped", "--seeds", "4", "--seconds", "15", "--seed", "1", "--keep")
+    code, said = run("--planted", bug, "--seed", "1", "--seeds", str(seeds), "--seconds", str(seconds))
     assert code == 0, said
-    assert "second copies" in said
-
-
-@pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)
-@pytest.mark.long
-def test_probes_that_take_only_the_oldest_messages_are_found() -> None:
-    bug = "a probe always takes the oldest messages"
-    code, said = run("--planted", bug, "--seeds", "1", "--seconds", "3", "--seed", "1", "--keep")
-    assert code == 0, said
-    assert "no progress" in said
+    assert invariant in said

@@ -34,10 +34,8 @@ def charge(message):
 
 
 @pytest.mark.timeout(280)
-@pytest.mark.parametrize(
-    ("broker", "ordered"), [(name, ordered) for ordered in (True, False) for name in BROKERS], ids=str
-)
-@pytest.mark.long
+@pytest.mark.parametrize("broker", BROKERS)
+@pytest.mark.parametrize("ordered", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_no_job_is_lost_keys_stay_in_order_and_each_takes_effect_once(
     request, tmp_path, relay_database_url, broker, ordered
 ):

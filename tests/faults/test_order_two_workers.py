@@ -7,8 +7,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from pathlib import Path
 
-import pytest
-
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.scripted import Delivery, ScriptedBroker
 from tests.servers.base import wait_until
@@ -39,7 +37,6 @@ def write(outbox: Outbox) -> None:
         outbox.insert(key=OTHERS[2 * number + 1])
 
 
-@pytest.mark.long
 def test_every_key_rises_in_every_run(outbox: Outbox) -> None:
     slow = beside(outbox)
     outbox.configure(order="key", shards=16, batch_messages=5, lease=LONG_LEASE)
@@ -57,7 +54,6 @@ def test_every_key_rises_in_every_run(outbox: Outbox) -> None:
         assert ids == sorted(ids)
 
 
-@pytest.mark.long
 def test_a_relay_that_is_frozen_for_good_delays_only_its_own_keys(outbox: Outbox) -> None:
     slow = beside(outbox)
     outbox.configure(order="key", shards=16, batch_messages=5)

@@ -12,13 +12,14 @@ import pytest
 
 from tests.survive.postgres import SINKS, WORKERS, site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 CONNECTIONS = 5 + len(SINKS) * WORKERS
 """The stated number of one relay. During a fault it may have three more backends."""
 BACKENDS = "select usename from pg_stat_activity where usename in ('direct', 'pooled')"
 
 
+@pytest.mark.one_case
 @pytest.mark.parametrize(("timeout", "lease", "away_s"), [("2s", "10s", 30), ("30s", "30s", 600)])
 def test_the_standby_is_away(tmp_path, redis_url, redis_client, timeout, lease, away_s):
     # With one attempt, an outage that counted would leave a dead message.

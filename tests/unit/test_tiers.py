@@ -10,7 +10,7 @@ from tests.servers.packages import apt_install
 
 
 def test_every_listed_path_exists():
-    listed = [*tiers.CORE, *(path for paths in tiers.LONG_PARTS.values() for path in paths)]
+    listed = [*tiers.CORE, *tiers.ENGINE, *(path for paths in tiers.LONG_PARTS.values() for path in paths)]
     assert [path for path in listed if not (tiers.TESTS / path).exists()] == []
 
 
