@@ -64,7 +64,7 @@ ENGINE = (
     *_files("integration", "plans"),
     *_files("e2e", "jobs local python_jobs running_jobs"),
 )
-"""The tests of `make test-engine`, without those that are marked `long`: what CI runs of the engine, jobs and consumers."""
+"""The tests of `make test-engine`, without those that are marked `long`: the engine, jobs and consumers."""
 PATHS_BY_MARKER = {"fast": FAST, "core": CORE, "promises": PROMISES, "engine": ENGINE}
 JAVA_FIXTURES = {"kafka", "elasticmq"}
 
@@ -74,7 +74,7 @@ LONG_PARTS = {
     "frameworks": ("rails/", "integration/celery/", "integration/django/", "integration/versions/"),
     "cutovers": ("drill/", "contract/adopt/", "integration/adopt/"),
     "clusters": ("survive/",),
-    "random": _files("e2e", "crash fuzz model soak"),
+    "random": _files("e2e", "crash fuzz model planted_bugs soak"),
     "commands": ("e2e/",),
     "engine": ("",),
 }

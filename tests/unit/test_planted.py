@@ -1,19 +1,20 @@
-"""The randomized checker's planted bugs still fit the product. That they are found: `tests/e2e/test_model.py`."""
+"""The planted bugs still fit the product. `test_model.py` and `test_planted_bugs.py` show that they are found."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.compat.test_planted_breaks import BREAKS
+from tests.e2e.test_planted_bugs import CHANGES, TESTS
 from tests.harness.patched import ROOT
-from tests.model.planted import PLANTS, planted
 
 
-@pytest.mark.parametrize("name", PLANTS)
+@pytest.mark.parametrize("name", CHANGES)
 def test_a_planted_bug_fits(name: str) -> None:
-    with planted(name) as tree:
-        for file, old, *_ in PLANTS[name].changes:
-            assert old not in (tree / file).read_text()
+    for file, old, *_ in CHANGES[name]:
+        assert (ROOT / file).read_text().count(old) == 1
+    file, test = TESTS[name]
+    assert f"\ndef {test}(" in (ROOT / "tests" / file).read_text()
 
 
 @pytest.mark.parametrize("name", BREAKS)
