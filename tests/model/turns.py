@@ -37,7 +37,7 @@ with places as (
     from public.model_claimed c join public.model_audit a on a.id = c.id and a.what = 'live'
    where c.sink = %s group by c.id, a.key
 )
-select key, ahead from places where key not like 'flood%%'
+select key, ahead from places where key in ('urgent', 'normal', 'low', 'small')
 """
 Message = tuple[str, str | None, str | None]
 """Key, priority and headers."""

@@ -18,7 +18,9 @@ create table public.model_written (
   expires_at timestamptz, xact xid8 default pg_current_xact_id()
 );
 create table public.model_left (sink text, number bigint, how text, at timestamptz default clock_timestamp());
-create table public.model_claims (ids bigint[], at timestamptz default clock_timestamp());
+create table public.model_claims (
+  ids bigint[], at timestamptz default clock_timestamp(), began timestamptz default statement_timestamp()
+);
 create table public.model_holds (
   id bigint, sink text, kind text, key text, until timestamptz, xact xid8 default pg_current_xact_id()
 );
@@ -59,7 +61,12 @@ COALESCING = """
 select sink, number, on_duplicate <> 'keep' and number = max(number) over (partition by sink, dedupe_key)
   from public.model_written where on_duplicate is not null
 """
-BORN_LATE = "select sink, number from public.model_written where expires_at < pg_xact_commit_timestamp(xact::xid)"
+BORN_LATE = """
+select w.sink, w.number from public.model_written w
+ where w.expires_at < pg_xact_commit_timestamp(w.xact::xid)
+   and not exists (select from public.model_claims c where w.id = any(c.ids) and c.began < w.expires_at)
+"""
+"""A claim goes by the time at which it began. If it waits for a lock, it also finds what has been committed since."""
 EXPIRED_EARLY = """
 select l.sink, l.number from public.model_left l
  where l.how = 'expired'
