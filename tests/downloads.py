@@ -87,7 +87,9 @@ DOWNLOADS = PROMISES | {
     ],
     "PgBouncer 1.26, from Debian, which keeps prepared statements": [(debian_root, "sid", "pgbouncer")],
     "Celery 5.6, from PyPI, as the version that most applications have": [(python_with, None, *CELERY_5_6)],
-    "An earlier release of ours, from git history and PyPI, for upgrades": [(releases.install, releases.PREVIOUS)],
+    "Earlier releases of ours, from git history and PyPI, for upgrades": [
+        (releases.install, schema) for schema in sorted({releases.PREVIOUS, releases.MIGRATED})
+    ],
 }
 """By description, the calls that fetch it. Each source serves one call at a time, so neighbours differ in theirs."""
 TIERS = {"core": CORE, "promises": PROMISES, "system": DOWNLOADS}

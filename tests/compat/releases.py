@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import relay
+from relay.database.migrations import migrations
 from tests.servers import forked
 from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import run_quietly
@@ -33,9 +34,19 @@ COMMITS = {
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)
 """The latest of them, which has the most to keep. The system tier checks it, and the long tier all others."""
+MIGRATED = max(schema for schema in COMMITS if schema < migrations()[-1].version)
+"""The latest that an upgrade has to migrate."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
-SCHEMAS = [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one != PREVIOUS)) for one in COMMITS]
+
+
+def _schemas(in_ci):
+    return [pytest.param(one, id=f"schema{one}", marks=[pytest.mark.long] * (one != in_ci)) for one in COMMITS]
+
+
+SCHEMAS = _schemas(PREVIOUS)
+with_migration = pytest.mark.parametrize("release", _schemas(MIGRATED), indirect=True)
+"""Marks a test of the migrations themselves. The system tier runs it with `MIGRATED` in place of `PREVIOUS`."""
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ import pytest
 from relay import migrate
 from relay.database.migrations import migrations
 from tests.compat.deployment import Deployment
-from tests.compat.releases import TREE
+from tests.compat.releases import TREE, with_migration
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
 
 OBJECTS = """
@@ -76,6 +76,7 @@ def lines(url, query):
         return {line for (line,) in conn.execute(query.encode())}
 
 
+@with_migration
 @pytest.mark.parametrize("how", ["command", "script", "python"])
 def test_every_object_stays_and_the_schema_equals_a_new_one(release, released, relay_database_url, how):
     before = lines(released.url, OBJECTS)
@@ -92,6 +93,7 @@ def test_every_object_stays_and_the_schema_equals_a_new_one(release, released, r
         assert {line for line in lines(released.url, query) if "_v1" not in line} == lines(relay_database_url, query)
 
 
+@with_migration
 def test_a_migration_and_its_grants_are_one_transaction(release, released):
     """Else an application could meet a new column or function that it may not use yet."""
     if release.schema == migrations()[-1].version:

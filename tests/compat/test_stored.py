@@ -11,7 +11,7 @@ import requests
 
 from tests.compat.deployment import Deployment, copies, in_stream
 from tests.compat.filled import IN_DOUBT, JID, fill
-from tests.compat.releases import TREE
+from tests.compat.releases import TREE, with_migration
 from tests.servers.base import LOCALHOST, wait_until
 from tests.servers.postgres import new_database
 
@@ -239,6 +239,7 @@ def get(port, path):
         return session.get(f"http://{LOCALHOST}:{port}/{path}", timeout=60, allow_redirects=False)
 
 
+@with_migration
 def test_the_rows_are_unchanged(before_and_after):
     (_, before), (_, after) = before_and_after
     tables = "select relname from pg_class where relnamespace = 'relay'::regnamespace and relkind = 'r'"
