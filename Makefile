@@ -121,8 +121,11 @@ downloads-%: venv
 	@$(BIN)/python -m tests.downloads $*
 
 # Otherwise each of the test processes would compile every module at the same time.
-compiled: venv
+compiled: $(VENV)/compiled
+
+$(VENV)/compiled: $(VENV)/installed
 	@$(BIN)/pytest --collect-only >/dev/null || true
+	@touch $@
 
 test-fast: venv
 	$(BIN)/pytest $(AT_ONCE) -m fast

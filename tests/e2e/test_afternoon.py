@@ -26,6 +26,7 @@ def timeless(text: str) -> list[str]:
 
 @pytest.mark.full
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_page_can_be_followed(database_url: str, tmp_path: Path) -> None:
     blocks = BLOCK.findall(PAGE.read_text())
     # Only the extras that the page names.

@@ -108,6 +108,7 @@ def scene(tmp_path: Path) -> Iterator[Scene]:
         yield Scene(pair, outbox, prometheus, ports, stack, set())
 
 
+@pytest.mark.long
 def test_every_alert_fires_when_its_cause_is_made(scene: Scene) -> None:
     scene.fires(("RelayNoFigures", {}))
     assert scene.fired() == {"RelayNoFigures"}

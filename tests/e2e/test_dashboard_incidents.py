@@ -56,6 +56,7 @@ def run_jobs(outbox, **keys):
     outbox.environment |= {FOLDER: str(outbox.folder), "PYTHONPATH": str(ROOT)}
 
 
+@pytest.mark.long
 def test_a_blocked_key_is_explained_and_requeued_from_each_page(browser, stage, outbox):  # noqa: F811
     run_jobs(outbox)
     (dead,) = outbox.insert(kind="Work", key="o-1", payload=json.dumps([{"raise": "Reject"}]))
@@ -84,6 +85,7 @@ def test_a_blocked_key_is_explained_and_requeued_from_each_page(browser, stage, 
     assert [note["id"] for note in notes(outbox.folder, "done")] == [dead, *behind]
 
 
+@pytest.mark.long
 def test_each_page_says_why_a_sink_delivers_nothing(browser, stage):  # noqa: F811
     write = "insert into relay.outbox (kind, payload, created_at) values ('order.a', '1', now() - interval '1 hour')"
     ((number,),) = stage.sql(f"{write} returning id")

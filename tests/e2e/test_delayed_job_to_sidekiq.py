@@ -147,6 +147,7 @@ def test_every_job_runs_once(adopted: Outbox, shop: Shop, client: redis.Redis) -
     assert set(outbox.sql("select distinct queue from runs where number between 101 and 300")) == {("mail",)}
 
 
+@pytest.mark.long
 def test_a_class_is_given_the_same_on_both_sides(adopted: Outbox, shop: Shop) -> None:
     """Every sort of argument that ActiveJob serializes, a record of the database, locale and time zone."""
     job = {"class": "Note", "rich": True, "queue": "mail", "priority": 7, "locale": "de", "time_zone": "Asia/Tokyo"}

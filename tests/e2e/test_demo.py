@@ -156,6 +156,7 @@ def check_dashboard(told):
     assert (page.status_code, page.url, "events" in page.text) == (200, told["dashboard"], True)
 
 
+@pytest.mark.long
 def test_keep_running_delivers_a_newcomers_message_with_only_its_extra(folder, tmp_path):
     installation = Installation(tmp_path / "venv", sys.executable)
     installation.install(f"{build_wheel(tmp_path / 'dist')}[demo]")

@@ -21,9 +21,8 @@ SHORT_LEASE = {"RELAY_SINKS__TASKS__LEASE": "4s", "RELAY_SINKS__TASKS__SEND_TIME
 
 @pytest.mark.full
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    "source", ["installed", pytest.param("from git, with the newest Django", marks=pytest.mark.long)]
-)
+@pytest.mark.parametrize("source", ["installed", "from git, with the newest Django"])
+@pytest.mark.long
 def test_quick_start(source, database_url, tmp_path):
     database, port, checkout = conninfo_to_dict(database_url), free_port(), tmp_path / "checkout"
     env = {f"PG{name.upper()}": database[name] for name in ("host", "port", "user", "password") if name in database}

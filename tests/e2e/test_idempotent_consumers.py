@@ -63,6 +63,7 @@ def balances(conn):
     return [balance for (balance,) in conn.execute("select balance from accounts")]
 
 
+@pytest.mark.long
 def test_kafka(kafka, relay_database_url, billing, tmp_path):
     topic = kafka.new_topic()
     send_twice(relay_database_url, tmp_path, f'type = "kafka"\ntopic = "{topic}"', kafka.client)
@@ -84,6 +85,7 @@ def test_kafka(kafka, relay_database_url, billing, tmp_path):
     assert balances(billing) == [10] * MESSAGES
 
 
+@pytest.mark.long
 def test_sqs(elasticmq, relay_database_url, billing, tmp_path):
     queue, sqs = elasticmq.new_queue(), elasticmq.boto()
     send_twice(relay_database_url, tmp_path, f'type = "sqs"\nqueue = "{queue}"', elasticmq.client)

@@ -93,6 +93,7 @@ def test_a_wheel_delivers_once_its_errors_are_followed(installer, tmp_path, app,
 
 
 @every_installer
+@pytest.mark.long
 def test_a_git_url_replaces_an_earlier_release_delivers_and_takes_a_further_extra(installer, tmp_path, app, deliver):
     installation = installed(tmp_path, installer, FROM_GIT, cwd=app, REPO_URL=f"{git_url(ROOT)}@{COMMITS[25]}")
     assert installation.run("relay", ["--version"]).stdout == "relay 0.1.0\n"
@@ -106,6 +107,7 @@ def test_a_git_url_replaces_an_earlier_release_delivers_and_takes_a_further_extr
     installation.python("-c", "import relay.adopt.libraries.delayed_job")
 
 
+@pytest.mark.long
 def test_the_commands_of_the_migration_guide_need_no_other_extra(tmp_path, app, database_url, redis_url):
     installation = installed(tmp_path, "uv", FROM_CHECKOUT, cwd=copy_checkout(tmp_path / "checkout"))
     env = {"RELAY_DATABASE_URL": database_url, "REDIS_URL": redis_url}

@@ -107,6 +107,7 @@ def test_page_has_a_way_back_and_the_privileges_of_its_library(name: str) -> Non
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.one_case
 def test_page_can_be_followed(
     library: str, outbox: Outbox, role: str, redis_url: str, redis_client: redis.Redis, tmp_path: Path
 ) -> None:

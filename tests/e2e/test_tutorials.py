@@ -24,6 +24,7 @@ def test_a_worker_runs_the_committed_task(database_url, redis_url, redis_client,
         assert re.findall(r"receipt of order (\d+)", worker.tail(1000)) == ["2"]
 
 
+@pytest.mark.long
 def test_the_topic_gets_the_committed_event(database_url, kafka, tmp_path):
     topic = f"orders-{uuid4().hex}"
     addresses = {"localhost:9092": kafka.bootstrap, '"orders"': f'"{topic}"', "sinks.orders": f"sinks.{topic}"}
@@ -38,6 +39,7 @@ def test_the_topic_gets_the_committed_event(database_url, kafka, tmp_path):
     assert record.headers.keys() == {"message_id", "kind", "created_at"}
 
 
+@pytest.mark.long
 def test_jobs_move_to_kafka_and_a_second_service_replays_them(database_url, postgres, kafka, tmp_path):
     with new_database(postgres) as billing_url:
         addresses = {"localhost:9092": kafka.bootstrap, "shop-": f"shop-{uuid4().hex}-"}

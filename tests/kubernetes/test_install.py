@@ -251,6 +251,7 @@ def test_rolling_update_under_load(namespace, redis, docker, relay_image, tmp_pa
             assert (got if stream == "ordered" else sorted(got)) == list(range(len(ready))), (stream, key)
 
 
+@pytest.mark.long
 def test_an_upgrade_keeps_the_extra_secrets_that_have_not_changed(namespace, node, redis):
     values = {**values_for(namespace, redis.url, "shop"), **QUICK}
 

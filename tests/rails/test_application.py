@@ -94,6 +94,7 @@ def order(shop, name):
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.long
 def test_quick_start_sends_the_committed_mail_with_only_ruby_also_after_a_reset(shop):
     for step in (*USE, RUN_TESTS):
         shop.take(step)

@@ -150,6 +150,7 @@ def test_on_redis(send_all, outbox, redis_url, redis_client, calls, transport):
 
 
 @SIZES
+@pytest.mark.long
 def test_on_rabbitmq(send_all, outbox, rabbitmq, calls):
     name = uuid4().hex
 

@@ -241,6 +241,7 @@ def opened(name, url):
 
 @pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 80), marks=pytest.mark.long)], ids=["few", "many"])
 @pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.one_case
 def test_random_sequences(new_app, engine, outbox, written, redis_url, redis_client, caplog, name, seeds):
     Base.metadata.create_all(engine)
     settings = {"broker_url": redis_url, "outbox_database": None if name.startswith("django") else engine}

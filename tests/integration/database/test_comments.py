@@ -41,6 +41,7 @@ def assert_all_name_a_feature(database, among="relay.outbox_jobs"):
 
 @pytest.mark.parametrize("installed", [0, 25, 37])
 @pytest.mark.parametrize("how", ["command", "python", "shipped script", "script and then builds"])
+@pytest.mark.one_case
 def test_after_an_install_or_upgrade(database, database_url, installed, how):
     """The last way is that of Django's migrations."""
     install(database, installed)

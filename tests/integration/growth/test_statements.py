@@ -18,13 +18,13 @@ MESSAGES_A_PAGE = 35
 BUFFERS_AN_UPDATE = 20
 MOST_PASSES = 4
 """A scan has a pass for each state, and the walk leaves old versions of rows behind."""
-USUAL = {("all scheduled", True), ("all due", True), ("all parked", False)}
+USUAL = ("all due", True)
 CASES = [
     pytest.param(
         shape,
         analyzed,
         id=f"{shape}, {'analyzed' if analyzed else 'never analyzed'}",
-        marks=() if (shape, analyzed) in USUAL else pytest.mark.long,
+        marks=() if (shape, analyzed) == USUAL else pytest.mark.long,
     )
     for shape in SHAPES
     for analyzed in (True, False)

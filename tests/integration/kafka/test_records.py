@@ -39,6 +39,7 @@ def test_record_holds_the_message(kafka: KafkaCluster) -> None:
 
 @pytest.mark.parametrize("envelope", ["raw", "cloudevents", "cloudevents-structured", "debezium"])
 @pytest.mark.parametrize("exactly_once", [False, True])
+@pytest.mark.one_case
 def test_timestamp_is_the_time_of_sending_unless_asked_otherwise(
     kafka: KafkaCluster, envelope: str, exactly_once: bool
 ) -> None:

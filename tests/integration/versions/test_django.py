@@ -115,6 +115,7 @@ def test_check_says_why_no_task_can_be_sent(shop, broker, settings, code, word):
     assert warnings(shop) == found
 
 
+@pytest.mark.long
 def test_check_finds_what_would_bypass_the_outbox(shop, broker):
     shop.celery(task_annotations={"note": {"serializer": "pickle"}})
     shop.install()
@@ -172,7 +173,8 @@ def test_switched_off_needs_no_right_to_create_the_schema(shop, broker):
         sql(shop, f"drop owned by {role} cascade; drop role {role}")
 
 
-@pytest.mark.parametrize("unapplied", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.parametrize("unapplied", [False, True])
+@pytest.mark.long
 def test_migrate_installs_again_after_a_removal(shop, broker, unapplied):
     shop.manage("migrate")
     if unapplied:

@@ -99,8 +99,8 @@ def test_versions_on_other_brokers(shop, broker, redis_url, version):
     compare_with_plain_celery(shop, redis_url)
 
 
-@pytest.mark.full
-@pytest.mark.parametrize("broker", ["sqs-fifo", long("sqs")], indirect=True)
+@pytest.mark.parametrize("broker", ["sqs-fifo", "sqs"], indirect=True)
+@pytest.mark.long
 def test_sqs(shop, broker, redis_url):
     """A retry has the id of its task, and a FIFO queue must not drop it as a copy."""
     compare_with_plain_celery(shop, redis_url)
@@ -120,7 +120,8 @@ def test_serializers(shop, broker, redis_url, serializer):
     compare_with_plain_celery(shop, redis_url, argument)
 
 
-@pytest.mark.parametrize("broker", ["redis", long("rabbitmq")], indirect=True)
+@pytest.mark.parametrize("broker", ["redis", "rabbitmq"], indirect=True)
+@pytest.mark.long
 def test_pickle_is_sent_only_once_the_sink_lists_it(shop, broker):
     content_type, argument = SERIALIZERS["pickle"]
     shop.celery(task_serializer="pickle", accept_content=["pickle"], outbox_content_types=[content_type])

@@ -28,6 +28,7 @@ class Undo(Exception):
 
 
 @pytest.mark.parametrize("name", sorted(WRITERS))
+@pytest.mark.one_case
 def test_it_is_part_of_the_transaction(database_url: str, name: str) -> None:
     async def work() -> None:
         async with WRITERS[name](database_url) as writer:

@@ -14,6 +14,7 @@ JOBS = 2000
 
 
 @pytest.mark.parametrize("shape", SHAPES.values(), ids=SHAPES)
+@pytest.mark.one_case
 def test_half_of_the_new_jobs_move_beside_a_worker_that_is_always_first(shop, shape):
     shop.create(shape.create)
     shop.sql(f"{shape.others}; {shape.add} from generate_series(-4, -2) n")

@@ -25,6 +25,7 @@ STAYING = {
 
 
 @pytest.mark.parametrize(("columns", "change"), STAYING.values(), ids=STAYING)
+@pytest.mark.one_case
 def test_only_the_waiting_row_moves_and_only_once(shop, columns, change):
     shop.create(f"create table jobs ({JOB}, {columns}); insert into jobs (id) values (1), (2)")
     shop.sql(f"update jobs set {change} where id = 2")
