@@ -22,6 +22,8 @@ from sinks.local.running import Interrupted
 
 P = ParamSpec("P")
 T = TypeVar("T")
+_DB: Final = "django.db"
+"""Until this module is imported, a job pays only for a look-up: Django may be installed and not used."""
 
 
 def with_sound_connections(function: Callable[..., Any], *, is_async: bool = False) -> Callable[..., Any]:
@@ -31,7 +33,9 @@ def with_sound_connections(function: Callable[..., Any], *, is_async: bool = Fal
 
     def call(*arguments: object) -> Any:
         result = function(*arguments) if is_async else _call(function, *arguments)
-        return _ORM_THREAD.around(result) if result is not None and isawaitable(result) else result
+        if result is None or _DB not in sys.modules or not isawaitable(result):
+            return result
+        return _ORM_THREAD.around(result)
 
     return call
 
@@ -85,13 +89,14 @@ _ORM_THREAD: Final = _OrmThread()
 
 
 def _call(function: Callable[..., T], *arguments: object) -> T:
-    of_caller = _review()
+    of_caller = _review() if _DB in sys.modules else ()
     try:
         return function(*arguments)
     finally:
-        # The function has ended, so a late interrupt must not change its outcome.
-        with suppress(Interrupted):
-            _discard(set(_review()).difference(of_caller))
+        if _DB in sys.modules:
+            # The function has ended, so a late interrupt must not change its outcome.
+            with suppress(Interrupted):
+                _discard(set(_review()).difference(of_caller))
 
 
 def _review(*, may_close: bool = True) -> list[str]:
@@ -125,7 +130,7 @@ def _discard(aliases: Collection[str]) -> None:
 
 def _handler() -> Any:
     """Return `django.db.connections`; None until the application has used it."""
-    handler = getattr(sys.modules.get("django.db"), "connections", None)
+    handler = getattr(sys.modules.get(_DB), "connections", None)
     return handler if handler is not None and "settings" in vars(handler) else None
 
 
