@@ -58,9 +58,16 @@ PROMISES = (
 ENGINE = (
     *PROMISES,
     "faults/",
-    *(f"unit/{name}/" for name in ("claims", "process", "sinks")),
-    *(f"integration/{name}/" for name in ("claims", "consuming", "maintenance", "order", "process")),
-    *_files("contract", "consuming_contract local_contract"),
+    *(f"unit/{name}/" for name in ("claims", "envelopes", "maintenance", "process", "sinks")),
+    *(
+        f"integration/{name}/"
+        for name in ("claims", "consuming", "history", "maintenance", "messages", "order", "process", "rate_limits")
+    ),
+    *_files("integration/django", "connections"),
+    *_files("integration/kafka", "exactly_once"),
+    *_files("integration/redis", "fence"),
+    *_files("integration/write", "dedupe"),
+    *_files("contract", "contract consuming_contract local_contract"),
     *_files("integration", "plans"),
     *_files("e2e", "jobs local python_jobs running_jobs"),
 )

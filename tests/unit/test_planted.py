@@ -7,6 +7,7 @@ import pytest
 from tests.compat.test_planted_breaks import BREAKS
 from tests.e2e.test_planted_bugs import CHANGES, TESTS
 from tests.harness.patched import ROOT
+from tests.tiers import ENGINE
 
 
 @pytest.mark.parametrize("name", CHANGES)
@@ -14,6 +15,7 @@ def test_a_planted_bug_fits(name: str) -> None:
     for file, old, *_ in CHANGES[name]:
         assert (ROOT / file).read_text().count(old) == 1
     file, test = TESTS[name]
+    assert file.startswith(ENGINE), "`make test-engine` would miss it"
     assert f"\ndef {test}(" in (ROOT / "tests" / file).read_text()
 
 
