@@ -10,20 +10,20 @@ from tests.harness.examples import BLOCK, EXAMPLES, ROOT, commands, files
 from tests.unit.test_docs import LINK, leads_somewhere, prose
 
 IN_CI = {
-    "django-celery": "e2e.test_django_page:test_quick_start",
-    "events-to-kafka": "e2e.test_tutorials:test_the_topic_gets_the_committed_event",
     "fastapi-and-flask": "e2e.test_tutorials:test_a_worker_runs_the_committed_task",
-    "leave-a-table-queue": "e2e.test_afternoon:test_page_can_be_followed",
     "plain-drivers": "e2e.test_write_examples:test_node",
     "python-jobs": "e2e.test_python_jobs:test_the_example_runs_its_job",
+}
+LONG = {
+    "django-celery": "e2e.test_django_page:test_quick_start",
+    "events-to-kafka": "e2e.test_tutorials:test_the_topic_gets_the_committed_event",
+    "go": "e2e.test_framework_pages:test_go",
+    "java": "e2e.test_framework_pages:test_java",
+    "leave-a-table-queue": "e2e.test_afternoon:test_page_can_be_followed",
     "rails-sidekiq": (
         "rails.test_application:test_quick_start_sends_the_committed_mail_with_only_ruby_also_after_a_reset"
     ),
     "table-to-kafka": "e2e.test_tutorials:test_jobs_move_to_kafka_and_a_second_service_replays_them",
-}
-LONG = {
-    "go": "e2e.test_framework_pages:test_go",
-    "java": "e2e.test_framework_pages:test_java",
     "typescript-drizzle": "e2e.test_framework_pages:test_drizzle",
     "typescript-prisma": "e2e.test_framework_pages:test_prisma",
 }
