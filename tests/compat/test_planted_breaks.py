@@ -37,7 +37,7 @@ BREAKS = {
         ("sinks/base.py", "    def close(self) -> None:\n", "    @abstractmethod\n    def close(self) -> None:\n"),
     ),
     "a dropped column": (
-        "test_schema.py::test_every_object_stays_and_the_schema_equals_a_new_one[schema20-command]",
+        "test_schema.py::test_every_object_stays_and_the_schema_equals_a_new_one[command-schema20]",
         (NEWEST, END_OF_NEWEST, f"{END_OF_NEWEST}alter table relay.cutover_log drop column at;\n"),
     ),
     "a grant in a second transaction": (
