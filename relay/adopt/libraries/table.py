@@ -141,7 +141,7 @@ class Table(Library):
         given, column = self.options, self.options.run_at
         # A delayed job would not meet a condition such as `run_at <= now()`, so no relay would take it.
         is_in_condition = any(column in columns_of(one) for one in given.conditions)
-        if not isinstance(column, str) or self._rounds_time or is_in_condition:
+        if not isinstance(column, str) or self._rounds_time or is_in_condition or given.head_start_by != "delay":
             return None
         return TimeColumn(column, given.time_zone if self._types.get(column) == LOCAL else None)
 

@@ -108,6 +108,13 @@ class TableOptions(LibraryOptions):
 
     For another payload, give the whole call, as in `{ sql = "pg_notify('jobs', queue)" }`.
     """
+    head_start_by: Literal["delay", "condition", "reservation"] = "delay"
+    """How a cut-over keeps the new jobs of its share from your workers. See docs/migrating/cutover.md#head-start.
+
+    With `"delay"`, a trigger sets `run_at` or `locked_until` a few seconds ahead. With `"condition"`, you add the
+    plan's condition to your workers' claim. With `"reservation"`, a trigger marks the job as done at its commit, which
+    is safe only if your application never reads or changes a job that it has inserted.
+    """
     left_behind: tuple[Column, ...] = ()
     """Columns whose values need not move with a job. Any other column that no key uses causes a warning."""
 
