@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import product
 from typing import Any, Final
 
 from relay.adopt import plan_sinks, table_checks
@@ -14,17 +15,19 @@ from relay.adopt.cutover.producers import Lack
 from relay.adopt.inventory import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
+from relay.adopt.obstacles import no_table
 from relay.adopt.own_table.catalog import read_definition
 from relay.adopt.own_table.contents import draft_contents, draft_id
+from relay.adopt.own_table.discovery import is_queue
 from relay.adopt.own_table.draft import Draft
 from relay.adopt.own_table.sample import Sample
-from relay.adopt.own_table.vocabulary import looks_like_queue
 from relay.adopt.own_table.waiting_rows import draft_waiting
 from relay.adopt.skipped import Skipped
 from relay.adopt.toml_text import escaped, section
 from relay.config.adoptions import AdoptionSettings, AdoptKeys, CutoverSettings, usable_adoption
 from relay.config.key_paths import nearest
 from relay.config.registry import LIBRARIES, PlugInError, installed, load_library
+from relay.config.settings import SinkSettings
 from relay.config.sources import Sources
 from relay.config.validation import fields_of
 from relay.database.connection import Database
@@ -70,7 +73,7 @@ class Plan:
     problem: str | None = None
     """The reason why the queue's jobs could not be read; None if they could."""
     guesses: dict[str, str] = field(default_factory=dict)
-    """The keys of `configuration` that are guessed, each with what the guess rests on, or what to check."""
+    """The keys of `configuration` that are guessed, each with the question that the user must answer."""
     questions: list[str] = field(default_factory=list)
     """Sentences on what only the user can know."""
     left_behind: list[str] = field(default_factory=list)
@@ -96,6 +99,7 @@ class Planner:
             (schema, name): dict(zip(columns, types, strict=True))
             for schema, name, columns, types in database.query(statement("adopt/own_table/sample/all_columns"))
         }
+        self._others: list[Relation] = database.query(statement("adopt/own_table/sample/other_relations"))
         self._of_libraries: set[Relation] = set()
 
     def plans(self, wanted: str | None) -> list[Plan]:
@@ -118,14 +122,14 @@ class Planner:
         own = [
             self._own_plan(table)
             for table, types in self._tables.items()
-            if table in configured or (table not in self._of_libraries and looks_like_queue(table[1], types))
-        ]
+            if table in configured or (table not in self._of_libraries and is_queue(self._database, table, types))
+        ] + [self._own_plan(table) for table in self._others if table in configured]
         return own if wanted else [*plans, *own]
 
     def _table_named(self, wanted: str, libraries: Sequence[str]) -> Relation:
         given = wanted.replace('"', "")
-        for spell in (str, str.lower):
-            found = [one for one in self._tables if spell(given) in (spell(one[1]), spell(".".join(one)))]
+        for among, spell in product((self._tables, self._others), (str, str.lower)):
+            found = [one for one in among if spell(given) in (spell(one[1]), spell(".".join(one)))]
             if len(found) > 1:
                 raise UsageError(f'expected one table, got "{wanted}": choose {" or ".join(map(".".join, found))}')
             if found:
@@ -145,7 +149,8 @@ class Planner:
     def _library_plans(self, found: type[Library], library: str, *, is_wanted: bool) -> Iterator[Plan]:
         for keys in found.discover(self._tables.keys()):
             name = self._free_name("-".join([library, *map(str, keys.values())]))
-            adoption = _adoption(name, library, found, keys, found.suggested_sink["type"])
+            suggested = plan_sinks.for_library(found, self._sink_type)
+            adoption = _adoption(name, library, found, keys, suggested["type"])
             with self._database.transaction() as conn:
                 wrong = adoption.at.check(table_checks.adapt(conn, adoption.at))
             # A table with the right name but other columns, outside the default schema, is usually unrelated.
@@ -159,7 +164,7 @@ class Planner:
             plan = self._plan(adoption)
             # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
             stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
-            self._configure(plan, found.suggested_sink, keys, stay_if)
+            self._configure(plan, suggested, keys, stay_if)
             yield plan
 
     def _own_plan(self, table: Relation) -> Plan:
@@ -168,6 +173,8 @@ class Planner:
         with self._database.transaction() as conn:
             sample = Sample(conn, table)
             conn.execute(statement("adopt/inventory/begin"))
+            if obstacle := no_table(conn, table):
+                return Plan(table[1], Table.name, Table.title, ".".join(table), "", [], [], [], problem=obstacle)
             definition = read_definition(conn, table)
             if definition is None:
                 raise ActionRequired(f"the table {'.'.join(table)} has just been dropped")
@@ -191,9 +198,9 @@ class Planner:
                     f"casts or functions of the table's owner would run with this role: check the SQL {again}"
                 )
             else:
-                plan = self._plan(adoption)
+                plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
-        plan.questions += draft.notes
+        plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
         plan.left_behind = keys.get("left_behind", [])
         self._configure(plan, sink, escaped(place), escaped(keys))
         return plan
@@ -222,22 +229,24 @@ class Planner:
             plan.configuration = section(f"cutover.{name}", {})
         return plan
 
-    def _plan(self, adoption: AdoptionSettings) -> Plan:
-        """Return a plan with all but the configuration."""
+    def _plan(self, adoption: AdoptionSettings, sink: SinkSettings | None = None) -> Plan:
+        """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
         library: Library = adoption.at
         table = ".".join(library.table)
         commands = list(_commands(adoption.name))
         plan = Plan(adoption.name, adoption.library, library.title, table, "", [], list(library.changes), commands)
+        warnings: list[str] = []
         try:
-            inventory = read_inventory(self._database, adoption, None)
+            inventory = read_inventory(self._database, adoption, sink)
         except ActionRequired as error:
             plan.problem = str(error)
         else:
             plan.version, plan.skipped, plan.unknown = inventory.version, inventory.problems, inventory.unknown
+            plan.problem, warnings = plan_sinks.refusal(inventory, sink), inventory.warnings
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
         withheld = self._add_grants(plan, adoption)
-        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in (*library.cautions(), *withheld)]
+        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in (*library.cautions(), *warnings, *withheld)]
         return plan
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
@@ -274,7 +283,7 @@ class Planner:
         plan.existing += sink.sentences if sink else []
         adopt = {"library": plan.library, **place, "sink": sink.name if sink else plan.name, **keys}
         sections = [
-            *([] if sink else [section(f"sinks.{plan.name}", plan_sinks.new_sink(self._existing, suggested))]),
+            *([] if sink else [plan_sinks.new_section(self._existing, suggested, plan.name)]),
             section(f"adopt.{plan.name}", adopt, {key: f"guess: {why}" for key, why in plan.guesses.items()}),
             section(f"cutover.{plan.name}", {}),
         ]

@@ -27,12 +27,12 @@ One statement reads the whole native table.
 """
 
 
-SINK_TYPES = ("sidekiq", "kafka", "celery", "bullmq", "redis-stream", "sqs")
+SINK_TYPES = ("sidekiq", "kafka", "celery", "bullmq", "redis-stream", "sqs", "local")
 
 
 @click.command()
 @click.argument("library", required=False, metavar="[LIBRARY|TABLE]")
-@click.option("--sink-type", type=Word(SINK_TYPES), help="The type of sink for a table of your own.")
+@click.option("--sink-type", type=Word(SINK_TYPES), help="The sink for a table of your own; local also for a library.")
 @click.option("--sql", "as_sql", is_flag=True, help="Print only the grants and the trigger, for psql.")
 @click.option("--toml", "as_toml", is_flag=True, help="Print only what to add to relay.toml.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
@@ -44,8 +44,9 @@ def plan(
     each needs. Reads only.
 
     It prints what the configuration lacks, the grants, the jobs that will stay, what changes for the application, and
-    the next commands. For a table of your own it drafts the whole section, and marks each guess. Name a LIBRARY to see
-    only its queues, or any TABLE to get its draft. Exit code 3 if it finds no queue, or one that it cannot read.
+    the next commands. For a table of your own it drafts the whole section, and marks each guess with a question.
+    Name a LIBRARY to see only its queues, or any TABLE to get its draft. Exit code 3 if it finds no queue, or one whose
+    jobs cannot be read or cannot move.
     """
     from relay.adopt.plan import Planner
 
@@ -72,8 +73,12 @@ def plan(
         )
     unread = [one for one in plans if one.problem]
     # A table that only looks like a queue must not fail the plans of the others.
-    if len(unread) == len(plans) or any(not one.guesses for one in unread):
-        raise CheckFailed(f"the jobs of {', '.join(one.table for one in unread)} could not be read")
+    if len(unread) == len(plans) or not all(map(_is_draft, unread)):
+        raise CheckFailed(f"the jobs of {', '.join(one.table for one in unread)} cannot be read, or cannot move")
+
+
+def _is_draft(found: Plan) -> bool:
+    return found.library == "table" and f"[adopt.{found.name}]" in found.configuration
 
 
 def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
@@ -84,7 +89,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     remain = [f'If native workers will go on running these, set native_workers = "remain" in [adopt.{found.name}].']
     command = shlex.join(["relay", "adopt", "plan", *([found.table] if is_one_of_several else []), "--sql"])
     trigger = [f"-- The share also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
-    guesses = ["Read each guess above. The keys from state to where decide which rows move, and done what is left."]
+    guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
     sections = {
         "Problem": [found.problem] if found.problem else [],
         "Already configured": found.existing,

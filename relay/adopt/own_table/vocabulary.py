@@ -57,6 +57,8 @@ STATE: Final = re.compile(r"^(?!.*(response|http)).*(status|state|phase|stage)(n
 LOCKED_UNTIL: Final = re.compile(
     r"^(lock|lease|reserv|claim|invisible|visibility)\w*(until|expir\w*|timeout\w*|deadline)"
 )
+LOCK: Final = re.compile(r"^(lock|lease)$")
+"""Matches a time that is either the end of a lease or its beginning."""
 
 STATES: Final = {
     "waiting": _words(
@@ -97,9 +99,16 @@ BOOKKEEPING: Final = re.compile(
 )
 """Matches columns that workers keep for themselves, and that a consumer has no use for."""
 
+END: Final = re.compile(r"^(date|time)?(stop(ped)?|end(ed)?|finish(ed)?)(at|on|time|date)?$")
+"""Matches the time at which a run has ended."""
+
+SMALL_TABLE_COLUMNS: Final = 6
+"""The most columns of a table that a payload and a lock alone make a queue, whatever its name."""
 _QUEUE_NAME: Final = re.compile(r"job|task|queue|outbox")
 _OTHER_NAME: Final = re.compile(
-    r"(log|history|archive|results?|stats|dead\w*|dlq|runs|executions)s?$|^(failed|dead)|inbox"
+    r"((?<!back)log|history|histories|hist|archived?|result|stat|dead\w*|dlq|run|execution|attempt|error|failure|audit|"
+    r"taskmeta|rundetail|schedule|batche|completed|finished|done|failed|backup)s?$|^(failed|dead)|inbox|"
+    r"(?<!un)(completed?|finished|done|failed|archived?|historical|periodic|recurring)(job|task|message|event)s?$"
 )
 
 
@@ -132,6 +141,8 @@ def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     has_state = any(STATE.search(one) or meaning_of_mark(one) == "done" for one in names)
     if _OTHER_NAME.search(name):
         return False
+    if has_body and len(names) <= SMALL_TABLE_COLUMNS and any(LOCK.search(one) for one in names):
+        return True
     if _QUEUE_NAME.search(name):
         is_outbox = name.endswith("outbox") or (has_state and "outbox" in name)
         return has_body or has_attempts or has_lease or is_outbox or "queue" in name

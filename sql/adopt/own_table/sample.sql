@@ -33,3 +33,11 @@ select n.nspname::text, c.relname::text, array_agg(a.attname::text), array_agg(f
    and n.nspname not in ('pg_catalog', 'information_schema', 'relay')
  group by 1, 2
  order by 1, 2
+
+-- name: other_relations
+-- The views, foreign tables and partitions. The plan looks at one only if it is named or configured.
+select n.nspname::text, c.relname::text
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where (c.relkind in ('v', 'm', 'f') or c.relkind in ('r', 'p') and c.relispartition) and c.relpersistence <> 't'
+   and n.nspname not in ('pg_catalog', 'information_schema', 'relay')
+ order by 1, 2

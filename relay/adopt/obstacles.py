@@ -1,0 +1,26 @@
+"""Finds in the system catalog what a later step of a cut-over would fail on, so that the first step can name it."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import psycopg
+
+from relay.statements import statement
+
+_NO_TABLES: Final = {
+    "v": "a view: a rollback cannot restore jobs through it, so name the table behind it, and filter with where",
+    "m": "a materialized view: its rows can be neither locked nor changed, so name the table behind it",
+    "f": "a foreign table: a job cannot leave it in the transaction that writes its message, so run the relay on the "
+    "database that has the jobs",
+}
+"""What a relation is, and the remedy, by its `relkind`."""
+
+
+def no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:
+    """Return why no cut-over can move the jobs of this relation and restore them; None if one can, or it is missing."""
+    asked = {"schema": table[0], "table": table[1]}
+    for name, kind in conn.execute(statement("adopt/obstacles/no_table"), asked):
+        part = "" if name is None else f"one whose part {name} is "
+        return f"expected {'.'.join(table)} to be a table, got {part}{_NO_TABLES[kind]}"
+    return None
