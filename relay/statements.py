@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, LiteralString, cast
 
 _NAME_LINE = re.compile(r"^-- *name: *(\w+)[ \t]*$", re.MULTILINE)
-_INCLUDE = re.compile(r"\{(\w+/\w+)\}")
+_INCLUDE = re.compile(r"\{(\w+(?:/\w+)+)\}")
 
 
 def shipped_folder(name: str) -> Path:

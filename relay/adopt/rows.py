@@ -19,6 +19,8 @@ from relay.statements import statement
 COMMA: Final = SQL(", ")
 NAMESPACE: Final = UUID("5c0a5a1e-4b0f-5e0e-9b0c-6f1d0f6f7a11")
 """The UUID namespace of adopted jobs' message ids."""
+LAYOUT_KEY: Final = "tableoid"
+"""The key of a saved row that holds its table's oid and its columns' numbers. No column can have this name."""
 
 
 class RowFacts(NamedTuple):
@@ -94,13 +96,16 @@ class Column(NamedTuple):
     """A column of the native table that a rollback saves and restores.
 
     `is_written` is False for a generated column. `can_change` is False for an identity that is always generated, which
-    an update cannot set. `json_type` is "json" or "jsonb" for a column of that type, else None.
+    an update cannot set. `json_type` is "json" or "jsonb" for a column of that type, else None. `number` is its
+    `attnum` in the table with the oid `table_id`.
     """
 
     name: str
     is_written: bool
     can_change: bool
     json_type: str | None
+    number: int
+    table_id: str
 
     @property
     def label(self) -> Literal:
@@ -131,8 +136,9 @@ def save_statement(conn: psycopg.Connection[Any], library: Library, *, needed: b
     if needed:
         columns = [one for one in saved_columns(conn, library) if one.is_written]
         names, texts = COMMA.join(one.label for one in columns), COMMA.join(one.text() for one in columns)
+        layout = f"{columns[0].table_id}:{','.join(str(one.number) for one in columns)}" if columns else ""
         saved = SQL(statement("adopt/rows/row")).format(
-            names=names, texts=texts, finished_by=library.finishing_transaction()
+            names=names, texts=texts, finished_by=library.finishing_transaction(), layout=Literal(layout)
         )
     return read_statement(library, saved)
 

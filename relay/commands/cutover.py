@@ -12,6 +12,7 @@ from relay.commands.connection import database_of
 from relay.commands.options import Percent, reason
 from relay.commands.output import age, confirm, print_json, print_notice, print_result
 from relay.commands.ramp import print_tallies, ramp
+from relay.commands.recover import recover
 from relay.commands.resend import resend
 from relay.errors import CheckFailed, RelayError, UsageError
 from relay.terminal import counted, one_line, print_table, progress
@@ -27,6 +28,7 @@ def cutover() -> None:
 
 
 cutover.add_command(ramp)
+cutover.add_command(recover)
 cutover.add_command(resend)
 
 
@@ -121,7 +123,7 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
     Nothing is delivered to the sink meanwhile. If the command is interrupted, run it again. Messages that may have been
     sent already are put back only with --force.
     """
-    from relay.adopt.cutover import head_start
+    from relay.adopt.cutover import head_start, stranded
     from relay.adopt.cutover.status import count_messages
     from relay.adopt.cutover.steps import roll_back, running_state
 
@@ -133,8 +135,10 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
             confirm(f'{counted(jobs, "job")} of "{name}" go back; nothing is sent to {sink} meanwhile. Go on?')
         with progress("jobs", jobs) as advance:
             done = roll_back(database, adoption, sink, on_notice=print_notice, advance=advance, force=force)
-        left = count_messages(database, adoption)
         head_start.turn_off(database, adoption, print_notice)
+        left = count_messages(database, adoption)
+        for fault in stranded.find(database, name, adoption):
+            print_notice(one_line(f"warning: {fault.text()}"))
     if as_json:
         print_json({"back": done.back, "refused": dict(done.refused), "sent": left.waiting, "dead": left.dead})
         return
@@ -157,16 +161,20 @@ def rollback(options: Globals, name: str, yes: bool, force: bool, as_json: bool)
 @click.pass_obj
 def finish(options: Globals, name: str, as_json: bool) -> None:
     """Finish the cut-over, if its gates hold. Relays keep taking every job, and a rollback is no longer possible."""
-    from relay.adopt.cutover import head_start, steps
+    from relay.adopt.cutover import head_start, steps, stranded
     from relay.adopt.cutover.status import log_details, read_status
 
     with adoption_of(options, name) as (database, adoption, sink):
         current = read_status(database, adoption, options.usable().sinks.get(sink), sample=None)
         shut = [f"{gate.name}: {gate.found}" for gate in current.gates if not gate.holds]
+        if not shut and (jobs := stranded.count_left(database, name)):
+            shut = [f"reserved: {stranded.left_text(name, jobs)}"]
         if shut:
             raise CheckFailed(f'the cut-over "{name}" is not finished: ' + "\n".join(shut))
         steps.finish(database, name, current.state, log_details(current))
         head_start.turn_off(database, adoption, print_notice)
+        if jobs := stranded.count_left(database, name):
+            raise CheckFailed(f"the cut-over is finished, but there are {stranded.left_text(name, jobs)}")
     text = f'the cut-over "{name}" is finished. Keep [adopt.{name}] as long as its table has jobs, or gets new ones'
     print_result(text, {"adoption": name, "finished": True}, as_json=as_json)
 
@@ -306,8 +314,11 @@ def _print(name: str, sink: str, adoption: AdoptionSettings, current: CutoverSta
         click.echo(f"shadow copies are on; jobs that have none yet: {ours.to_copy:,}")
     for one in current.skipped:
         click.echo(one_line(skipped_line(one)))
+    problems = [one.text() for one in current.problems]
     for warning in current.warnings:
-        click.echo(one_line(f"warning: {warning}"))
+        click.echo(one_line(f"{'problem' if warning in problems else 'warning'}: {warning}"))
+    if current.share_gap:
+        click.echo(one_line(f"warning: {current.share_gap.text(state.share)}"))
     if current.ramp:
         click.echo(one_line(f"{current.ramp.summary()} (plan: {current.ramp.progress.plan.text()})"))
         print_tallies(current.ramp)

@@ -66,8 +66,9 @@ def status(
     --check finds: messages without a route or for a sink that is not configured; an open circuit; an unavailable
     destination; more dead messages than --max-dead; a message due for longer than --max-age; messages due while no
     relay runs; blocked keys; shares that leave buckets out; sinks that no relay serves; ticks that are not
-    written; publications, row security or a restore that stop or slow delivery. The backlog of a paused sink is not a
-    problem. With --sink, neither are messages without a route and the problems of other sinks.
+    written; cut-overs that a migration has broken, and stranded jobs; publications, row security or a restore that stop
+    or slow delivery. The backlog of a paused sink is not a problem. With --sink, neither are messages without a route
+    and the problems of other sinks.
     """
     from relay.admin.lags import read_lags
     from relay.admin.status import find_problems
@@ -84,6 +85,11 @@ def status(
         now = _read(database, sinks)
         lags = read_lags(database, settings, [sink.name for sink in now.sinks])
         found = [one for one in find_problems(database) if _concerns(one, sinks)] if check else []
+        if check:
+            # Imported here because only a check needs the adapters of job libraries.
+            from relay.adopt.cutover.faults import problem_lines
+
+            found += problem_lines(database, settings, sinks)
     if as_json:
         print_json(_document(now, lags))
     else:

@@ -43,10 +43,12 @@ def verify(
 ) -> None:
     """Compare the jobs that the cut-over NAME moved with what the broker holds.
 
-    Exit code 3 if a message is missing, duplicated, altered, out of order, or was never sent. It consumes nothing.
+    Exit code 3 if a message is missing, duplicated, altered, out of order, or was never sent, or if a job is left
+    reserved. It consumes nothing.
     """
     from relay.admin.dead import resolve_time
     from relay.adopt import table_checks
+    from relay.adopt.cutover import faults, steps, stranded
     from relay.adopt.cutover import verify as work
     from relay.adopt.inventory import delivered_kind_warnings
 
@@ -57,6 +59,9 @@ def verify(
         warnings = delivered_kind_warnings(database, name, settings)
         refusals = table_checks.refusals(database, adoption, reading_jobs=False)
         warnings += [f"jobs may be left in the native table: {one}" for one in refusals]
+        state = steps.running_state(database, name)
+        broken = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
+        warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *broken)]
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
         print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings, "warnings": warnings})
@@ -68,6 +73,8 @@ def verify(
             print_table(("PROBLEM", "ID", "MESSAGE_ID", "NATIVE ID", "DETAIL"), rows)
         for warning in warnings:
             click.echo(one_line(f"warning: {warning}"))
+    if report.reserved:
+        raise CheckFailed(stranded.left_text(name, report.reserved))
     if not report.clean:
         hint = "; if the broker deletes old messages, verify a shorter time with --from" * bool(
             report.counts["missing"]

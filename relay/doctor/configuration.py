@@ -8,6 +8,7 @@ from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.adopt import table_checks
+from relay.adopt.cutover import faults
 from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
 from relay.config.settings import Settings
 from relay.database.connection import Database
@@ -42,6 +43,16 @@ def adopted_tables(database: Database, settings: Settings) -> Iterator[Finding]:
         with suppress(ActionRequired):
             for warning in read_unknown(database, adoption):
                 yield KINDS["adoption_unknown"].found(f'adoption "{name}": {warning}', f"relay adopt inventory {name}")
+
+
+def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
+    """Yield a finding for each cut-over that a migration of the application has broken, or that has stranded jobs."""
+    for name, fault in faults.find_all(database, settings.adopt):
+        # `adopted_tables` reports keys that do not fit, unless the table is gone.
+        if fault.code != "adoption_unfit" or not table_checks.refusals(
+            database, settings.adopt[name], reading_jobs=False
+        ):
+            yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
 
 
 def names(database: Database, settings: Settings) -> Iterator[Finding]:

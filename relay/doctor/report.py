@@ -46,6 +46,7 @@ def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits
         if examination.has_schema:
             examination.run("the configuration", partial(configuration.applied, database, to_apply))
             examination.run("adopted tables", partial(configuration.adopted_tables, database, settings))
+            examination.run("cut-overs", partial(configuration.cutovers, database, settings))
             examination.run("the names of kinds", partial(configuration.names, database, settings))
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))

@@ -16,7 +16,8 @@ concat(j.{column})
 -- The columns of a table, each with whether an insert and an update may set it, and with "json" or "jsonb" if it has that type.
 select a.attname::text, a.attgenerated = '' as is_written, a.attidentity <> 'a' as changes,
        case t.typoutput::oid when 'pg_catalog.json_out'::regproc::oid then 'json'
-                             when 'pg_catalog.jsonb_out'::regproc::oid then 'jsonb' end
+                             when 'pg_catalog.jsonb_out'::regproc::oid then 'jsonb' end,
+       a.attnum, c.oid::text
   from pg_attribute a
   join pg_type t on t.oid = a.atttypid
   join pg_class c on c.oid = a.attrelid
@@ -26,8 +27,8 @@ select a.attname::text, a.attgenerated = '' as is_written, a.attidentity <> 'a' 
 
 -- name: row
 -- The row j as a JSON object of texts from each type's output function: row_to_json would run casts that a type's owner defines.
--- The empty key holds the id of the transaction that finishes the job.
-json_object(array['', {names}]::text[], array[{finished_by}, {texts}]::text[])
+-- The empty key holds the id of the transaction that finishes the job. `layout` lets a rollback follow a column's rename.
+json_object(array['', {names}, 'tableoid']::text[], array[{finished_by}, {texts}, {layout}]::text[])
 
 -- name: this_transaction
 pg_current_xact_id()::xid::text

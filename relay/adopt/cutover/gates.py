@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from psycopg.sql import SQL
 
+from relay.adopt.cutover import stranded
 from relay.adopt.cutover.shadow import has_trigger
 from relay.adopt.cutover.steps import CutoverState
 from relay.adopt.inventory import KindCount
@@ -34,8 +35,8 @@ def check_gates(
 ) -> Iterator[Gate]:
     """Yield the results of the conditions for finishing the cut-over. Also records who uses the native table now.
 
-    The gates `share`, `native` and `dead` are always yielded; `skipped`, `sink` and `shadow` only if they fail; the
-    others if the configuration turns them on.
+    The gates `share`, `native` and `dead` are always yielded; `skipped`, `reserved`, `sink` and `shadow` only if they
+    fail; the others if the configuration turns them on.
 
     Args:
         native: the job counts of the native table.
@@ -43,6 +44,7 @@ def check_gates(
     """
     yield share_gate(state.share)
     yield from native_gates(adoption, native, skipped)
+    yield from reserved_gates(database, adoption)
     yield from sink_gates(database, adoption)
     yield from shadow_gates(database, adoption)
     yield from horizon_gates(database, adoption)
@@ -63,6 +65,12 @@ def native_gates(adoption: AdoptionSettings, native: list[KindCount], skipped: l
         jobs = counted(sum(one.jobs for one in skipped), "job")
         remedy = f'run or delete them, or set native_workers = "remain" in [adopt.{adoption.name}]'
         yield Gate("skipped", False, f"{jobs} can never move, such as {skipped[0].kind}: {skipped[0].reason}; {remedy}")
+
+
+def reserved_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
+    """Yield the gate `reserved` if it fails."""
+    if found := stranded.find(database, adoption.name, adoption):
+        yield Gate("reserved", False, "; ".join(fault.text() for fault in found))
 
 
 def sink_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:

@@ -10,13 +10,17 @@ no room for. While no relay is ready, the trigger reserves nothing, and returns 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import psycopg
 from psycopg.sql import SQL, Composable, Composed, Identifier
+from psycopg.types.json import Jsonb
 
 from relay.adopt.cutover import rollback
+from relay.adopt.cutover.saved_rows import Shape, read_shapes
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import identifier
 from relay.adopt.limits import SinkLimits
@@ -64,12 +68,15 @@ def trigger_source(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
 class _ReservedRows(Table):
     """Some reserved jobs, in place of the table that they came from, so that `transfer.move` can move them."""
 
-    def __init__(self, conn: psycopg.Connection[Any], table: Table, places: Sequence[str], *, any_key: bool) -> None:
+    def __init__(
+        self, conn: psycopg.Connection[Any], table: Table, places: Sequence[str], native: Composable, *, any_key: bool
+    ) -> None:
         vars(self).update(vars(table))
         self._places = literal_array(places)
         self._any_key = any_key
         columns = (SQL("{} as {}").format(one.value(), identifier(one.name)) for one in saved_columns(conn, table))
-        self._rows = _sql("rows", columns=COMMA.join(columns), jobs=identifier(*table.table), places=self._places)
+        jobs = identifier(*table.table)
+        self._rows = _sql("rows", columns=COMMA.join(columns), jobs=jobs, places=self._places, native=native)
 
     def names(self) -> Mapping[str, Composable]:
         return {**super().names(), "jobs": self._rows, **({"has_keys": SQL("false")} if self._any_key else {})}
@@ -94,9 +101,15 @@ class Reservations:
 
     Args:
         limits: the sink's limits; a job that exceeds them returns. None: no such check.
+        renamed: an operator's word on columns whose fate is unclear: the new name of each, or "" if it was dropped.
     """
 
-    def __init__(self, adoption: AdoptionSettings, limits: SinkLimits | None = None) -> None:
+    def __init__(
+        self, adoption: AdoptionSettings, limits: SinkLimits | None = None, renamed: Mapping[str, str] | None = None
+    ) -> None:
+        self.returned = rollback.RolledBack()
+        """The number of jobs that have returned so far, and the reasons of those that the last try refused."""
+        self._renamed = renamed
         self._adoption = adoption
         self._limits = limits
 
@@ -107,13 +120,18 @@ class Reservations:
         """
         if not (places := self._lock(conn, limit, 0.0)):
             return None
-        batch = self._move(conn, places, mode, any_key=False)
-        self._return(conn, places, mode)
+        shapes = self._shapes(conn, places)
+        # The table gives a new column its default. These jobs go first, so that no later one of their key passes them.
+        outdated = {place for one in shapes if not one.is_current for place in one.places}
+        self._return(conn, list(outdated), mode)
+        batch = self._move(conn, [one for one in shapes if one.is_current], mode, any_key=False)
+        self._return(conn, [place for place in places if place not in outdated], mode)
         return batch
 
     def return_late(self, conn: psycopg.Connection[Any], mode: MoveMode) -> int:
         """Return the jobs whose head start is over, or any jobs at a share of 0. The result is how many have left."""
         places = self._lock(conn, RETURNED_AT_ONCE, self._adoption.head_start if mode.share else 0.0)
+        self.returned.refused.clear()
         return len(places) - self._return(conn, places, mode)
 
     def _lock(self, conn: psycopg.Connection[Any], limit: int, age_s: float) -> list[str]:
@@ -123,15 +141,26 @@ class Reservations:
         asked = {"adoption": self._adoption.name, "schema": schema, "table": table, "bytes": self._adoption.batch_bytes}
         return [place for (place,) in conn.execute(_sql("lock"), {**asked, "limit": limit, "seconds": age_s})]
 
-    def _move(self, conn: psycopg.Connection[Any], places: list[str], mode: MoveMode, *, any_key: bool) -> Batch:
-        def work(part: list[str]) -> Batch:
-            rows = _ReservedRows(conn, self._adoption.at, part, any_key=any_key)
+    def _shapes(self, conn: psycopg.Connection[Any], places: list[str]) -> list[Shape]:
+        """Group the jobs at `places` by their columns. Rows that are no JSON object are left out."""
+
+        def read(part: list[str]) -> list[Shape]:
+            with conn.transaction():
+                return read_shapes(conn, self._adoption.at, part, rollback.RESERVED)
+
+        return [shape for part in bisect_batch(places, read, is_row_error).results for shape in part]
+
+    def _move(self, conn: psycopg.Connection[Any], shapes: list[Shape], mode: MoveMode, *, any_key: bool) -> Batch:
+        def work(shape: Shape, part: list[str]) -> Batch:
+            rows = _ReservedRows(conn, self._adoption.at, part, shape.native(), any_key=any_key)
             with conn.transaction():
                 batch = move(conn, self._adoption.model_copy(update={"at": rows}), len(part), (), mode, self._limits)
                 conn.execute(statement("adopt/transfer/leave_schema"))
             return batch
 
-        parts = bisect_batch(places, work, _is_about_a_job).results
+        parts = [
+            batch for one in shapes for batch in bisect_batch(one.places, partial(work, one), _is_about_a_job).results
+        ]
         moved = sum(one.moved for one in parts)
         skipped = [job for one in parts for job in one.skipped]
         return Batch(moved, reserved=moved, skipped=skipped, from_reservations=True)
@@ -141,9 +170,18 @@ class Reservations:
         if not (left := self._left(conn, places)):
             return 0
         conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
-        rollback.restore_accepted(conn, self._adoption.at, left, rollback.RESERVED)
+        shapes = self._shapes(conn, left)
+        if self._renamed and (unclear := [place for one in shapes if one.unclear for place in one.places]):
+            renamed = conn.execute(_sql("rename"), {"places": unclear, "names": Jsonb(dict(self._renamed))})
+            left = self._left(conn, [*left, *(place for (place,) in renamed)])
+            shapes = self._shapes(conn, left)
+        clear = [place for one in shapes if not one.unclear for place in one.places]
+        done = rollback.restore_accepted(conn, self._adoption.at, clear, rollback.RESERVED)
+        reasons = Counter(one.unclear for one in shapes if one.unclear for _ in one.places)
+        self.returned = rollback.RolledBack(self.returned.back + done.back, done.refused + reasons)
         # As after a rollback, a job that its table refuses is sent.
-        self._move(conn, self._left(conn, left), mode._replace(share=100, shadow=False), any_key=True)
+        shapes = self._shapes(conn, self._left(conn, clear))
+        self._move(conn, shapes, mode._replace(share=100, shadow=False), any_key=True)
         if refused := self._left(conn, left):
             conn.execute(_sql("mark_refused"), {"places": refused})
         return len(refused)

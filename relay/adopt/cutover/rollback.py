@@ -18,6 +18,7 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.admin import reshard
+from relay.adopt.cutover.saved_rows import Origin, UnclearColumns, kept_versions, read_shapes
 from relay.adopt.library import Library, identifier
 from relay.adopt.rows import COMMA, Column, saved_columns
 from relay.adopt.transfer import JOB_ERRORS
@@ -31,9 +32,8 @@ from relay.statements import statement
 
 JOBS_PER_RESTORE: Final = 1000
 """The number of jobs that one statement restores."""
-MESSAGES: Final = "adopt/cutover/rollback"
-RESERVED: Final = "adopt/cutover/reservations"
-"""The two places from which jobs return, each as the SQL file that has its statements `shapes` and `gone`."""
+MESSAGES: Final = Origin("adopt/cutover/rollback", "outbox", "native")
+RESERVED: Final = Origin("adopt/cutover/reservations", "reserved_jobs", "job")
 
 Version = list[tuple[Any, ...]]
 """Identifies one halt of a sink: a single row with the `xmin` of the sink's row; empty if the sink is not halted."""
@@ -45,7 +45,7 @@ class RolledBack:
 
     back: int = 0
     refused: Counter[str] = field(default_factory=Counter)
-    """The number of jobs that the native table refused, by constraint or error name. Their messages are still sent."""
+    """The number of jobs that the native table refused, by the reason. Their messages are still sent."""
 
 
 def restore_waiting(
@@ -162,7 +162,7 @@ def _restore_pages(
 
 
 def restore_accepted(
-    conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: str = MESSAGES
+    conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: Origin = MESSAGES
 ) -> RolledBack:
     """Do the work of `restore` for the jobs that the native table accepts. The others stay where they are."""
 
@@ -174,14 +174,19 @@ def restore_accepted(
     others = (ActionRequired, psycopg.errors.InsufficientPrivilege) if origin == RESERVED else ()
     refusals = (*JOB_ERRORS, *others)
     done = bisect_batch(places, put_back, lambda error: isinstance(error, refusals) or is_row_error(error))
-    refused: Counter[str] = Counter()
-    for _, error in done.refused:
-        constraint = error.diag.constraint_name if isinstance(error, psycopg.Error) else None
-        refused[constraint or type(error).__name__] += 1
-    return RolledBack(sum(done.results), refused)
+    return RolledBack(sum(done.results), Counter(_reason(error) for _, error in done.refused))
 
 
-def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: str = MESSAGES) -> int:
+def _reason(error: Exception) -> str:
+    """Return the constraint, the column or the name of an error. Its own text could quote a job."""
+    if isinstance(error, UnclearColumns):
+        return str(error)
+    if isinstance(error, psycopg.errors.NotNullViolation) and error.diag.column_name:
+        return f"the column {error.diag.column_name} needs a value, and has no default"
+    return (error.diag.constraint_name if isinstance(error, psycopg.Error) else None) or type(error).__name__
+
+
+def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[str], origin: Origin = MESSAGES) -> int:
     """Turn messages back into jobs, and delete the messages, in the transaction that is open on `conn`.
 
     Args:
@@ -193,14 +198,17 @@ def restore(conn: psycopg.Connection[Any], library: Library, places: Sequence[st
 
     Raises:
         psycopg.IntegrityError: the table refuses a job, such as a unique one that has been enqueued again.
+        UnclearColumns: the table's columns have changed, and a value could end up in the wrong one, or in none.
         ActionRequired: a trigger, a rule or row security of the table dropped a job.
     """
-    columns, gone = saved_columns(conn, library), SQL(statement(f"{origin}/gone"))
-    shapes = conn.execute(statement(f"{origin}/shapes"), {"places": list(places)}).fetchall()
-    return sum(
-        _restore(conn, library, restore_statement(library, [one for one in columns if one.name in had], gone), part)
-        for had, part in shapes
-    )
+    columns, back = saved_columns(conn, library), 0
+    for shape in read_shapes(conn, library, places, origin):
+        if shape.unclear:
+            raise UnclearColumns(shape.unclear)
+        native = shape.native(kept_versions(conn, library, shape, columns))
+        gone = SQL(statement(f"{origin.topic}/gone")).format(native=native)
+        back += _restore(conn, library, restore_statement(library, shape.columns(columns), gone), shape.places)
+    return back
 
 
 def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, places: list[str]) -> int:
@@ -218,8 +226,8 @@ def _restore(conn: psycopg.Connection[Any], library: Library, query: Composed, p
         conn.execute(library.statement("restored"), {**library.values(), **jobs})
     conn.execute(statement("adopt/transfer/leave_schema"))
     if ids and library.has("wake"):
-        # A job is better off in its table without a notification.
-        with suppress(*JOB_ERRORS), conn.transaction():
+        # A job is better off in its table without a notification, whose key may name a column that is gone.
+        with suppress(*JOB_ERRORS, psycopg.errors.UndefinedColumn), conn.transaction():
             conn.execute(library.statement("wake"), {**library.values(), "ids": ids})
     return back
 

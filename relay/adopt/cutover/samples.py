@@ -5,7 +5,8 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from relay.adopt.cutover.status import MIN_MEASURED_JOBS, inserts_per_move
+from relay.adopt.cutover.real_share import MIN_MEASURED_JOBS, inserts_per_move
+from relay.adopt.cutover.stranded import note_table
 from relay.adopt.inventory import count_jobs
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
@@ -35,6 +36,7 @@ def add_sample(database: Database, adoption: AdoptionSettings) -> None:
     asked = {"adoption": adoption.name, "sink": adoption.sink, "seconds": 0.9 * SAMPLE_INTERVAL_S}
     if not database.query(statement("adopt/cutover/samples/is_due"), asked):
         return
+    note_table(database, adoption)
     counts, (schema, table) = count_jobs(database, adoption), adoption.at.table
     ((_, _, inserts),) = database.query(statement("adopt/throttle/counts"), {"schema": schema, "table": table})
     due, scheduled = sum(one.due for one in counts), sum(one.scheduled for one in counts)
@@ -50,6 +52,6 @@ def read_sides(database: Database, adoption: str) -> list[Sides]:
         seconds, _, written, moved, grown, _, _ = (new - old for old, new in zip(before, after, strict=True))
         at, share, *_, native_due, relay_due = after
         left = max(written - grown, moved)
-        measured = round(100 * moved / left) if left >= MIN_MEASURED_JOBS else None
+        measured = round(100 * moved / left) if left >= MIN_MEASURED_JOBS and written >= 0 else None
         points.append(Sides(at, share, measured, moved / seconds, (left - moved) / seconds, relay_due, native_due))
     return points

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
-from relay.adopt.cutover import head_start
+from relay.adopt.cutover import faults, head_start, stranded
 from relay.adopt.cutover.gates import Gate, check_gates
 from relay.adopt.cutover.ramp.state import Ramp, read_ramp
+from relay.adopt.cutover.real_share import ShareGap, Signs, find_gap, measure
 from relay.adopt.cutover.shadow import missing_grants
 from relay.adopt.cutover.steps import CutoverState, add_details, not_started, read_state, running_state
+from relay.adopt.cutover.stranded import Fault
 from relay.adopt.inventory import KindCount, read_overview
 from relay.adopt.library import Library
 from relay.adopt.skipped import SAMPLE, Skipped
@@ -21,14 +23,12 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
 from relay.database.locks import NoticeCallback
-from relay.errors import RelayError
+from relay.errors import ActionRequired, RelayError
 from relay.statements import statement
 from relay.terminal import one_line
 
 STEPS: Final = 10
 """The number of log entries that the status shows."""
-MIN_MEASURED_JOBS: Final = 20
-"""The minimum number of jobs that must have left the table before a measured share is reported."""
 SUGGESTED_SHARES: Final = (10, 50, 100)
 
 
@@ -113,11 +113,16 @@ class CutoverStatus:
     measured_share: int | None
     """Of the jobs that left the native table since the share changed, the percentage relays took; None: unknown."""
     ramp: Ramp | None = None
+    problems: list[Fault] = field(default_factory=list)
+    """What `relay status --check` fails for. `warnings` has their texts too."""
+    share_gap: ShareGap | None = None
 
     def next_step(self, name: str) -> str | None:
         """Return the command that usually comes next for the cut-over `name`, or None if it is finished or ramps."""
         if self.state.finished_at is not None:
             return None
+        if self.problems:
+            return self.problems[0].command
         if self.ramp and self.ramp.is_active:
             return f"relay cutover ramp {name}" if self.ramp.state != "running" else None
         if self.state.shadow:
@@ -137,6 +142,8 @@ class CutoverStatus:
             "warnings": self.warnings,
             "skipped": [asdict(one) for one in self.skipped],
             "measured_share": self.measured_share,
+            "share_gap": self.share_gap and self.share_gap._asdict(),
+            "problems": [one._asdict() for one in self.problems],
             "ramp": self.ramp and self.ramp.document(),
             "log": [step._asdict() for step in self.log],
         }
@@ -157,21 +164,34 @@ def read_status(
     state = read_state(database, adoption.name)
     if state is None:
         raise not_started(adoption.name)
-    counts, skipped, unknown = read_overview(database, adoption, sink, sample)
+    problems = stranded.find(database, adoption.name, adoption)
+    try:
+        counts, skipped, unknown = read_overview(database, adoption, sink, sample)
+    except ActionRequired as error:
+        if not problems:
+            raise
+        raise ActionRequired("; ".join([str(error), *(one.text() for one in problems)])) from error
     asked = {"adoption": adoption.name, "sink": adoption.sink, "steps": STEPS}
     log = [
         LogEntry(time_of(at), step, share, role, person, json.loads(details[1:]))
         for at, step, share, role, person, details in database.query(statement("adopt/cutover/status/read_log"), asked)
     ]
     gates = list(check_gates(database, adoption, state, counts, skipped)) if state.finished_at is None else []
-    warnings = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
-    warnings += missing_grants(database, adoption) if state.shadow else []
-    warnings += head_start.missing(database, adoption) if state.share and state.finished_at is None else []
-    warnings += [*head_start.overdue(database, adoption), *unknown]
-    native = _sum(counts)
-    measured = _measured_share(database, adoption, native) if state.share and state.finished_at is None else None
-    ours, ramp = count_messages(database, adoption), read_ramp(database, adoption.name)
-    return CutoverStatus(state, native, ours, gates, log, warnings, skipped, measured, ramp)
+    is_running = state.finished_at is None
+    broken = faults.of_table(database, adoption, state.share, has_shadow=state.shadow) if is_running else []
+    problems += broken
+    stops = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
+    warnings = [*stops, *(missing_grants(database, adoption) if state.shadow else [])]
+    warnings += head_start.missing(database, adoption) if state.share and is_running and not broken else []
+    warnings += [*(one.text() for one in problems), *unknown]
+    native, ours, ramp = _sum(counts), count_messages(database, adoption), read_ramp(database, adoption.name)
+    measured = gap = None
+    if state.share and is_running:
+        measured, recent = measure(database, adoption, native.due + native.scheduled)
+        signs = Signs(broken, stops, ours.waiting >= adoption.ahead, native.due, sum(one.jobs for one in skipped))
+        gap = find_gap(database, adoption, state.share, recent, signs)
+    share = None if measured is None else measured.share
+    return CutoverStatus(state, native, ours, gates, log, warnings, skipped, share, ramp, problems, gap)
 
 
 def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSettings) -> dict[str, Any]:
@@ -184,25 +204,6 @@ def baseline(database: Database, current: CutoverStatus, adoption: AdoptionSetti
     ((_, _, inserts),) = database.query(statement("adopt/throttle/counts"), {"schema": schema, "table": table})
     ((moved, _, _),) = database.query(statement("adopt/cutover/status/measured_share"), {"adoption": adoption.name})
     return {"inserts": inserts, "waiting": current.native.due + current.native.scheduled + moved}
-
-
-def _measured_share(database: Database, adoption: AdoptionSettings, native: NativeCounts) -> int | None:
-    """Estimate the percentage that relays took of the jobs that left the native table since the share changed.
-
-    Returns None without a `baseline`, if too few jobs have left, or if the adoption filters by queue or kind:
-    PostgreSQL counts inserts only for the whole table, and some seconds late.
-    """
-    found = database.query(statement("adopt/cutover/status/measured_share"), {"adoption": adoption.name})
-    if not found or None in found[0] or adoption.queues is not None or adoption.kinds is not None:
-        return None
-    ((moved, inserts, waited),) = found
-    left = max(inserts - inserts_per_move(adoption) * moved + waited - native.due - native.scheduled, moved)
-    return round(100 * moved / left) if left >= MIN_MEASURED_JOBS else None
-
-
-def inserts_per_move(adoption: AdoptionSettings) -> int:
-    """Return how many inserts into the native table a relay usually causes by moving a job; see `undelay`."""
-    return int(bool(adoption.head_start and adoption.at.time_column() and adoption.at.has("undelay")))
 
 
 def count_messages(database: Database, adoption: AdoptionSettings) -> RelayCounts:
@@ -231,6 +232,7 @@ def log_counts(
     With `sink`, it also warns of kinds that the sink's consumers cannot run.
     """
     try:
+        stranded.note_table(database, adoption)
         # The smallest sample: only the counts are needed, and examining jobs would delay the command.
         current = read_status(database, adoption, sink, sample=1)
         add_details(database, line, {**log_details(current), "before": baseline(database, current, adoption)})

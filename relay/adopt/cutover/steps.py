@@ -13,6 +13,7 @@ from psycopg.types.json import Jsonb
 
 from relay.admin import audit
 from relay.adopt import table_checks
+from relay.adopt.cutover import stranded
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
@@ -70,7 +71,9 @@ def start(database: Database, adoption: AdoptionSettings) -> int:
                 f'the cut-over "{adoption.name}" has been started already; see: relay cutover status {adoption.name}'
             )
         conn.execute(statement("maintenance/ledger_partitions"))
-        return log(conn, adoption.name, "start", {})
+        line = log(conn, adoption.name, "start", {})
+        stranded.note_table(database, adoption)
+        return line
 
 
 def _rehearse(database: Database, adoption: AdoptionSettings) -> None:
@@ -160,14 +163,22 @@ def roll_back(
     """Set the share to 0, and restore the waiting messages as jobs. The arguments are those of `restore_waiting`.
 
     Raises:
-        ActionRequired: the cut-over is not running, or a trigger or a lock on the native table prevents the rollback.
+        ActionRequired: the cut-over is not running, its table or that table's id is gone, or a trigger or a lock on the
+            table prevents the rollback.
     """
     line = set_share(database, adoption.name, 0, step="rollback")
 
     def read_tables() -> None:
         with database.transaction() as conn:
             conn.execute(statement("adopt/inventory/begin"))
-            table_checks.problems(conn, adoption.at)
+            wrong = table_checks.problems(conn, adoption.at)
+        # A job can return without the other keys, and a rollback should work if it can.
+        columns = adoption.at.installed.get(adoption.at.table, {})
+        if wrong and not (adoption.at.identity() and adoption.at.identity().keys() <= columns.keys()):
+            raise ActionRequired(
+                f"the share is 0, but no job went back: {'; '.join(wrong)}. Correct [adopt.{adoption.name}], and run "
+                "this again"
+            )
 
     retry_for_locks(read_tables, database, on_notice, schema=adoption.at.table[0])
     with naming_missing_grants(database, adoption):

@@ -17,7 +17,7 @@ from datetime import datetime
 from itertools import chain, islice
 from typing import Any, Final, Literal, NamedTuple
 
-from relay.adopt.cutover import steps
+from relay.adopt.cutover import steps, stranded
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database, us_since_1970
 from relay.database.decoding import time_of
@@ -63,20 +63,22 @@ class VerifyReport:
     """The count for each name in `TOTALS` and `PROBLEMS`; None if this sink cannot be checked for that problem."""
     findings: list[Discrepancy]
     """Examples of each problem, at most as many as the `limit` that `verify` was given."""
+    reserved: int = 0
+    """The number of jobs that are left in `relay.reserved_jobs`, whatever the period."""
 
     @property
     def clean(self) -> bool:
-        return not any(self.counts[problem] for problem in PROBLEMS)
+        return not self.reserved and not any(self.counts[problem] for problem in PROBLEMS)
 
     def summary(self) -> str:
         """Return the counts as two lines of text: totals, and problems."""
         shown = {name: "not checked" if count is None else f"{count:,}" for name, count in self.counts.items()}
         lines = (", ".join(f"{name}: {shown[name]}" for name in names) for names in (TOTALS, PROBLEMS))
-        return "\n".join(lines).replace("_", " ")
+        return "\n".join(lines).replace("_", " ") + f", still reserved: {self.reserved:,}" * bool(self.reserved)
 
     def document(self) -> dict[str, Any]:
         window = {"from": self.since.isoformat(), "to": self.until.isoformat()}
-        return {"clean": self.clean, **window, "method": self.method, **self.counts}
+        return {"clean": self.clean, **window, "method": self.method, **self.counts, "reserved": self.reserved}
 
 
 def verify(
@@ -125,7 +127,9 @@ def verify(
         raise RelayError(f"nothing was verified: {error}; set TMPDIR to a folder with free space") from error
     known = {*TOTALS, *checked, "never_sent"}
     counts = {name: found.get(name, 0) if name in known else None for name in (*TOTALS, *PROBLEMS)}
-    report = VerifyReport(time_of(first), time_of(last), method, counts, findings)
+    report = VerifyReport(
+        time_of(first), time_of(last), method, counts, findings, stranded.count_left(database, adoption)
+    )
     with database.transaction() as conn:
         steps.log(conn, adoption, "verify", report.document())
     return report

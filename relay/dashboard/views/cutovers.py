@@ -10,7 +10,7 @@ from typing import Any
 
 from starlette.responses import Response
 
-from relay.adopt.cutover import head_start
+from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.samples import Sides, read_sides
 from relay.adopt.cutover.status import STEPS
 from relay.config.adoptions import AdoptionSettings
@@ -71,9 +71,12 @@ def _details(
     schema, _, table = place.get("table", "").partition(".")
     asked = {"adoption": name, "sink": place.get("sink"), "steps": STEPS}
     warnings = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
+    if adoption and share:
+        broken = [fault.text() for fault in faults.of_table(database, adoption, share)]
+        warnings += broken or head_start.missing(database, adoption)
     return {
         "statistics": database.rows(statement("dashboard/native_table"), schema=schema, table=table),
-        "warnings": warnings + (head_start.missing(database, adoption) if adoption and share else []),
+        "warnings": warnings,
         "plots": _plots(read_sides(database, name), share),
         "sessions": database.rows(statement("adopt/cutover/status/sessions"), **asked),
         "log": database.rows(statement("adopt/cutover/status/read_log"), **asked),

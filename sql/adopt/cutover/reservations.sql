@@ -81,10 +81,15 @@ array[v_id]
 {wake} into v_restored;
 
 -- name: own_gone
+-- A job that was saved with other columns than the table has now is left to a relay, which can follow a rename.
 gone as materialized (
   delete from relay.own_reserved_jobs r
    where r.adoption operator(pg_catalog.=) %(adoption)s and r.job_id operator(pg_catalog.=) v_id
      and r.source::pg_catalog.oid operator(pg_catalog.=) {source}::pg_catalog.oid
+     and (array(select pg_catalog.json_object_keys(r.job)))[2:] operator(pg_catalog.=) array(
+           select a.attname::pg_catalog.text from pg_catalog.pg_attribute a
+            where a.attrelid operator(pg_catalog.=) r.source::pg_catalog.oid and a.attnum operator(pg_catalog.>) 0
+              and not a.attisdropped order by a.attnum)
   returning 1 as id, r.job as native, r.job_id as native_id, null::pg_catalog.text as kind, null::pg_catalog.text as queue
 )
 
@@ -98,7 +103,9 @@ select s.place::text
   from (select f.place, sum(f.size) over (order by f.is_refused, f.reserved_at rows unbounded preceding) - f.size as before
           from (select r.ctid as place, r.is_refused, r.reserved_at, octet_length(r.job::text) as size
                   from relay.reserved_jobs r
-                 where r.adoption = %(adoption)s and r.source = to_regclass(format('%%I.%%I', %(schema)s::text, %(table)s::text))
+                 where r.adoption = %(adoption)s
+                   and (r.source = to_regclass(format('%%I.%%I', %(schema)s::text, %(table)s::text))
+                        or r.source::oid = any ({adopt/cutover/stranded/former_tables}))
                    and r.reserved_at <= clock_timestamp() - %(seconds)s * interval '1 s'
                  order by r.is_refused, r.reserved_at
                  limit %(limit)s
@@ -108,8 +115,8 @@ select s.place::text
 -- name: rows
 -- Reserved jobs as rows of the native table. This replaces that table in the statements of a move.
 (select {columns}, r.native ->> '' as relay_finished_by
-   from (select k.job as native, json_populate_record(null::{jobs}, k.job) as job
-           from relay.reserved_jobs k where k.ctid = any ({places}::tid[]) offset 0) r)
+   from (select {native} as native, json_populate_record(null::{jobs}, {native}) as job
+           from relay.reserved_jobs s where s.ctid = any ({places}::tid[]) offset 0) r)
 
 -- name: finished_by
 j.relay_finished_by
@@ -119,6 +126,15 @@ delete from relay.reserved_jobs r
  where r.ctid operator(pg_catalog.=) any ({places}::pg_catalog.tid[])
    and r.job_id operator(pg_catalog.=) any (%(ids)s::pg_catalog.text[])
 
+-- name: rename
+-- Renames columns in saved rows, and keeps their order. A column whose new name is empty is left out.
+update relay.reserved_jobs r
+   set job = (select json_object_agg(coalesce(%(names)s::jsonb ->> e.key, e.key), e.value order by e.nth)
+                from json_each_text(r.job) with ordinality as e (key, value, nth)
+               where %(names)s::jsonb ->> e.key is distinct from '')
+ where r.ctid = any (%(places)s::tid[])
+returning r.ctid::text
+
 -- name: left
 select r.ctid::text from relay.reserved_jobs r where r.ctid = any (%(places)s::tid[]) order by r.reserved_at
 
@@ -127,18 +143,18 @@ update relay.reserved_jobs r set is_refused = true where r.ctid = any (%(places)
 
 -- name: shapes
 -- Like `shapes` in rollback.sql.
-select array(select json_object_keys(r.job)), array_agg(r.ctid::text)
+select array(select json_object_keys(r.job)), r.source::oid::text, array_agg(r.ctid::text order by r.reserved_at)
   from relay.reserved_jobs r
  where r.ctid = any (%(places)s::tid[])
- group by 1
+ group by 1, 2
  order by min(r.reserved_at)
 
 -- name: gone
 -- Like `gone` in rollback.sql.
 gone as materialized (
-  delete from relay.reserved_jobs r
-   where r.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[])
-  returning r.ctid as id, r.job as native, r.job_id as native_id, null::pg_catalog.text as kind, null::pg_catalog.text as queue
+  delete from relay.reserved_jobs s
+   where s.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[])
+  returning s.ctid as id, {native} as native, s.job_id as native_id, null::pg_catalog.text as kind, null::pg_catalog.text as queue
 )
 
 -- name: overdue

@@ -25,20 +25,20 @@ select o.ctid::text
 select set_config('lock_timeout', '200ms', true)
 
 -- name: shapes
--- Groups messages by the columns that the native table had when they moved. A column that was added since gets its default.
-select array(select json_object_keys(o.native)), array_agg(o.ctid::text)
+-- Groups messages by the columns that the native table had when they moved, and by the layout of that table.
+select array(select json_object_keys(o.native)), o.native ->> 'tableoid', array_agg(o.ctid::text)
   from relay.outbox o
  where o.ctid = any (%(places)s::tid[]) and o.native is not null
- group by 1
+ group by 1, 2
  order by min(o.id)
 
 -- name: gone
 -- Deletes the messages at `places`, and records that they were taken back.
 gone as materialized (
-  delete from relay.outbox o
-   where o.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and o.native is not null
-  returning o.id, o.native, o.headers operator(pg_catalog.->>) 'adopted_from' as adoption,
-            o.headers operator(pg_catalog.->>) 'native_id' as native_id, o.kind, o.headers operator(pg_catalog.->>) 'queue' as queue
+  delete from relay.outbox s
+   where s.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[]) and s.native is not null
+  returning s.id, {native} as native, s.headers operator(pg_catalog.->>) 'adopted_from' as adoption,
+            s.headers operator(pg_catalog.->>) 'native_id' as native_id, s.kind, s.headers operator(pg_catalog.->>) 'queue' as queue
 ), noted as (
   insert into relay.moves (adoption, ids) select g.adoption, pg_catalog.array_agg(g.id) from gone g group by g.adoption
 )

@@ -37,6 +37,25 @@ select (select coalesce(sum(cardinality(m.native_ids)), 0)::bigint from relay.mo
        (changed.details -> 'before' ->> 'waiting')::bigint
   from changed
 
+-- name: recent_share
+-- Like measured_share, since the newest sample at this share that is `seconds` old.
+select (select coalesce(sum(cardinality(m.native_ids)), 0)::bigint from relay.moves m where m.adoption = c.adoption and m.at > s.at),
+       c.inserts - (s.written + %(reinserts)s * s.moved), s.native_waiting
+  from relay.cutovers c
+ cross join lateral (select * from relay.cutover_samples s
+                      where s.adoption = c.adoption and s.at between c.changed_at and now() - make_interval(secs => %(seconds)s)
+                      order by s.at desc limit 1) s
+ where c.adoption = %(adoption)s
+
+-- name: delivered_keys
+-- The number of distinct keys among the latest deliveries, and the number of those deliveries. Each job without a key is its own.
+select count(distinct l.key_hash) + count(*) - count(l.key_hash), count(*)
+  from (select l.key_hash from relay.ledger l where l.adoption = %(adoption)s order by l.at desc limit 1000) l
+
+-- name: native_keys
+-- Like delivered_keys, for some rows of a table of your own.
+select count(distinct k.key) + count(*) - count(k.key), count(*) from (select {key} as key from {jobs} t limit 1000) k
+
 -- name: messages
 -- The fields of RelayCounts, in their order: waiting messages, seconds that the oldest has waited, those that failed before,
 -- those that a rollback can restore, dead ones, deliveries per second, rows awaiting a shadow copy, and the throttled rate.

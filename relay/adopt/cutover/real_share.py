@@ -1,0 +1,153 @@
+"""Estimates the share that relays really take, and finds the likely reason if it is far from the one that is set."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from psycopg.sql import SQL
+
+from relay.adopt.cutover import head_start
+from relay.adopt.cutover.stranded import Fault
+from relay.adopt.libraries.table import Table
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.errors import ActionRequired
+from relay.statements import statement
+
+MIN_MEASURED_JOBS: Final = 20
+"""The minimum number of jobs that must have left the table before a measured share is reported."""
+RECENT_JOBS: Final = 200
+"""The number of jobs that a recent period must have, to be judged in place of the whole time at this share."""
+RECENT_PERIODS_S: Final = (600.0, 3600.0, 6 * 3600.0)
+FEW_KEYS: Final = 20
+"""The number of distinct keys up to which the hash of the keys cannot be expected to give the share."""
+
+
+class Measured(NamedTuple):
+    """Of the `jobs` that left the native table in some period, the percentage that relays took."""
+
+    share: int
+    jobs: int
+
+    def is_far_from(self, share: int) -> bool:
+        """Return whether the difference is large, and more than three times what chance explains."""
+        by_chance = math.sqrt(share * (100 - share) / self.jobs)
+        return abs(self.share - share) > max(share / 5, 3 * by_chance, 3)
+
+
+class ShareGap(NamedTuple):
+    """A real share that is far from the one that is set. The field names are JSON keys."""
+
+    measured: int
+    jobs: int
+    """The number of jobs that `measured` is based on."""
+    code: str
+    """The likely reason as a word: a fault's code, or one of those in `_reasons`."""
+    reason: str
+
+    def text(self, share: int) -> str:
+        return f"relays take about {self.measured} % of the jobs, not {share} %. The likely reason: {self.reason}"
+
+
+def inserts_per_move(adoption: AdoptionSettings) -> int:
+    """Return how many inserts into the native table a relay usually causes by moving a job; see `undelay`."""
+    return int(bool(adoption.head_start and adoption.at.time_column() and adoption.at.has("undelay")))
+
+
+def measure(database: Database, adoption: AdoptionSettings, waiting: int) -> tuple[Measured | None, Measured | None]:
+    """Estimate the share since it was set, and in the shortest recent period with enough jobs, or else the same again.
+
+    There is no estimate if too few jobs have left, or if the adoption filters by queue or kind: PostgreSQL counts
+    inserts only for the whole table, and some seconds late.
+
+    Args:
+        waiting: the number of due and scheduled jobs in the native table.
+    """
+    if adoption.queues is not None or adoption.kinds is not None:
+        return None, None
+    reinserts = inserts_per_move(adoption)
+
+    def since(name: str, seconds: float | None = None) -> Measured | None:
+        asked = {"adoption": adoption.name, "seconds": seconds, "reinserts": reinserts}
+        found = database.query(statement(f"adopt/cutover/status/{name}"), asked)
+        if not found or None in found[0]:
+            return None
+        ((moved, inserts, waited),) = found
+        left = max(inserts - reinserts * moved + waited - waiting, moved)
+        # The count of inserts starts again with a new table, or after a reset of the statistics.
+        return Measured(round(100 * moved / left), left) if inserts >= 0 and left >= MIN_MEASURED_JOBS else None
+
+    whole, recent = since("measured_share"), (since("recent_share", seconds) for seconds in RECENT_PERIODS_S)
+    return whole, next((one for one in recent if one and one.jobs >= RECENT_JOBS), whole)
+
+
+def find_gap(
+    database: Database, adoption: AdoptionSettings, share: int, measured: Measured | None, signs: Signs
+) -> ShareGap | None:
+    """Return the gap between the `share` that is set and the `measured` one; None if they are close."""
+    if measured is None or not measured.is_far_from(share):
+        return None
+    reasons = (
+        _reasons(database, adoption, share, signs) if measured.share < share else _excess(database, adoption, signs)
+    )
+    return ShareGap(*measured, *next(reasons))
+
+
+class Signs(NamedTuple):
+    """What the status of a cut-over has found already, and what may explain a gap."""
+
+    faults: Sequence[Fault]
+    stops: Sequence[str]
+    """The reasons why jobs do not reach the broker, such as a paused sink."""
+    is_full: bool
+    """True if as many messages wait as `ahead` allows."""
+    native_due: int
+    skipped: int
+    """The number of jobs in the native table that cannot move."""
+
+
+def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: Signs) -> Iterator[tuple[str, str]]:
+    """Yield the code and the text of each reason for a share that is too low, the most likely first."""
+    yield from ((one.code, one.text()) for one in signs.faults if one.code != "reserved_jobs_stranded")
+    yield from (("stopped", line) for line in signs.stops)
+    if signs.is_full:
+        yield "sink_full", f"the sink is slower than the new jobs, so {adoption.ahead:,} of them wait (ahead)"
+    if not head_start.is_possible(adoption):
+        yield "no_head_start", head_start.why_none(adoption)
+    yield from (("no_trigger", line) for line in head_start.missing(database, adoption))
+    if share < 100:
+        yield from _few_keys(database, adoption)
+    with database.transaction() as conn:
+        lacks = head_start.missing_grants(conn, adoption)
+    yield from (("no_grants", lack.warning("head start")) for lack in lacks)
+    if signs.skipped:
+        yield "skipped", "some jobs cannot move, and are left to native workers"
+    yield (
+        "unknown",
+        "native workers get jobs that have no head start, such as scheduled jobs and retries, or their claim ignores "
+        "it; see: relay docs migrating/cutover.md#head-start",
+    )
+
+
+def _excess(database: Database, adoption: AdoptionSettings, signs: Signs) -> Iterator[tuple[str, str]]:
+    """Yield the code and the text of each reason for a share that is too high, the most likely first."""
+    yield from _few_keys(database, adoption)
+    if signs.native_due:
+        yield "native_backlog", f"native workers do not keep up with their part; due jobs: {signs.native_due:,}"
+    yield "unknown", "some keys have most of the jobs, or PostgreSQL has not counted the latest inserts yet"
+
+
+def _few_keys(database: Database, adoption: AdoptionSettings) -> Iterator[tuple[str, str]]:
+    # The table may delete its finished jobs, and the ledger has only those of the relays' share.
+    counts = database.query(statement("adopt/cutover/status/delivered_keys"), {"adoption": adoption.name})
+    if isinstance(adoption.at, Table) and adoption.at.options.key:
+        query = SQL(statement("adopt/cutover/status/native_keys")).format(**adoption.at.names())
+        # An expression may fail for a finished row.
+        with suppress(ActionRequired), database.transaction() as conn:
+            counts += conn.execute(query, adoption.at.values()).fetchall()
+    keys, jobs = max(keys for keys, _ in counts), max(jobs for _, jobs in counts)
+    if jobs >= MIN_MEASURED_JOBS and keys <= min(FEW_KEYS, jobs // 2):
+        yield "few_keys", f"the share is one of keys, and there are few: {keys} in a sample of {jobs:,} jobs"

@@ -1,0 +1,62 @@
+"""Returns stranded jobs to the native table, without a relay and without a change of share."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from relay.adopt import table_checks
+from relay.adopt.cutover import steps
+from relay.adopt.cutover.reservations import Reservations
+from relay.adopt.transfer import MoveMode
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.errors import UsageError
+from relay.statements import statement
+
+
+class Recovered(NamedTuple):
+    """The numbers of jobs that `recover` has returned, and has made messages of. The field names are JSON keys."""
+
+    back: int
+    sent: int
+    refused: dict[str, int]
+    """The number of jobs that stay reserved, by the reason."""
+
+
+def recover(
+    database: Database, adoption: AdoptionSettings, sources: Sequence[str], renamed: Mapping[str, str]
+) -> Recovered:
+    """Return the adoption's reserved jobs to its table. Those that the table refuses become messages.
+
+    Args:
+        sources: further tables whose jobs are the adoption's, as `stranded.find` names them.
+        renamed: the new name of each column whose fate is unclear, or "" if it was dropped.
+
+    Raises:
+        ActionRequired: the cut-over was never started, or the keys do not fit the table.
+        UsageError: a source has no reserved jobs, or a new name is no column.
+    """
+    state = steps.read_state(database, adoption.name)
+    if state is None:
+        raise steps.not_started(adoption.name)
+    asked = {"adoption": adoption.name}
+    with database.transaction() as conn:
+        table_checks.check(conn, adoption, thorough=False)
+        if unknown := set(renamed.values()) - {"", *adoption.at.installed[adoption.at.table]}:
+            raise UsageError(f'--renamed: expected a column of {".".join(adoption.at.table)}, got "{min(unknown)}"')
+        for source in sources:
+            if not conn.execute(statement("adopt/cutover/stranded/take_over"), {**asked, "source": source}).rowcount:
+                raise UsageError(f'--from: expected a table as relay status --check names it, got "{source}"')
+        line = steps.log(conn, adoption.name, "recover", {"from": list(sources), "renamed": dict(renamed)})
+    reservations, mode = Reservations(adoption, renamed=renamed), MoveMode(0, may_return=state.finished_at is None)
+    gone, jobs = 0, 1
+    while jobs:
+        with steps.naming_missing_grants(database, adoption), database.transaction() as conn:
+            conn.execute(statement("adopt/transfer/begin"), asked)
+            steps.refuse_missing_grants(conn, adoption)
+            jobs = reservations.return_late(conn, mode)
+        gone += jobs
+    back = reservations.returned.back
+    steps.add_details(database, line, {"back": back, "sent": gone - back})
+    return Recovered(back, gone - back, dict(reservations.returned.refused))

@@ -1,0 +1,93 @@
+"""Finds stranded jobs: reserved jobs that neither move nor return. In their table they look done, or are absent.
+
+A role may reserve jobs in the name of any table that it can change. So relays take only the jobs of the adoption's own
+table, and of those that had its name before, which the cut-over's log records. An operator names any other table.
+"""
+
+from __future__ import annotations
+
+import shlex
+import time
+from typing import Final, NamedTuple
+
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.database.decoding import time_of
+from relay.statements import statement
+
+GRACE_S: Final = 10.0
+"""Seconds beyond the head start after which a reserved job is stranded, although a relay is ready."""
+UNKNOWN_HEAD_START_S: Final = 60.0
+"""The head start that is assumed for an adoption which this configuration lacks."""
+MAX_WAIT_S: Final = 5.0
+"""Seconds for which `count_left` waits for a relay."""
+
+
+class Fault(NamedTuple):
+    """Something that keeps a cut-over from working as it is set, and needs an operator. The fields are JSON keys."""
+
+    code: str
+    """The doctor's code."""
+    cause: str
+    command: str
+    """The command that mends it, after whatever `cause` asks for."""
+
+    def text(self) -> str:
+        return f"{self.cause}: {self.command}"
+
+
+def note_table(database: Database, adoption: AdoptionSettings) -> None:
+    """Record which table has the configured name, so that its reserved jobs are taken after it has lost that name."""
+    schema, table = adoption.at.table
+    asked = {"adoption": adoption.name, "schema": schema, "table": table}
+    database.run(statement("adopt/cutover/stranded/note_table"), asked)
+
+
+def adoptions_with_jobs(database: Database) -> list[str]:
+    """Return the names of the adoptions that have reserved jobs."""
+    return [name for (name,) in database.query(statement("adopt/cutover/stranded/adoptions"))]
+
+
+def find(database: Database, name: str, adoption: AdoptionSettings | None) -> list[Fault]:
+    """Return a fault for each table with stranded jobs of the adoption `name`. `adoption` is None if unconfigured."""
+    schema, table = adoption.at.table if adoption else (None, None)
+    seconds = (adoption.head_start if adoption else UNKNOWN_HEAD_START_S) + GRACE_S
+    asked = {"adoption": name, "schema": schema, "table": table, "seconds": seconds}
+    found = []
+    for source, jobs, is_own, is_refused in database.query(statement("adopt/cutover/stranded/jobs"), asked):
+        origin = "a dropped table" if source.isdigit() else source
+        command = f"relay cutover recover {name}"
+        if adoption is None:
+            why = f"this configuration has no valid [adopt.{name}]; start a relay that has it, or add it and run"
+        elif not is_own:
+            why = f"relays do not know that this was {schema}.{table}; if it was, run"
+            command += f" --from {shlex.quote(source)}"
+        elif is_refused:
+            why = "they can neither move nor return; to see why, run"
+        else:
+            why = "no relay has taken them; start one, or return them to the table"
+        cause = f"jobs of {origin} that have not run, and are stranded in relay.reserved_jobs: {jobs:,}; {why}"
+        found.append(Fault("reserved_jobs_stranded", cause, command))
+    return found
+
+
+def count_left(database: Database, name: str) -> int:
+    """Return how many of the jobs that are reserved now are still there after a relay has had time to take them.
+
+    Later jobs do not count, as some are always reserved while the application writes jobs.
+    """
+    deadline, at = time.monotonic() + MAX_WAIT_S, None
+    while True:
+        asked = {"adoption": name, "at": None if at is None else time_of(at)}
+        ((jobs, at, is_attended),) = database.query(statement("adopt/cutover/stranded/older"), asked)
+        if not jobs or not is_attended or time.monotonic() > deadline:
+            return int(jobs)
+        time.sleep(0.1)
+
+
+def left_text(name: str, jobs: int) -> str:
+    """Return the error for the result `jobs` of `count_left`."""
+    return (
+        f'jobs of "{name}" that have not run, and are left in relay.reserved_jobs: {jobs:,}; start a relay, or run: '
+        f"relay cutover recover {name}"
+    )

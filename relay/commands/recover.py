@@ -1,0 +1,43 @@
+"""`relay cutover recover`."""
+
+from __future__ import annotations
+
+import click
+
+from relay.commands import Globals
+from relay.commands.adoptions import adoption_of
+from relay.commands.options import reason
+from relay.commands.output import print_result
+from relay.errors import CheckFailed, UsageError
+from relay.terminal import counted, one_line
+
+
+@click.command()
+@click.argument("name")
+@click.option("--from", "sources", multiple=True, metavar="TABLE", help="Also this table's jobs. May be repeated.")
+@click.option(
+    "--renamed", multiple=True, metavar="OLD=NEW", help="A column's new name; OLD= if it was dropped. May be repeated."
+)
+@reason()
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def recover(options: Globals, name: str, sources: tuple[str, ...], renamed: tuple[str, ...], as_json: bool) -> None:
+    """Return the reserved jobs of NAME to the native table. The share stays, and the cut-over may be finished.
+
+    A job that the table refuses is sent. Exit code 3 if a job stays reserved; the error says which option it needs.
+    """
+    from relay.adopt.cutover import recovery, stranded
+
+    for one in renamed:
+        if one.find("=") < 1:
+            raise UsageError(f'--renamed: expected OLD=NEW or OLD=, got "{one}"')
+    names = {old: new for old, _, new in (one.partition("=") for one in renamed)}
+    with adoption_of(options, name) as (database, adoption, _):
+        done = recovery.recover(database, adoption, sources, names)
+        left = stranded.find(database, name, adoption)
+    text = f"{counted(done.back, 'job')} went back; sent, as the native table refuses them: {done.sent:,}"
+    print_result(text, {"adoption": name, **done._asdict()}, as_json=as_json)
+    if left:
+        hint = "; if a column was renamed or dropped, say so with --renamed OLD=NEW or --renamed OLD="
+        reasons = [f"{counted(jobs, 'job')} did not go back: {why}{hint}" for why, jobs in done.refused.items()]
+        raise CheckFailed("\n".join(map(one_line, [*reasons, *(fault.text() for fault in left)])))
