@@ -24,9 +24,8 @@ def work(app, jobs=300):
 
 def report_relay(app):
     """The mover here belongs to no process that would register itself."""
-    app.sql(
-        """insert into relay.relays (worker, adoptions) values ('test', '{"jobs": {"table": "public.jobs", "waits": null}}')"""
-    )
+    report = '{"jobs": {"table": "public.jobs", "waits": null}}'
+    app.sql(f"insert into relay.relays (worker, adoptions) values ('test', '{report}')")
 
 
 def test_a_share_that_falls_after_a_long_good_time_is_named_with_its_cause(app):
