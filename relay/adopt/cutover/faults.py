@@ -8,18 +8,51 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
+
+from psycopg.sql import SQL, Identifier
 
 from relay.adopt import table_checks
 from relay.adopt.cutover import head_start, shadow, stranded
 from relay.adopt.cutover.stranded import Fault
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
-from relay.adopt.sql_text import code_tokens, name_of, names_in
+from relay.adopt.sql_text import code_tokens, name_of, names_in, strings_in
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
-from relay.errors import ConfigError, DatabaseUnavailable, RelayError
+from relay.errors import ActionRequired, ConfigError, DatabaseUnavailable, RelayError
 from relay.statements import statement
+
+
+class Installed(NamedTuple):
+    """The head start's trigger on the native table."""
+
+    source: str
+    is_enabled: bool
+    retyped: list[str]
+    """The columns whose type has changed since the trigger's function was made."""
+
+    @property
+    def reserves_jobs(self) -> bool:
+        return "own_reserved_jobs" in names_in(self.source)
+
+
+def note_table(database: Database, adoption: AdoptionSettings) -> None:
+    """Record in the cut-over's log which table has the configured name, and the column types that its trigger knows."""
+    for name in ("stranded/note_table", "faults/note_trigger"):
+        database.run(statement(f"adopt/cutover/{name}"), head_start.names(adoption))
+
+
+def recompile_trigger(database: Database, adoption: AdoptionSettings) -> None:
+    """Make open sessions forget the trigger's plans, if a column's type has changed and this role owns the trigger."""
+    installed = _installed(database, head_start.names(adoption))
+    if installed and installed.retyped:
+        # `of_table` goes on reporting it.
+        with suppress(ActionRequired), database.transaction() as conn:
+            wanted = None if table_checks.problems(conn, adoption.at) else head_start.trigger_of(conn, adoption)
+            if wanted and head_start.is_installed(database, adoption, wanted):
+                conn.execute(_ddl(database, "recompile", adoption).encode(conn.info.encoding))
 
 
 def problem_lines(database: Database, settings: BaseSettings, sinks: Collection[str] = ()) -> list[str]:
@@ -70,26 +103,30 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     if not (share and adoption.head_start):
         return []
     asked = head_start.names(adoption)
-    found = database.query(statement("adopt/cutover/faults/trigger"), asked)
-    if wanted is None:
-        if not found or head_start.is_possible(adoption):
+    if (installed := _installed(database, asked)) is None:
+        return _lost(database, asked, share) if wanted else []
+    ours, command = f"the head start's trigger on {table}", _set(name, share)
+    # A release that reserved jobs by default may have made the trigger, which goes on working.
+    is_inherited = (
+        installed.reserves_jobs and isinstance(adoption.at, Table) and adoption.at.options.head_start_by == "delay"
+    )
+    if wanted is None and not is_inherited:
+        if head_start.is_possible(adoption):
             return []
-        cause = (
-            f"the head start's trigger on {table} does nothing, because {adoption.at.no_head_start()}; change that, or "
-            'accept a low share with head_start = "0s", and run'
-        )
-        return [Fault("cutover_trigger_unfit", cause, _set(name, share))]
-    if not found:
-        return _lost(database, asked, share)
-    ((source, is_enabled, altered),) = found
-    if not is_enabled:
-        cause = f"the head start's trigger on {table} is disabled, so native workers take the relays' jobs; run"
-        quoted = ".".join('"' + part.replace('"', '""') + '"' for part in adoption.at.table)
-        return [Fault("cutover_trigger_lost", cause, f'alter table {quoted} enable trigger "{asked["trigger"]}";')]
-    if why := _misfit(adoption.at, source, wanted.source, altered):
-        cause = f"the head start's trigger does not fit {table}, so native workers take the relays' jobs: {why}; run"
-        return [Fault("cutover_trigger_unfit", cause, _set(name, share))]
+        cause = f'{ours} does nothing: {adoption.at.no_head_start()}; change that, or set head_start = "0s", and run'
+        return [Fault("cutover_trigger_unfit", cause, command)]
+    if not installed.is_enabled:
+        cause = f"{ours} is disabled, so native workers take the relays' jobs; run"
+        return [Fault("cutover_trigger_lost", cause, f"{_ddl(database, 'enable', adoption)};")]
+    if why := _misfit(adoption.at, installed, wanted.source if wanted else ""):
+        cause = f"{ours} does not fit it, so native workers can take the relays' jobs: {why}; as its owner, run"
+        return [Fault("cutover_trigger_unfit", cause, command)]
     return []
+
+
+def _installed(database: Database, asked: dict[str, Any]) -> Installed | None:
+    found = database.query(statement("adopt/cutover/faults/trigger"), asked)
+    return Installed(*found[0]) if found else None
 
 
 def _of_reported_table(database: Database, name: str, share: int) -> list[Fault]:
@@ -97,7 +134,7 @@ def _of_reported_table(database: Database, name: str, share: int) -> list[Fault]
     asked = {"adoption": name, "trigger": f"relay_head_start_{name}"}
     for schema, table in database.query(statement("adopt/cutover/faults/reported_table"), asked):
         asked |= {"schema": schema, "table": table}
-        if not database.query(statement("adopt/cutover/faults/trigger"), asked):
+        if not _installed(database, asked):
             return _lost(database, asked, share)
     return []
 
@@ -114,28 +151,38 @@ def _lost(database: Database, asked: dict[str, Any], share: int) -> list[Fault]:
     return [Fault("cutover_trigger_lost", cause, _set(asked["adoption"], share))]
 
 
-def _misfit(library: Library, installed: str, wanted: str, altered: Collection[str]) -> str | None:
-    """Return why the trigger with the source `installed` does not fit the table; None if it fits.
+def _misfit(library: Library, installed: Installed, wanted: str) -> str | None:
+    """Return why the trigger does not fit the table; None if it fits.
 
     Another source than `wanted` is no reason by itself, as the trigger of an older release goes on working.
     """
-    if code_tokens(installed) == code_tokens(wanted):
-        return None
-    columns, known = set(library.installed[library.table]), names_in(installed)
-    if gone := _quoted(installed) - names_in(wanted) - columns - set(library.table):
+    columns, quoted = set(library.installed[library.table]), _quoted(installed.source)
+    if gone := quoted - _quoted(wanted) - columns - set(library.table):
         return f"it names {', '.join(sorted(gone))}, which was renamed or dropped"
     # A trigger that reserves jobs saves every column.
-    needed = columns if "own_reserved_jobs" in known else columns & _quoted(wanted)
-    if new := needed - _quoted(installed):
+    if new := (columns if installed.reserves_jobs else columns & _quoted(wanted)) - quoted:
         return f"it does not know the column {', '.join(sorted(new))}"
-    if changed := columns & (known | names_in(wanted)) & set(altered):
-        return f"the column {', '.join(sorted(changed))} was altered"
+    # A session keeps the plans of a trigger that only reads its new row, and they fail for another type.
+    is_replanned = installed.reserves_jobs and code_tokens(installed.source) == code_tokens(wanted)
+    if not is_replanned and (retyped := names_in(installed.source) & set(installed.retyped)):
+        return f"the type of {', '.join(sorted(retyped))} has changed"
     return None
 
 
 def _quoted(source: str) -> set[str]:
-    """Return the quoted names of a trigger's source. Those that come from the catalog or from keys are all quoted."""
-    return {name for token in code_tokens(source) if token.startswith('"') and (name := name_of(token))}
+    """Return the quoted names of a trigger's source, also those of a table that is given as a constant.
+
+    All names that come from the catalog or from keys are quoted.
+    """
+    tables = [text for text in strings_in(source) if text.startswith('"') and '"."' in text]
+    tokens = [token for text in (source, *tables) for token in code_tokens(text)]
+    return {name for token in tokens if token.startswith('"') and (name := name_of(token))}
+
+
+def _ddl(database: Database, name: str, adoption: AdoptionSettings) -> str:
+    trigger, (schema, table) = head_start.names(adoption)["trigger"], adoption.at.table
+    names = {"function": Identifier(schema, trigger), "trigger": Identifier(trigger), "jobs": Identifier(schema, table)}
+    return SQL(statement(f"adopt/cutover/faults/{name}")).format(**names).as_string(database.connection()).strip()
 
 
 def _set(name: str, share: int) -> str:

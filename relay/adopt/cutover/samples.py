@@ -5,8 +5,8 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from relay.adopt.cutover.faults import note_table
 from relay.adopt.cutover.real_share import MIN_MEASURED_JOBS, inserts_per_move
-from relay.adopt.cutover.stranded import note_table
 from relay.adopt.inventory import count_jobs
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database

@@ -229,10 +229,12 @@ def log_counts(
 ) -> None:
     """Add the counts of both sides to the log row `line` of a change of share. `on_notice` gets warnings and errors.
 
-    With `sink`, it also warns of kinds that the sink's consumers cannot run.
+    The table and its trigger are recorded too, for `faults`. With `sink`, it also warns of kinds that the sink's
+    consumers cannot run.
     """
     try:
-        stranded.note_table(database, adoption)
+        faults.recompile_trigger(database, adoption)
+        faults.note_table(database, adoption)
         # The smallest sample: only the counts are needed, and examining jobs would delay the command.
         current = read_status(database, adoption, sink, sample=1)
         add_details(database, line, {**log_details(current), "before": baseline(database, current, adoption)})

@@ -13,7 +13,6 @@ from psycopg.types.json import Jsonb
 
 from relay.admin import audit
 from relay.adopt import table_checks
-from relay.adopt.cutover import stranded
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
@@ -71,9 +70,7 @@ def start(database: Database, adoption: AdoptionSettings) -> int:
                 f'the cut-over "{adoption.name}" has been started already; see: relay cutover status {adoption.name}'
             )
         conn.execute(statement("maintenance/ledger_partitions"))
-        line = log(conn, adoption.name, "start", {})
-        stranded.note_table(database, adoption)
-        return line
+        return log(conn, adoption.name, "start", {})
 
 
 def _rehearse(database: Database, adoption: AdoptionSettings) -> None:

@@ -36,13 +36,6 @@ class Fault(NamedTuple):
         return f"{self.cause}: {self.command}"
 
 
-def note_table(database: Database, adoption: AdoptionSettings) -> None:
-    """Record which table has the configured name, so that its reserved jobs are taken after it has lost that name."""
-    schema, table = adoption.at.table
-    asked = {"adoption": adoption.name, "schema": schema, "table": table}
-    database.run(statement("adopt/cutover/stranded/note_table"), asked)
-
-
 def adoptions_with_jobs(database: Database) -> list[str]:
     """Return the names of the adoptions that have reserved jobs."""
     return [name for (name,) in database.query(statement("adopt/cutover/stranded/adoptions"))]

@@ -10,17 +10,38 @@ select split_part(r.name, '.', 1), substring(r.name from '\.(.*)')
  where r.name is not null
  limit 1
 
--- name: trigger
--- The source of the head start's trigger, whether it fires, and the columns that were altered after it was created. A restore
--- creates functions before tables, and alters no column.
-select p.prosrc, t.tgenabled in ('O', 'A'),
-       array(select a.attname::text from pg_attribute a join pg_type y on y.oid = c.reltype
-              where a.attrelid = c.oid and a.attnum > 0 and age(a.xmin) < age(p.xmin) and age(p.xmin) <= age(y.xmin))
+-- name: installed
+-- The head start's trigger: its function's source and version, whether it fires, and the type of each column of its table.
+select p.prosrc as source, p.xmin::text as version, t.tgenabled in ('O', 'A') as is_enabled,
+       (select jsonb_object_agg(a.attname, format_type(a.atttypid, null))
+          from pg_attribute a where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped) as types
   from pg_trigger t
   join pg_proc p on p.oid = t.tgfoid
   join pg_class c on c.oid = t.tgrelid
   join pg_namespace n on n.oid = c.relnamespace
  where n.nspname = %(schema)s and c.relname = %(table)s and t.tgname = %(trigger)s::name
+
+-- name: note_trigger
+-- Records the columns' types when a version of the trigger's function is first seen.
+update relay.cutover_log l
+   set details = l.details || jsonb_build_object('trigger', jsonb_build_object('version', i.version, 'types', i.types))
+  from ({adopt/cutover/faults/installed}) i
+ where l.id = {adopt/cutover/stranded/start_row} and l.details -> 'trigger' ->> 'version' is distinct from i.version
+
+-- name: trigger
+-- The fields of `Installed`.
+select i.source, i.is_enabled,
+       array(select e.key from relay.cutover_log l cross join jsonb_each(l.details -> 'trigger' -> 'types') e
+              where l.id = {adopt/cutover/stranded/start_row} and l.details -> 'trigger' ->> 'version' = i.version
+                and i.types -> e.key <> e.value)
+  from ({adopt/cutover/faults/installed}) i
+
+-- name: recompile
+-- Any change of a function makes each session compile it anew. This one changes nothing else, and locks no table.
+alter function {function}() cost 100
+
+-- name: enable
+alter table {jobs} enable trigger {trigger}
 
 -- name: had_trigger
 -- Whether the head start had a trigger, whose function outlives the table; and another table that has that trigger.

@@ -1,5 +1,9 @@
 -- Reserved jobs that neither move nor return to their table.
 
+-- name: start_row
+-- The id of the log's row whose details hold what is known of the native table.
+(select max(s.id) from relay.cutover_log s where s.adoption = %(adoption)s and s.step = 'start')
+
 -- name: former_tables
 -- The oids of the tables that have had the name of the adoption's table.
 array(select jsonb_array_elements_text(l.details -> 'tables')::oid
@@ -15,7 +19,7 @@ with native as (
 update relay.cutover_log l
    set details = l.details || jsonb_build_object('tables', coalesce(l.details -> 'tables', '[]') || native.id)
   from native
- where l.id = (select max(s.id) from relay.cutover_log s where s.adoption = %(adoption)s and s.step = 'start')
+ where l.id = {adopt/cutover/stranded/start_row}
    and not coalesce(l.details -> 'tables', '[]') @> native.id
 
 -- name: adoptions
@@ -57,5 +61,5 @@ with taken as (
 update relay.cutover_log l
    set details = l.details || jsonb_build_object('tables', coalesce(l.details -> 'tables', '[]') || taken.ids)
   from taken
- where l.id = (select max(s.id) from relay.cutover_log s where s.adoption = %(adoption)s and s.step = 'start')
+ where l.id = {adopt/cutover/stranded/start_row}
    and taken.ids is not null

@@ -15,9 +15,9 @@ MIGRATIONS = {
     "drop_and_add": ("alter table jobs drop remark, add later int", None, UNFIT),
     "rename": ("django rename", None, UNFIT),
     "rename_key": ("django rename_kind", KEYS, KEYS),
-    "bigint": ("django bigint", None, UNFIT),
-    "jsonb": ("alter table jobs alter payload type jsonb", None, UNFIT),
-    "text": ("django text", None, None),
+    "bigint": ("django bigint", UNFIT, UNFIT),
+    "jsonb": ("alter table jobs alter payload type jsonb", UNFIT, UNFIT),
+    "text": ("django text", UNFIT, None),
     "rename_table": ("django rename_table", KEYS, KEYS),
     "swap": (SWAP, LOST, LOST),
     "swap_and_drop": (SWAP_AND_DROP, LOST, LOST),
@@ -26,7 +26,7 @@ MIGRATIONS = {
     "backfill": ("alter table jobs add later int; update jobs set later = id", None, UNFIT),
     "dump": ("dump", None, None),
 }
-QUICK = {("add_not_null", "reservation", ""), ("jsonb", "delay", KEPT), ("swap_and_drop", "reservation", KEPT)}
+QUICK = {("add_not_null", "reservation", ""), ("bigint", "delay", KEPT), ("swap_and_drop", "reservation", KEPT)}
 
 
 @pytest.mark.parametrize(
