@@ -15,7 +15,7 @@ MIGRATIONS = {
     "drop_and_add": ("alter table jobs drop remark, add later int", None, UNFIT),
     "rename": ("django rename", None, UNFIT),
     "rename_key": ("django rename_kind", KEYS, KEYS),
-    "bigint": ("django bigint", UNFIT, UNFIT),
+    "bigint": ("django bigint", UNFIT, None),
     "jsonb": ("alter table jobs alter payload type jsonb", UNFIT, UNFIT),
     "text": ("django text", UNFIT, None),
     "rename_table": ("django rename_table", KEYS, KEYS),
