@@ -72,6 +72,7 @@ EXAMPLES: Final[dict[str, list[str]]] = {
     "cutover resend": ["relay cutover resend jobs --dry-run", "relay cutover resend jobs --from 2h"],
     "cutover pause": ["relay cutover pause jobs --reason 'new workers are too slow'"],
     "cutover rollback": ["relay cutover rollback jobs"],
+    "cutover recover": ["relay cutover recover jobs", "relay cutover recover jobs --renamed note=memo"],
     "cutover leaks": ["relay cutover leaks jobs"],
     "cutover finish": ["relay cutover finish jobs"],
     "verify": ["relay verify jobs --from 2h"],

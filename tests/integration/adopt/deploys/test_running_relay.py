@@ -17,7 +17,7 @@ def test_every_job_is_delivered_through_a_rename_and_a_swap(app, by, tmp_path_fa
     app.sql("delete from relay.head_starts")
     app.shop.owner("cutover", "set", "jobs", "100")
     elsewhere = Command(app.relay.url, tmp_path_factory.mktemp("elsewhere"))
-    relay = app.relay.start("run", RELAY_HTTP__LISTEN="127.0.0.1:0")
+    relay = app.relay.start("run")
     try:
         wait_until(lambda: app.value("select count(*) from relay.head_starts"))
         app.add(50)
