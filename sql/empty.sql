@@ -16,4 +16,4 @@ select r.worker from relay.live_relays r
 truncate relay.outbox, relay.dead, relay.history_batches, relay.claims, relay.arrived, relay.withdrawn, relay.stuck_keys,
          relay.destinations, relay.handovers, relay.replays, relay.actions, relay.shadow_jobs, relay.moves, relay.ledger,
          relay.relays, relay.witnesses, relay.rewinds, relay.figures, relay.figures_minutes, relay.figures_tallies,
-         relay.reserved_jobs, relay.running_jobs
+         relay.reserved_jobs, relay.delayed_jobs, relay.running_jobs

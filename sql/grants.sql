@@ -36,6 +36,7 @@ begin
        on relay.outbox to relay_writer;
     grant insert on relay.debezium_outbox to relay_writer;
     grant select on relay.head_starts to relay_writer;
+    grant insert on relay.own_delayed_jobs to relay_writer;
     grant insert (adoption, source, job) on relay.shadow_jobs to relay_writer;
     -- Locking a row needs UPDATE on some column.
     grant select, delete, insert (adoption, source, job_id, job), update (reserved_at) on relay.own_reserved_jobs to relay_writer;
@@ -62,6 +63,7 @@ begin
     end loop;
     grant insert (os_user, host, run, command, filter, changed, reason) on relay.audit to relay_worker;
     grant select, delete, insert (adoption, source, job_id, job), update (reserved_at) on relay.own_reserved_jobs to relay_worker;
+    grant insert on relay.own_delayed_jobs to relay_worker;
     grant execute on function relay.hash_of, relay.set_identities, relay.publications, relay.routes_digest, relay.advance_ids,
                               relay.remember, relay.add_token, relay.newly_claimed, relay.keep_ledger, relay.shadow_job,
                               relay.keep_history, relay.prune_history, relay.open_claims, relay.claimed_since

@@ -372,6 +372,33 @@ begin
 end
 $$;
 
+CREATE FUNCTION relay.check_shadow_job() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  -- The table's check refuses a role that may not insert at all.
+  if not has_any_column_privilege(new.source::oid, 'insert') then
+    return new;
+  elsif not has_table_privilege(new.source::oid, 'insert') then
+    return null;
+  elsif not row_security_active(new.source::oid) then
+    return new;
+  end if;
+  if (select bool_or(p.polpermissive and c.is_true) and bool_and(p.polpermissive or c.is_true)
+        from pg_policy p
+       cross join lateral (select pg_get_expr(coalesce(p.polwithcheck, p.polqual), p.polrelid) = 'true') c (is_true)
+       where p.polrelid = new.source::oid and p.polcmd in ('*', 'a')
+         and exists (select from unnest(p.polroles) as given (id)
+                      where case when given.id = 0 then true else pg_has_role(given.id, 'usage') end)) then
+    return new;
+  end if;
+  return null;
+end
+$$;
+
+COMMENT ON FUNCTION relay.check_shadow_job() IS 'Drops a copy from a role that row security or column grants limit on the native table.';
+
 CREATE FUNCTION relay.claim_rows(token uuid, sink text, worker text, lease double precision, messages integer, bytes bigint, without_data boolean, watch boolean, server timestamp with time zone, since bigint, earlier bigint[], settled json, after bigint, with_returned boolean, chosen tid[]) RETURNS SETOF relay.claimed_message
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -1826,7 +1853,7 @@ CREATE FUNCTION relay.read_claimed(sink text, places tid[], unread bigint, order
               LIMIT 1)
          END AS id,
          CASE
-             WHEN (o.expires_at <= statement_timestamp()) THEN true
+             WHEN (o.expires_at <= ( SELECT clock_timestamp() AS clock_timestamp)) THEN true
              ELSE NULL::boolean
          END AS "case",
          CASE
@@ -2196,7 +2223,7 @@ COMMENT ON FUNCTION relay.routes_digest() IS 'Of relay.route(), and of what it i
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 40$$;
+    AS $$select 41$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2879,6 +2906,28 @@ COMMENT ON COLUMN relay.debezium_outbox.type IS 'Kind.';
 
 COMMENT ON COLUMN relay.debezium_outbox.payload IS 'Payload; null becomes an empty body.';
 
+CREATE TABLE relay.delayed_jobs (
+    adoption text NOT NULL,
+    due_at timestamp with time zone NOT NULL,
+    noted_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    job_id text NOT NULL,
+    source regclass NOT NULL,
+    original text,
+    delayed text NOT NULL
+)
+WITH (autovacuum_vacuum_scale_factor='0', autovacuum_vacuum_threshold='2000', vacuum_truncate=off);
+ALTER TABLE ONLY relay.delayed_jobs ALTER COLUMN job_id SET STATISTICS 0;
+
+COMMENT ON TABLE relay.delayed_jobs IS 'The jobs that a head start has delayed, until a relay gives them their own time back.';
+
+COMMENT ON COLUMN relay.delayed_jobs.due_at IS 'When the job would have been due, but not before its insert.';
+
+COMMENT ON COLUMN relay.delayed_jobs.source IS 'The native table.';
+
+COMMENT ON COLUMN relay.delayed_jobs.original IS 'The value that the application gave the delayed column.';
+
+COMMENT ON COLUMN relay.delayed_jobs.delayed IS 'The value that the trigger gave it. With any other value, the note is void.';
+
 CREATE TABLE relay.destinations (
     sink text NOT NULL,
     destination text NOT NULL,
@@ -3017,6 +3066,8 @@ CREATE TABLE relay.head_starts (
     adoption text NOT NULL,
     share smallint NOT NULL,
     ends timestamp with time zone[] NOT NULL,
+    claim_condition text,
+    skipped bigint[],
     CONSTRAINT head_starts_share_check CHECK (((share >= 0) AND (share <= 100)))
 )
 WITH (vacuum_truncate=off);
@@ -3026,6 +3077,10 @@ COMMENT ON TABLE relay.head_starts IS 'Until when relays reserve the new jobs of
 COMMENT ON COLUMN relay.head_starts.share IS 'Percentage of the jobs. It follows a lower share only after the last end.';
 
 COMMENT ON COLUMN relay.head_starts.ends IS 'The latest first: a new job gets it as its time. A job with exactly one of these times is due for relays at once.';
+
+COMMENT ON COLUMN relay.head_starts.claim_condition IS 'The digest of the claim condition that fits the relays'' configuration.';
+
+COMMENT ON COLUMN relay.head_starts.skipped IS 'The hashed ids of skipped jobs, which a claim condition leaves to native workers.';
 
 ALTER TABLE relay.outbox ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     SEQUENCE NAME relay.outbox_id_seq
@@ -3351,6 +3406,21 @@ COMMENT ON TABLE relay.own_changes IS 'How many rows relays have updated or dele
 COMMENT ON COLUMN relay.own_changes.native IS 'Schema and name of the adopted table.';
 
 COMMENT ON COLUMN relay.own_changes.slot IS 'A relay that finds all rows locked adds one, so no relay waits for another.';
+
+CREATE VIEW relay.own_delayed_jobs WITH (security_barrier='true') AS
+ SELECT adoption,
+    due_at,
+    job_id,
+    source,
+    original,
+    delayed
+   FROM relay.delayed_jobs d
+  WHERE (has_table_privilege((source)::oid, 'select'::text) AND has_table_privilege((source)::oid, 'update'::text) AND (NOT row_security_active((source)::oid)) AND ((due_at >= (noted_at - '00:01:00'::interval)) AND (due_at <= (noted_at + '00:00:01'::interval))) AND (EXISTS ( SELECT
+           FROM relay.head_starts h
+          WHERE (h.adoption = d.adoption))))
+  WITH CASCADED CHECK OPTION;
+
+COMMENT ON VIEW relay.own_delayed_jobs IS 'The delayed jobs of the tables that the current role may read and update. Triggers use it.';
 
 CREATE TABLE relay.reserved_jobs (
     adoption text NOT NULL,
@@ -3703,6 +3773,9 @@ ALTER TABLE ONLY relay.cutovers
 ALTER TABLE ONLY relay.dead
     ADD CONSTRAINT dead_pkey PRIMARY KEY (id);
 
+ALTER TABLE ONLY relay.delayed_jobs
+    ADD CONSTRAINT delayed_jobs_pkey PRIMARY KEY (adoption, due_at, noted_at, job_id);
+
 ALTER TABLE ONLY relay.destinations
     ADD CONSTRAINT destinations_pkey PRIMARY KEY (sink, destination);
 
@@ -3895,6 +3968,8 @@ CREATE INDEX stuck_keys_held ON relay.stuck_keys USING btree (sink, destination,
 CREATE INDEX stuck_keys_on_hold ON relay.stuck_keys USING btree (hold) WHERE (hold IS NOT NULL);
 
 CREATE TRIGGER accept INSTEAD OF INSERT ON relay.debezium_outbox FOR EACH ROW EXECUTE FUNCTION relay.accept_debezium();
+
+CREATE TRIGGER check_source BEFORE INSERT ON relay.shadow_jobs FOR EACH ROW EXECUTE FUNCTION relay.check_shadow_job();
 
 CREATE TRIGGER check_update AFTER UPDATE OF kind, payload, body, headers, max_attempts, dedupe_key, priority ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
 

@@ -131,7 +131,8 @@ begin atomic
               else (select h.id from holds h
                      where relay.matches(o.kind, o.key, o.headers, h.kind_like, h.key, h.header, h.header_values)
                      limit 1) end,
-         case when o.expires_at <= statement_timestamp() then true end,
+         -- The clock is read once, and only here: the statement may have waited for a lock.
+         case when o.expires_at <= (select clock_timestamp()) then true end,
          case when o.due_at > o.created_at and o.last_error is null then o.due_at end,
          case when ordered then o.shard end,
          case when ordered and o.key is not null and exists (select from relay.stuck_keys k where k.sink = read_claimed.sink)

@@ -65,3 +65,30 @@ begin
 end
 $$;
 comment on function relay.shadow_job is 'Trigger of "relay cutover shadow"; its argument is the adoption.';
+
+-- A role that may save copies can make one up, with any value in any column. So it must be free to insert any row into the native
+-- table. A refused copy is dropped without an error, which would fail the producer's insert.
+create or replace function relay.check_shadow_job() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  -- The table's check refuses a role that may not insert at all.
+  if not has_any_column_privilege(new.source::oid, 'insert') then
+    return new;
+  elsif not has_table_privilege(new.source::oid, 'insert') then
+    return null;
+  elsif not row_security_active(new.source::oid) then
+    return new;
+  end if;
+  if (select bool_or(p.polpermissive and c.is_true) and bool_and(p.polpermissive or c.is_true)
+        from pg_policy p
+       cross join lateral (select pg_get_expr(coalesce(p.polwithcheck, p.polqual), p.polrelid) = 'true') c (is_true)
+       where p.polrelid = new.source::oid and p.polcmd in ('*', 'a')
+         and exists (select from unnest(p.polroles) as given (id)
+                      where case when given.id = 0 then true else pg_has_role(given.id, 'usage') end)) then
+    return new;
+  end if;
+  return null;
+end
+$$;
+comment on function relay.check_shadow_job is 'Drops a copy from a role that row security or column grants limit on the native table.';

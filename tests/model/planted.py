@@ -139,7 +139,7 @@ PLANTS: Mapping[str, Plant] = {
         parts=("waiting",),
     ),
     "expiry only by the sweep": Plant(
-        [(CLAIM, "expires_at <= statement_timestamp()", "id < 0")],
+        [(CLAIM, "expires_at <= (select clock_timestamp())", "id < 0")],
         frozenset({"expiry"}),
         ("stream", "jobs_keys"),
         ("look",),

@@ -18,9 +18,7 @@ create table public.model_written (
   expires_at timestamptz, xact xid8 default pg_current_xact_id()
 );
 create table public.model_left (sink text, number bigint, how text, at timestamptz default clock_timestamp());
-create table public.model_claims (
-  ids bigint[], at timestamptz default clock_timestamp(), began timestamptz default statement_timestamp()
-);
+create table public.model_claims (ids bigint[], at timestamptz default clock_timestamp());
 create table public.model_holds (
   id bigint, sink text, kind text, key text, until timestamptz, xact xid8 default pg_current_xact_id()
 );
@@ -61,12 +59,9 @@ COALESCING = """
 select sink, number, on_duplicate <> 'keep' and number = max(number) over (partition by sink, dedupe_key)
   from public.model_written where on_duplicate is not null
 """
-BORN_LATE = """
-select w.sink, w.number from public.model_written w
- where w.expires_at < pg_xact_commit_timestamp(w.xact::xid)
-   and not exists (select from public.model_claims c where w.id = any(c.ids) and c.began < w.expires_at)
+EXPIRED_AT_COMMIT = """
+select w.sink, w.number from public.model_written w where w.expires_at < pg_xact_commit_timestamp(w.xact::xid)
 """
-"""A claim goes by the time at which it began. If it waits for a lock, it also finds what has been committed since."""
 EXPIRED_EARLY = """
 select l.sink, l.number from public.model_left l
  where l.how = 'expired'
@@ -90,7 +85,7 @@ select w.sink, w.number
  where w.created_at > h.since and l.at between w.created_at and h.until and l.how = 'settled'
 """
 QUERIES = {
-    "born late": BORN_LATE,
+    "expired at commit": EXPIRED_AT_COMMIT,
     "expired early": EXPIRED_EARLY,
     "unseen": UNSEEN,
     "sent on hold": SENT_ON_HOLD,
@@ -180,7 +175,7 @@ class Changed:
         # A requeue drops an expiry that has passed.
         requeued = of("expired", set()) & of("requeued", set())
         yield "cancelled and sent", of("cancelled", set()).intersection(arrived if fenced else ())
-        late = of("born late", set()) | (of("expired", set()) if fenced else set())
+        late = of("expired at commit", set()) | (of("expired", set()) if fenced else set())
         yield "expiry", (late - requeued).intersection(arrived) | of("expired early", set())
         yield "held and sent", of("sent on hold", set()) - died
         yield "lost", of("unseen", set())

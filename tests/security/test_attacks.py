@@ -77,6 +77,7 @@ ALLOWED = {
         ("head_starts", "select"),
         ("head_starts", "copy"),
         ("head_starts", "lock"),
+        *(("own_delayed_jobs", what) for what in ("insert", "lock")),
         *(("own_reserved_jobs", what) for what in ("select", "insert", "delete", "lock")),
     },
     "worker": {("any", "select"), ("any", "insert"), ("any", "delete"), ("any", "copy"), ("any", "lock")},

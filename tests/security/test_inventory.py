@@ -126,6 +126,7 @@ def test_who_may_do_what_to_tables(world: World) -> None:
     assert {row[:3] for row in rows if row[1] == "relay_writer"} == {
         ("debezium_outbox", "relay_writer", "INSERT"),
         ("head_starts", "relay_writer", "SELECT"),
+        ("own_delayed_jobs", "relay_writer", "INSERT"),
         ("own_reserved_jobs", "relay_writer", "SELECT"),
         ("own_reserved_jobs", "relay_writer", "DELETE"),
         ("outbox_id_seq", "relay_writer", "USAGE"),

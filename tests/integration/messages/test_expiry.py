@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
+import psycopg
 import pytest
 
 from relay import Event, enqueue, publish, publish_many
@@ -13,6 +15,7 @@ from relay.claims.outcomes import batch_of, merge_outcomes, not_sent
 from relay.maintenance import expiry
 from sinks.base import ARRIVED
 from tests.integration.messages.conftest import Desk, fail, only_ordered, only_unordered
+from tests.servers.base import wait_until
 
 PAST, FUTURE = "2000-01-01", "2100-01-01"
 
@@ -33,6 +36,19 @@ def test_a_claim_sends_nothing_that_has_expired(desk: Desk) -> None:
     assert ([message.id for message in desk.sink.log], expired(desk)) == (in_time, late)
     assert desk.sink.count("dead", "attempts > 0") == 0
     assert desk.sink.is_empty(), "after_dead = block is for failures"
+
+
+def test_a_claim_that_has_waited_for_a_lock_sends_nothing_that_expired_meanwhile(desk: Desk) -> None:
+    late = desk.sink.insert("k", expires_at=FUTURE)
+    waiting = "select count(*) from pg_locks where relation = 'relay.claims'::regclass and not granted"
+    with ThreadPoolExecutor() as pool, psycopg.connect(desk.sink.url) as other:
+        other.execute("lock table relay.claims in share mode")
+        claim = pool.submit(desk.claim)
+        wait_until(lambda: other.execute(waiting).fetchone() != (0,))
+        other.execute("update relay.outbox set expires_at = clock_timestamp()")
+    desk.settle(claim.result())
+    desk.flow()
+    assert (desk.sink.log, expired(desk)) == ([], late)
 
 
 def test_messages_expire_without_a_claim(desk: Desk) -> None:
