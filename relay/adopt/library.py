@@ -90,6 +90,9 @@ SKIPPED: Final = ("kind", "queue", "reason", "jobs", "example")
 Tables = Mapping[tuple[str, str], Mapping[str, str]]
 """Maps a table's (schema, name) to its columns: the type of each, by column name."""
 
+HeadStartMethod = Literal["delay", "condition", "reservation"]
+"""The ways to keep new jobs from native workers. `relay.adopt.cutover.head_start` describes them."""
+
 
 class Worker(NamedTuple):
     """A live native worker, as the library's `workers` statement returns it."""
@@ -279,6 +282,10 @@ class Library:
         """
         return None
 
+    def left_out(self) -> list[str]:
+        """Return the ids of the jobs that the statements leave out since `leave_out_failing_rows`."""
+        return []
+
     def privileges(self) -> Mapping[tuple[str, str], str]:
         """Return the privileges that moves and rollbacks need, such as "select, insert", by (schema, table)."""
         return {one: "select, insert, update, delete" if one == self.table else "select" for one in self.expected()}
@@ -305,12 +312,16 @@ class Library:
         """
         return None if self.run_at is None else TimeColumn(self.run_at, self.values().get("time_zone"))
 
+    def head_start_method(self) -> HeadStartMethod | None:
+        """Return how relays get a head start; None if they get none. The default is a delay of the `time_column`."""
+        return "delay" if self.time_column() else None
+
     def reserves_jobs(self) -> bool:
-        """Return whether relays get a head start without a `time_column`; see `cutover.reservations`."""
+        """Return whether the head start is a reservation; see `cutover.reservations`."""
         return False
 
     def no_head_start(self) -> str:
-        """Return why the table allows no head start, if it has no `time_column` and does not reserve jobs."""
+        """Return why the table allows no head start, if `head_start_method` is None."""
         return f"{self.title} allows no head start"
 
     def finishing_transaction(self) -> Composable:

@@ -16,7 +16,8 @@ from typing import Any, Final
 import psycopg
 
 from relay.adopt import table_checks
-from relay.adopt.cutover.head_start import RENEW_INTERVAL_S, HeadStart
+from relay.adopt.cutover.delays import Delays
+from relay.adopt.cutover.head_start import RENEW_INTERVAL_S, HeadStart, method_of
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.cutover.shadow import copy
 from relay.adopt.library import Library
@@ -79,6 +80,8 @@ class Mover:
         """The number of jobs that this mover has moved."""
         self.idle = False
         """True if the last poll found nothing to move."""
+        self.has_delayed_jobs = False
+        """True if the last round left jobs with a head start for one of the next."""
         self.failed = False
         """True if the last round ended in an error that needs an operator."""
         self.undone = False
@@ -96,6 +99,7 @@ class Mover:
         self.skip_list = SkipList(adoption.name)
         self._head_start = HeadStart(adoption, database)
         self._reservations = Reservations(adoption, self._limits)
+        self._delays = Delays(adoption)
         self._throttle = Throttle(adoption)
         self._last = Batch()
         self._was_full = False
@@ -128,7 +132,7 @@ class Mover:
             waiting, batch = self._batches()
             self._scan_sessions()
             if batch is not None and self._mode.share and self._mode.may_return:
-                self._head_start.renew()
+                self._head_start.renew([*self.skip_list.ids(), *self.adoption.at.left_out()])
         except FinishRefused as error:
             return self._undo(error)
         except RelayError as error:
@@ -150,6 +154,9 @@ class Mover:
         new = self.skip_list.add(batch.skipped)
         self._set_trouble(self._too_many() if batch.skipped and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
+        if self.idle and self.has_delayed_jobs:
+            self.idle = False
+            return MIN_PAUSE_S
         if self.idle:
             return self._idle_pause(time.monotonic() - started)
         self._pause = MIN_PAUSE_S
@@ -236,6 +243,9 @@ class Mover:
             is_full = paused is not None or waiting >= self.adoption.ahead
             if is_full or not self._mode.share:
                 self._reservations.return_late(conn, self._mode)
+                self.has_delayed_jobs = False
+                if self._delays.end_late(conn, self._mode.share).jobs:
+                    self._throttle.note_move(conn)
             if not (self._mode.share or shadow):
                 return None, Batch()
             if is_full:
@@ -250,19 +260,24 @@ class Mover:
             if conn.execute(statement("adopt/transfer/lock_order"), asked).fetchone() != (True,):
                 return None, None
             reserved = self._reservations.move(conn, self._mode, limit) if with_reserved else None
-            return None, reserved or self._move(conn, self._throttle.limit(limit, self._last))
+            return None, reserved or self._move(conn, limit)
 
-    def _move(self, conn: psycopg.Connection[Any], limit: int) -> Batch:
-        """Move up to `limit` jobs, in the open transaction of `conn`.
+    def _move(self, conn: psycopg.Connection[Any], room: int) -> Batch:
+        """Move up to `room` jobs, in the open transaction of `conn`. Only those without a head start are throttled.
 
         `take` reads `spare` extra rows in case others have locked some, which is most of its cost. So after a full
         batch this first tries with few of them, and tries again with the default number only if that finds no job.
         """
+        ended = self._delays.end_for_move(conn, room)
+        self.has_delayed_jobs = ended.more
+        limit = min(room, ended.jobs + self._throttle.limit(room, self._last))
         attempt = partial(move, conn, self.adoption, limit, self.skip_list.ids(), self._mode, self._limits)
         batch = attempt(spare=3 * limit, rehearse=self._rehearse) if self._was_full else Batch()
         if not (batch.moved or batch.skipped):
             batch = attempt(rehearse=self._rehearse)
-        if batch.moved:
+        hidden = batch.moved if method_of(self.adoption) == "condition" else batch.reserved + ended.jobs
+        batch.reserved = min(batch.moved, hidden)
+        if batch.moved or ended.jobs:
             self._throttle.note_move(conn)
         self._was_full, self._rehearse = batch.moved == limit, False
         return batch

@@ -9,8 +9,10 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import Any, Final
 
+import psycopg
+
 from relay.adopt import plan_sinks, table_checks
-from relay.adopt.cutover import head_start
+from relay.adopt.cutover import claim_condition, head_start
 from relay.adopt.cutover.producers import Lack
 from relay.adopt.inventory import read_inventory
 from relay.adopt.libraries.table import Table
@@ -23,6 +25,7 @@ from relay.adopt.own_table.draft import Draft
 from relay.adopt.own_table.sample import Sample
 from relay.adopt.own_table.waiting_rows import draft_waiting
 from relay.adopt.skipped import Skipped
+from relay.adopt.sql_text import names_in
 from relay.adopt.toml_text import escaped, section
 from relay.config.adoptions import AdoptionSettings, AdoptKeys, CutoverSettings, usable_adoption
 from relay.config.key_paths import nearest
@@ -80,6 +83,8 @@ class Plan:
     """The columns of a table of your own whose values do not move with a job."""
     trigger: list[str] = field(default_factory=list)
     """Those of `grants` that install the trigger for the head start."""
+    claim_condition: str | None = None
+    """The SQL condition to add to the workers' claim; None unless `head_start_by` chooses it."""
 
 
 class Planner:
@@ -129,7 +134,7 @@ class Planner:
     def _table_named(self, wanted: str, libraries: Sequence[str]) -> Relation:
         given = wanted.replace('"', "")
         for among, spell in product((self._tables, self._others), (str, str.lower)):
-            found = [one for one in among if spell(given) in (spell(one[1]), spell(".".join(one)))]
+            found: list[Relation] = [one for one in among if spell(given) in (spell(one[1]), spell(".".join(one)))]
             if len(found) > 1:
                 raise UsageError(f'expected one table, got "{wanted}": choose {" or ".join(map(".".join, found))}')
             if found:
@@ -259,12 +264,13 @@ class Planner:
             conn.execute(statement("adopt/inventory/begin"))
             fits = not table_checks.problems(conn, adoption.at, may_be_hidden=True)
             plan.grants = [text for text, _ in table_checks.grants(conn, adoption.at)]
-            if fits and head_start.is_possible(adoption) and (trigger := head_start.trigger_of(conn, adoption)):
-                if not head_start.is_installed(self._database, adoption, trigger):
+            if fits and head_start.is_possible(adoption):
+                if changes := head_start.changes(self._database, adoption):
                     wait, reset = (
                         statement(f"adopt/cutover/head_start/{name}") for name in ("wait_briefly", "reset_wait")
                     )
-                    plan.trigger = [f"{one.strip()};" for one in (wait, *trigger.create, reset)]
+                    plan.trigger = [f"{one.strip()};" for one in (wait, *changes, reset)]
+                _explain_head_start(conn, plan, adoption)
                 lacks = head_start.missing_grants(conn, adoption)
                 plan.grants += [*(grant for lack in lacks for grant in lack.grants), *plan.trigger]
             elif fits:
@@ -288,6 +294,25 @@ class Planner:
             section(f"cutover.{plan.name}", {}),
         ]
         plan.configuration = "\n".join(sections)
+
+
+def _explain_head_start(conn: psycopg.Connection[Any], plan: Plan, adoption: AdoptionSettings) -> None:
+    """Add what the head start of a table of your own asks of the application."""
+    method, library = head_start.method_of(adoption), adoption.at
+    if method == "condition":
+        plan.claim_condition = claim_condition.text_of(conn, adoption)
+        alias = ", in which t is the table" if "t" in names_in(plan.claim_condition) else ""
+        plan.changes += [
+            f"After the grants, add this condition to your workers' claim{alias}. Remove it after the cut-over:",
+            *f"and {plan.claim_condition}".splitlines(),
+        ]
+    elif method == "reservation":
+        plan.changes.append(f"With this head start, {head_start.APPEND_ONLY}.")
+    elif isinstance(library, Table) and library.delay_column:
+        plan.changes.append(
+            f"A trigger sets {library.delay_column.name} of a new job in the share up to {adoption.head_start:g} s "
+            "ahead. The share is reached only if your workers leave such a job alone, also on its first attempt."
+        )
 
 
 def _adoption(

@@ -269,7 +269,7 @@ def _change(options: Globals, name: str, share: int, step: str, done: str, as_js
     with adoption_of(options, name) as (database, adoption, _):
         line = steps.set_share(database, name, share, step=step)
         print_result(done, {"adoption": name, "share": share}, as_json=as_json)
-        after_share_change(database, adoption, line, print_notice, with_head_start=share > 0)
+        after_share_change(database, adoption, line, print_notice, with_head_start=share > 0, keep_reserving=False)
 
 
 def _print_leaks(found: Leaks) -> None:

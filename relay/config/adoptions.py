@@ -112,7 +112,7 @@ class CutoverSettings(Frozen):
     `relay.shadow`.
     """
     head_start: Seconds = 3.0
-    """The longest time for which a new job in the relay's share is hidden from native workers.
+    """The time for which a new job in the relay's share is hidden from native workers.
 
     A relay can then take it first. 0 turns the head start off.
     """

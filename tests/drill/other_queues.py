@@ -26,6 +26,13 @@ def dramatiq_pg(_folder):
     return [python, PROGRAMS / "with_dramatiq.py"]
 
 
+def django_q(_folder):
+    return [
+        python_with(None, "django-q2==1.9.*", "django==5.2.*", "psycopg[binary]==3.3.*"),
+        PROGRAMS / "with_django_q.py",
+    ]
+
+
 def db_scheduler(folder):
     jars = maven_jars(
         "com.github.kagkarlsson:db-scheduler:16.7.1", "org.postgresql:postgresql:42.7.7", "com.zaxxer:HikariCP:6.3.0"

@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+from base64 import urlsafe_b64decode
 from contextlib import ExitStack, contextmanager
 from urllib.parse import urlencode
 
@@ -122,6 +123,8 @@ def test_half_of_the_jobs_move_and_a_rollback_returns_them(queue, relay_database
         shop.name = plan["name"]
         assert [key for key in ADDED_KEYS[queue] if key not in " ".join(plan["questions"])] == []
         added = "".join(f'{key} = {{ sql = "{text}" }}\n' for key, text in ADDED_KEYS[queue].items())
+        # Its due time is in the payload, so no trigger can delay a job.
+        added += 'head_start_by = "reservation"\n' if queue is other_queues.dramatiq_pg else ""
         configuration = plan["configuration"].replace("\n[cutover.", f"{added}\n[cutover.")
         shop.owner.configure(configuration.replace("${REDIS_URL}", proxy.url(redis_url)))
         assert "head start" not in shop.start(50)
@@ -161,3 +164,45 @@ def test_half_of_the_jobs_move_and_a_rollback_returns_them(queue, relay_database
         assert sorted(name for name, _ in ends) == sorted(app.due.keys() - far_off)
         assert [name for name, at in ends if at < app.due[name]] == []
         assert (broker.keys("tick"), shop.messages()) == ([], [])
+
+
+def test_half_of_the_jobs_of_a_table_with_only_a_lease_move(relay_database_url, proxied_redis, tmp_path):
+    """Django-Q2 signs and pickles its jobs, so they move as bytes."""
+    redis_url, broker, _ = proxied_redis
+    with ExitStack() as stack:
+        shop = Shop(relay_database_url, tmp_path, stack)
+        app = Application(shop, other_queues.django_q(tmp_path), broker)
+        stack.enter_context(app.worker())
+        app.wait_for(app.add(10), app.ran)
+        shop.owner.configure(f"""
+            [sinks.main]
+            type = "redis-stream"
+            url = "{redis_url}"
+            stream = "{{kind}}"
+            [adopt.jobs]
+            library = "table"
+            table = "django_q_ormq"
+            sink = "main"
+            kind_is = "send_receipt"
+            otherwise = "raw"
+            locked_until = "lock"
+            [cutover.jobs]
+        """)
+        assert "head start" not in shop.start(50)
+        relay = stack.enter_context(running_relay(shop))
+
+        def arrived():
+            packages = (fields[b"payload"].partition(b":")[0] for _, fields in broker.xrange("send_receipt"))
+            return [(re.search(rb"job-\d{6}", urlsafe_b64decode(one + b"=="))[0].decode(), 0) for one in packages]
+
+        jobs = app.add(JOBS)
+        app.wait_for(jobs, app.ran, arrived)
+        share = len(arrived()) / JOBS
+        print(f"{share:.1%} of the jobs moved")
+        assert 0.45 <= share <= 0.55
+
+        relay.freeze()
+        stranded = app.add(50)
+        relay.kill()
+        app.wait_for(stranded, app.ran)
+        assert sorted(name for name, _ in (*app.ran(), *arrived())) == sorted(app.due)

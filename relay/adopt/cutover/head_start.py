@@ -5,13 +5,15 @@ the native table gives each new job of the share a time a few seconds ahead; to 
 Relays publish these times in `relay.head_starts`, and take a job with such a time at once. If no relay renews the time,
 it passes: native workers run the jobs, and the trigger changes no more of them.
 
-A table of your own whose jobs cannot be delayed in this way gets the trigger of `reservations` instead.
+A table of your own may have any kind of time, so its trigger is that of `delays`. Its key `head_start_by` can choose a
+`claim_condition` or `reservations` instead.
 
 A cut-over works without the trigger, so a failure to create or drop it is a warning, and fails no step.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -20,8 +22,10 @@ from psycopg import errors as pg
 from psycopg.sql import SQL, Identifier, Literal
 
 from relay.adopt import table_checks
-from relay.adopt.cutover import producers, reservations
-from relay.adopt.library import Library, identifier
+from relay.adopt.cutover import claim_condition, delays, producers, reservations
+from relay.adopt.libraries.table import Table
+from relay.adopt.library import HeadStartMethod, Library, TimeColumn, identifier
+from relay.adopt.skipped import MAX_SKIPPED
 from relay.adopt.sql_text import code_tokens
 from relay.adopt.transfer import MoveMode, filters
 from relay.config.adoptions import AdoptionSettings
@@ -35,6 +39,12 @@ from relay.timers import Interval
 RENEW_INTERVAL_S: Final = 0.25
 """Seconds between renewals of a head start. Also the longest pause between a mover's polls while it has one."""
 LOCK_WAIT_S: Final = 10.0
+JOBS_PER_TRANSACTION: Final = 5000
+"""The most new jobs of one transaction that a trigger with a gate looks at. Relays could take no more in time."""
+APPEND_ONLY: Final = (
+    "a reserved job reads as done from its commit on. So your application must only append to the table: it must not "
+    "save, cancel or poll a job after inserting it, and no unique index may keep out duplicates of a waiting job"
+)
 LOW_SHARE_WARNING: Final = (
     "idle native workers take jobs before a relay sees them, so expect a share near 0 % while they keep up with new "
     "jobs, and the full share only of a backlog"
@@ -48,6 +58,14 @@ class Trigger(NamedTuple):
     """The body of the trigger function."""
     create: list[str]
     """The statements that install it. The first drops the function: a replaced one would keep its old owner."""
+    released: Sequence[str] = ()
+    """The bodies that earlier releases made for the same configuration. Relays still work with those."""
+
+
+class _Installed(NamedTuple):
+    source: str
+    is_deferred: bool
+    has_gate: bool
 
 
 def names(adoption: AdoptionSettings) -> dict[str, Any]:
@@ -58,42 +76,79 @@ def names(adoption: AdoptionSettings) -> dict[str, Any]:
 
 
 def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Trigger | None:
-    """Return the SQL of the adoption's head-start trigger, without installing it; None if the table allows none.
+    """Return the SQL of the adoption's head-start trigger, without installing it; None if it allows or needs none.
 
-    Call `table_checks.problems` first.
+    While a reservation of an earlier release is at work, that is the trigger. Call `table_checks.problems` first.
     """
+    found = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
+    is_inherited = _may_inherit(adoption) and found is not None and _Installed(*found).is_deferred
+    return _trigger(conn, adoption, "reservation" if is_inherited else adoption.at.head_start_method())
+
+
+def _may_inherit(adoption: AdoptionSettings) -> bool:
+    """Return whether a reserving trigger may work without being chosen: earlier releases installed it by default."""
+    return bool(adoption.head_start) and isinstance(adoption.at, Table) and adoption.at.options.head_start_by == "delay"
+
+
+def _trigger(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, method: HeadStartMethod | None
+) -> Trigger | None:
     library: Library = adoption.at.for_new_rows()
     column = library.time_column()
-    if library.reserves_jobs():
+    gate, released = ("gate_function", "gate"), []
+    if method == "reservation":
         source = reservations.trigger_source(conn, adoption)
-        parts: tuple[str, ...] = ("drop", "reserving_function", "returning_trigger", "deferred_trigger")
-        return Trigger(source, [definition(conn, adoption, name, source) for name in parts])
-    if column is None:
+        parts: tuple[str, ...] = (*gate, "reserving_function", "returning_trigger", "deferred_trigger")
+    elif method == "delay" and isinstance(library, Table) and library.delay_column:
+        source = delays.trigger_source(conn, adoption, library.delay_column)
+        parts = (*gate, "noting_function", "gated_trigger")
+        released = [_source(conn, adoption, column)] if column else []
+    elif method == "delay" and column:
+        source = _source(conn, adoption, column)
+        # A gate would let the last jobs of a bulk insert overtake the first, and some libraries promise an order.
+        parts = (*gate, "function", "deferred_trigger") if library.delays_at_commit else ("function", "trigger")
+    else:
         return None
+    return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", *parts)], released)
+
+
+def _source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: TimeColumn) -> str:
+    """Return the body of the trigger function that gives new jobs a published time."""
+    library: Library = adoption.at.for_new_rows()
     sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/head_start/new_row").strip()))
     usual = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
     delay = library.statement("delay") if library.has("delay") else usual
     body = SQL(statement("adopt/cutover/head_start/body")).format(sample=sample, delay=delay)
     values = {**library.values(), **filters(adoption), **names(adoption), "zone": column.zone}
-    source = psycopg.ClientCursor(conn).mogrify(body, {**values, "limit": 1, "copying": True})
-    parts = ("drop", "function", "deferred_trigger" if library.delays_at_commit else "trigger")
-    return Trigger(source, [definition(conn, adoption, name, source) for name in parts])
+    return psycopg.ClientCursor(conn).mogrify(body, {**values, "limit": 1, "copying": True})
 
 
 def definition(conn: psycopg.Connection[Any], adoption: AdoptionSettings, name: str, source: str = "") -> str:
     """Return the DDL statement `name` of `head_start.sql`, with `source` as the function's body."""
     schema, table = adoption.at.table
-    trigger = names(adoption)["trigger"]
-    parts = {"function": Identifier(schema, trigger), "trigger": Identifier(trigger), "jobs": Identifier(schema, table)}
-    parts["returning"] = Identifier(f"relay_return_{adoption.name}")
-    return (
-        SQL(statement(f"adopt/cutover/head_start/{name}")).format(**parts, body=Literal(source)).as_string(conn).strip()
-    )
+    # Triggers run in the order of their names, and the gate must be first.
+    trigger, gate = names(adoption)["trigger"], f"relay_gate_{adoption.name}"
+    counter = f"relay.head_start_{hashlib.blake2b(adoption.name.encode(), digest_size=4).hexdigest()}"
+    values = {"adoption": adoption.name, "counter": counter, "jobs": JOBS_PER_TRANSACTION}
+    text = SQL(statement(f"adopt/cutover/head_start/{name}")).format(
+        jobs=Identifier(schema, table), returning=Identifier(f"relay_return_{adoption.name}"),
+        trigger=Identifier(trigger), function=Identifier(schema, trigger), body=Literal(source),
+        gate=Identifier(gate), gate_function=Identifier(schema, gate),
+        gate_body=Literal(psycopg.ClientCursor(conn).mogrify(statement("adopt/cutover/head_start/gate_body"), values)),
+        is_open=SQL(statement("adopt/cutover/head_start/is_open").strip()).format(counter=Literal(counter)),
+    )  # fmt: skip
+    return text.as_string(conn).strip()
+
+
+def method_of(adoption: AdoptionSettings) -> HeadStartMethod | None:
+    """Return how the adoption gets its head start; None if it gets none. Call `table_checks.problems` first."""
+    library: Library = adoption.at
+    return library.head_start_method() if adoption.head_start else None
 
 
 def is_possible(adoption: AdoptionSettings) -> bool:
     """Return whether the configuration and the native table allow a head start. Call `table_checks.problems` first."""
-    return bool(adoption.head_start and (adoption.at.time_column() or adoption.at.reserves_jobs()))
+    return method_of(adoption) is not None
 
 
 def why_none(adoption: AdoptionSettings) -> str:
@@ -103,12 +158,22 @@ def why_none(adoption: AdoptionSettings) -> str:
 
 
 def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[producers.Lack]:
-    """Return each role whose jobs would get no head start. The schema need not exist."""
+    """Return each role that lacks a privilege for the head start. The schema need not exist."""
     library: Library = adoption.at
+    if method_of(adoption) == "condition":
+        return producers.lacks_of_workers(conn, library)
     if library.reserves_jobs():
         on_native = ["select", "insert", *library.finishing()]
         return producers.lacks(conn, library, ["head_starts", "own_reserved_jobs"], on_native)
-    return producers.lacks(conn, library, ["head_starts"], [])
+    without_notes = producers.lacks(conn, library, ["head_starts"], [])
+    if not isinstance(library, Table):
+        return without_notes
+    with_notes = producers.lacks(conn, library, ["head_starts", "own_delayed_jobs"], ["select", "update"])
+    if not library.is_delay_precise():
+        return with_notes
+    # A time with microseconds needs no note, so only a role that lacks more than that gets no head start.
+    noting = {one.role: one for one in with_notes if not one.obstacle}
+    return [noting.get(one.role, one) for one in without_notes]
 
 
 class HeadStart:
@@ -116,57 +181,101 @@ class HeadStart:
 
     def __init__(self, adoption: AdoptionSettings, database: Database) -> None:
         self.on = False
-        """True if the native table had the trigger at the last renewal, and the share was above 0."""
+        """True if there was a trigger or a claim condition at the last renewal, and the share was above 0."""
         self._adoption = adoption
         self._database = database
         self._renewal = Interval(RENEW_INTERVAL_S)
 
-    def renew(self) -> None:
-        """Extend the time until which the trigger delays new jobs, and update `on`.
+    def renew(self, skipped: Sequence[str] = ()) -> None:
+        """Extend the time until which new jobs are kept from native workers, and update `on`.
 
         Does nothing without a head start, or within `RENEW_INTERVAL_S` of the last renewal. Call this only while the
         mover can take jobs. Raises as `Database.query` does.
+
+        Args:
+            skipped: the ids of the jobs that the mover leaves in their table.
         """
-        if not is_possible(self._adoption) or not self._renewal.fire():
-            return
-        if self._adoption.at.reserves_jobs():
-            self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(self._adoption))
-        ((self.on,),) = self._database.query(statement("adopt/cutover/head_start/renew"), names(self._adoption))
+        adoption, method = self._adoption, method_of(self._adoption)
+        may_inherit = _may_inherit(adoption)
+        # With more skipped jobs than a mover can list, a condition would hide the others for good.
+        if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):
+            self.on = False
+        elif self._renewal.fire():
+            asked = {
+                "at_insert": method == "delay",
+                "at_commit": method in ("delay", "reservation") or may_inherit,
+                "checks": _checks(adoption),
+                "condition": claim_condition.digest(adoption) if method == "condition" else None,
+                # An id that is not valid UTF-8 cannot be a parameter.
+                "skipped": [one.encode(errors="replace").decode() for one in skipped] if method == "condition" else [],
+            }
+            renew = statement("adopt/cutover/head_start/renew")
+            ((is_deferred,),) = self._database.query(renew, {**names(adoption), **asked})
+            self.on = is_deferred is not None
+            if is_deferred and isinstance(adoption.at, Table):
+                self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(adoption))
 
 
-def turn_on(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    """Create the head-start trigger on the native table, or replace it if the configuration needs other code.
+def turn_on(
+    database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback, *, keep_reserving: bool = False
+) -> None:
+    """Give the native table the head-start trigger that the configuration needs, and drop any other.
 
-    If no head start is possible or configured, or creating the trigger fails, `on_notice` gets a warning. If the tables
-    do not match the library, this silently does nothing.
+    If no head start is possible or configured, or a change fails, `on_notice` gets a warning. If the tables do not
+    match the library, this silently does nothing.
+
+    Args:
+        keep_reserving: a trigger that reserves jobs stays, although the configuration does not choose it.
     """
     with database.transaction() as conn:
         conn.execute(statement("adopt/inventory/begin"))
         if table_checks.problems(conn, adoption.at):
             return
-        trigger, lacks = trigger_of(conn, adoption), missing_grants(conn, adoption)
-    if trigger is None or not adoption.head_start:
-        on_notice(one_line(f"warning: {why_none(adoption)}"))
+        method, was_reserving = method_of(adoption), _is_reserving(adoption, _installed(database, adoption))
+        needed = changes(database, adoption)
+        lacks = missing_grants(conn, adoption) if method else []
+    if was_reserving and keep_reserving and method != "reservation":
+        remedy = f"relay cutover set {adoption.name} SHARE replaces the trigger"
+        on_notice(one_line(f"warning: {APPEND_ONLY}. If that is not so, {remedy}"))
         return
-    if not is_installed(database, adoption, trigger):
-        _alter(
-            database, trigger.create, on_notice, f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
-        )
+    if needed:
+        not_created = f"{LOW_SHARE_WARNING}. The trigger for a head start was not created"
+        otherwise = "the earlier trigger for a head start is still at work"
+        _alter(database, needed, on_notice, otherwise if was_reserving or len(needed) == 1 else not_created)
+    if was_reserving and not _is_reserving(adoption, _installed(database, adoption)):
+        on_notice('new jobs are no longer reserved, because head_start_by does not choose "reservation" or allow it')
+        _return_reserved(database, adoption)
+    if method is None:
+        on_notice(one_line(f"warning: {why_none(adoption)}"))
     for lack in lacks:
-        on_notice(one_line(f"warning: {lack.warning('head start')}"))
+        text = lack.worker_warning() if method == "condition" else lack.warning("head start")
+        on_notice(one_line(f"warning: {text}"))
+
+
+def changes(database: Database, adoption: AdoptionSettings) -> list[str]:
+    """Return the statements that `turn_on` would run. Call `table_checks.problems` first, in the same transaction."""
+    conn, installed = database.connection(), _installed(database, adoption)
+    trigger = _trigger(conn, adoption, method_of(adoption))
+    if trigger is None:
+        return [definition(conn, adoption, "drop")] if installed else []
+    lacks_gate = installed is not None and _is_reserving(adoption, installed) and not installed.has_gate
+    return [] if is_installed(database, adoption, trigger) and not lacks_gate else trigger.create
 
 
 def is_installed(database: Database, adoption: AdoptionSettings, trigger: Trigger) -> bool:
-    """Return whether the native table has this trigger.
+    """Return whether the native table has this trigger, or that of an earlier release for the same configuration.
 
-    Comments do not count, because they differ between releases. Replacing the trigger for them would lock the native
+    Comments do not count, because they differ between releases. Replacing a trigger that works would lock the native
     table, and would need its owner.
     """
-    return code_tokens(_installed(database, adoption) or "") == code_tokens(trigger.source)
+    installed = _installed(database, adoption)
+    return installed is not None and code_tokens(installed.source) in map(
+        code_tokens, (trigger.source, *trigger.released)
+    )
 
 
 def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    """Wait up to 10 seconds for the head start to end, drop its trigger, and return any jobs that it has reserved.
+    """Wait up to 10 seconds for the head start to end, drop its trigger, and undo its delays and reservations.
 
     The share must be 0, or the cut-over finished. If the drop fails, `on_notice` gets a warning and the SQL to run.
     """
@@ -174,6 +283,15 @@ def turn_off(database: Database, adoption: AdoptionSettings, on_notice: NoticeCa
         database.query(statement("adopt/cutover/head_start/wait"), names(adoption))
         drop = definition(database.connection(), adoption, "drop")
         _alter(database, [drop], on_notice, "the trigger for a head start changes no more jobs, but was not dropped")
+    ended = delays.Ended(notes=1)
+    while ended.notes:
+        with database.transaction() as conn:
+            conn.execute(statement("adopt/transfer/begin"), names(adoption))
+            ended = delays.Delays(adoption).end_late(conn, 0)
+    _return_reserved(database, adoption)
+
+
+def _return_reserved(database: Database, adoption: AdoptionSettings) -> None:
     returned = 1
     while returned:
         with database.transaction() as conn:
@@ -193,25 +311,42 @@ def overdue(database: Database, adoption: AdoptionSettings) -> list[str]:
 
 
 def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
-    """Return a list with one warning if the native table should have a head-start trigger and lacks it, else []."""
-    if not is_possible(adoption) or _installed(database, adoption) is not None:
+    """Return a list with one warning if the native table lacks the head-start trigger that it needs, else []."""
+    if method_of(adoption) in (None, "condition"):
         return []
-    return [
-        f"{LOW_SHARE_WARNING}: the table has no trigger for a head start; "
-        "relay cutover set creates it, or prints its SQL"
-    ]
+    if (installed := _installed(database, adoption)) is None:
+        why = "the table has no trigger for a head start"
+    elif (
+        installed.has_gate
+        and not installed.is_deferred
+        and any(one not in installed.source for one in _checks(adoption))
+    ):
+        why = "the head start is off, because its trigger does not know a new check constraint"
+    else:
+        return []
+    return [f"{LOW_SHARE_WARNING}: {why}; relay cutover set creates it, or prints its SQL"]
 
 
-def _installed(database: Database, adoption: AdoptionSettings) -> str | None:
+def _installed(database: Database, adoption: AdoptionSettings) -> _Installed | None:
     found = database.query(statement("adopt/cutover/head_start/installed"), names(adoption))
-    return found[0][0] if found else None
+    return _Installed(*found[0]) if found else None
 
 
-def _alter(database: Database, changes: Sequence[str], on_notice: NoticeCallback, otherwise: str) -> None:
+def _checks(adoption: AdoptionSettings) -> list[str]:
+    """Return the SQL of the check constraints that the trigger of a table of your own must try."""
+    column = adoption.at.delay_column if isinstance(adoption.at, Table) else None
+    return list(column.checks) if column else []
+
+
+def _is_reserving(adoption: AdoptionSettings, installed: _Installed | None) -> bool:
+    return installed is not None and installed.is_deferred and isinstance(adoption.at, Table)
+
+
+def _alter(database: Database, statements: Sequence[str], on_notice: NoticeCallback, otherwise: str) -> None:
     def work() -> None:
         with database.transaction() as conn:
             conn.execute(statement("apply/begin"))
-            for change in changes:
+            for change in statements:
                 conn.execute(change.encode(conn.info.encoding))
 
     try:
@@ -219,4 +354,4 @@ def _alter(database: Database, changes: Sequence[str], on_notice: NoticeCallback
     except RelayError as error:
         reason = "this role lacks the rights" if isinstance(error.__cause__, pg.InsufficientPrivilege) else error
         on_notice(one_line(f"warning: {otherwise}: {reason}. Run this as the owner of the table:"))
-        on_notice("".join(f"{change};\n" for change in changes))
+        on_notice("".join(f"{change};\n" for change in statements))

@@ -29,6 +29,18 @@ class Lack(NamedTuple):
         why = f", because {self.obstacle}" if self.obstacle else f" until you run: {' '.join(self.grants)}"
         return f'jobs of role "{self.role}" get no {missed}{why}'
 
+    def worker_warning(self) -> str:
+        """Return the text that says that the role cannot evaluate the claim condition."""
+        return f'a claim with the condition fails for role "{self.role}" until you run: {" ".join(self.grants)}'
+
+
+def lacks_of_workers(conn: psycopg.Connection[Any], library: Library) -> list[Lack]:
+    """Return each role that can claim jobs, and cannot yet evaluate a claim condition. The schema need not exist."""
+    asked = dict(zip(("schema", "table"), library.table, strict=True))
+    return [
+        Lack(role, grants, None) for role, grants in conn.execute(statement("adopt/cutover/producers/workers"), asked)
+    ]
+
 
 def lacks(
     conn: psycopg.Connection[Any], library: Library, objects: Sequence[str], on_native: Sequence[str]

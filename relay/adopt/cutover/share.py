@@ -14,17 +14,30 @@ from relay.errors import RelayError
 
 
 def after_share_change(
-    database: Database, adoption: AdoptionSettings, line: int, on_notice: NoticeCallback, *, with_head_start: bool
+    database: Database,
+    adoption: AdoptionSettings,
+    line: int,
+    on_notice: NoticeCallback,
+    *,
+    with_head_start: bool,
+    keep_reserving: bool = True,
 ) -> None:
     """Give the relays a head start if asked, and add the job counts to the log row with the id `line`."""
     if with_head_start:
-        give_head_start(database, adoption, on_notice)
+        give_head_start(database, adoption, on_notice, keep_reserving=keep_reserving)
     log_counts(database, adoption, line, on_notice)
 
 
-def give_head_start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback) -> None:
-    """Create the trigger for a head start if it is missing. A cut-over works without it, but fewer jobs move."""
+def give_head_start(
+    database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback, *, keep_reserving: bool = True
+) -> None:
+    """Create the trigger for a head start if it is missing. A cut-over works without it, but fewer jobs move.
+
+    Args:
+        keep_reserving: as for `head_start.turn_on`. Ending a reservation can lower the share, so that is left to a
+            command whose warnings an operator reads.
+    """
     try:
-        head_start.turn_on(database, adoption, on_notice)
+        head_start.turn_on(database, adoption, on_notice, keep_reserving=keep_reserving)
     except RelayError as error:
         on_notice(f"warning: {head_start.LOW_SHARE_WARNING}: {error}")

@@ -11,15 +11,17 @@ import psycopg
 from psycopg.sql import SQL, Composable, Composed
 
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
-from relay.adopt.library import Library, Place, Tables, TimeColumn, identifier, is_due
+from relay.adopt.library import HeadStartMethod, Library, Place, Tables, TimeColumn, identifier, is_due
 from relay.adopt.own_table import failing_rows
 from relay.adopt.own_table.catalog import Definition, read_definition
 from relay.adopt.own_table.checks import Checks, wrong_types
+from relay.adopt.own_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.own_table.failing_rows import FailingRow
 from relay.adopt.own_table.fragments import LOCAL, Fragments, literal_array
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
 from relay.database.failures import is_row_error
+from relay.statements import statement
 from sinks.base import BadOption
 
 _LENGTH: Final = re.compile(r"\([\d,]+\)")
@@ -54,6 +56,8 @@ class Table(Library):
         self._column_types: Mapping[str, str] = {}
         self._expression_types: Mapping[Source, str] = {}
         self._rounds_time = False
+        self._delay: DelayColumn | str = "the table has not been read"
+        self._deferred_check: str | None = None
         self.failing: Sequence[FailingRow] | None = None
         """The rows that statements leave out; None while no expression fails. See `Fragments.failing`."""
         self.definition: Definition | None = None
@@ -62,6 +66,11 @@ class Table(Library):
     def sql(self) -> Fragments:
         failing = self.failing
         return Fragments(self.options, self._types, None if failing is None else [one.name for one in failing])
+
+    @property
+    def delay_column(self) -> DelayColumn | None:
+        """The column through which a trigger can delay a new job; None if there is none."""
+        return None if isinstance(self._delay, str) else self._delay
 
     @property
     def _types(self) -> Mapping[Source, str]:
@@ -95,12 +104,19 @@ class Table(Library):
         if not self.sql.id_columns():
             return ["id: expected SQL that names a column, got none"]
         plain = Checks(conn, self.table, Fragments(self.options, self._types))
-        return wrong_types(self.options, ".".join(self.table), self._types) or list(plain.wrong_constants())
+        wrong = wrong_types(self.options, ".".join(self.table), self._types) or list(plain.wrong_constants())
+        if not wrong:
+            self._delay = find_delay_column(conn, self.table, plain.sql)
+            self._deferred_check = find_deferred_check(conn, self.table)
+        return wrong
 
     def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:
         if self._expression_types:
             self._try_expressions(conn, filters)
-        return list(Checks(conn, self.table, self.sql).hazards(self.definition)) if self.definition else []
+        found = list(Checks(conn, self.table, self.sql).hazards(self.definition)) if self.definition else []
+        if self.options.head_start_by == "reservation" and self._deferred_check:
+            found.append(f'head_start_by: expected "delay" or "condition", as {self._obstacle()}')
+        return found
 
     def _try_expressions(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> None:
         """Bring `failing` up to date. Two statements settle the usual case, in which no row fails."""
@@ -126,6 +142,9 @@ class Table(Library):
             return None
         return {one.name: one.reason for one in found if one.may_wait}
 
+    def left_out(self) -> list[str]:
+        return [one.name for one in self.failing or ()]
+
     def for_new_rows(self) -> Self:
         plain = copy(self)
         plain.failing = None
@@ -141,23 +160,43 @@ class Table(Library):
         given, column = self.options, self.options.run_at
         # A delayed job would not meet a condition such as `run_at <= now()`, so no relay would take it.
         is_in_condition = any(column in columns_of(one) for one in given.conditions)
-        if not isinstance(column, str) or self._rounds_time or is_in_condition or given.head_start_by != "delay":
+        if not isinstance(column, str) or self._rounds_time or is_in_condition:
             return None
         return TimeColumn(column, given.time_zone if self._types.get(column) == LOCAL else None)
 
+    def is_delay_precise(self) -> bool:
+        """Return whether relays can know a delayed job by its time alone, without a note."""
+        column, delayed = self.time_column(), self.delay_column
+        return column is not None and delayed is not None and column.name == delayed.name
+
+    def head_start_method(self) -> HeadStartMethod | None:
+        chosen = self.options.head_start_by
+        if chosen == "reservation":
+            return None if self._obstacle() else chosen
+        return chosen if chosen == "condition" or self.delay_column else None
+
     def reserves_jobs(self) -> bool:
-        return self.time_column() is None and self._obstacle() is None
+        return self.head_start_method() == "reservation"
 
     def no_head_start(self) -> str:
-        return f"the table has no run_at column with microseconds, and {self._obstacle()}"
+        condition = (
+            'set head_start_by = "condition", and add the condition that the plan prints to your workers\' claim'
+        )
+        if self.options.head_start_by == "reservation":
+            return f"jobs cannot be reserved, as {self._obstacle()}. For the full share, {condition}"
+        reservation = '; or, if your application only appends to the table, set head_start_by = "reservation"'
+        offered = "" if self._obstacle() else reservation
+        return f"new jobs cannot be delayed, as {self._delay}. For the full share, {condition}{offered}"
 
     def _obstacle(self) -> str | None:
         """Return why a trigger cannot safely reserve new jobs; None if it can."""
+        if self._deferred_check:
+            return f"the constraint {self._deferred_check} can be checked at the commit, and would then fail it"
         found = self.definition
         if found is None or not found.is_table:
-            return "it is a view or a foreign table"
+            return "the table is a view or a foreign table"
         if found.has_row_security:
-            return "it has row security, which would not cover jobs that are reserved outside it"
+            return "the table has row security, which would not cover jobs that are reserved outside it"
         if found.referenced_by and not self.options.changes:
             return f"deleting a new job would affect {found.referenced_by[0]}: set done to keep the row"
         if not found.is_indexed(self.sql.id_columns()):
@@ -200,9 +239,15 @@ class Table(Library):
 
     def names(self) -> Mapping[str, Composable]:
         failing = [one for one in self.failing or () if one.may_wait]
+        names, column = self.sql.names(), self.delay_column
+        is_noted: Composable = SQL("false")
+        if column is not None:
+            text = statement("adopt/cutover/delays/is_noted").rstrip()
+            is_noted = SQL(text).format(id=names["id"], column=identifier(column.name))
         return {
             **dict.fromkeys(("jobs", "stored"), identifier(*self.table)),
-            **self.sql.names(),
+            **names,
+            "is_noted": is_noted,
             "is_due": is_due("t", self.time_column()),
             "has_keys": SQL("true" if self.options.key else "false"),
             "failing_ids": literal_array([one.name for one in failing]),

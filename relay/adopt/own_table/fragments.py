@@ -49,7 +49,7 @@ class Fragments:
         given, parts = self.given, list(enumerate(self.given.id_parts))
         return {
             **self.values(),
-            "since": self._time(given.run_at or given.created_at),
+            "since": self.time(given.run_at or given.created_at),
             "waiting": self.waiting(),
             "due": self._moment("past", given.run_at) if given.run_at else TRUE,
             "running": self.running(),
@@ -77,8 +77,8 @@ class Fragments:
             "message_id": self._text(given.message_id),
             "queue": self._text(given.queue),
             "key": self._text(given.key),
-            "run_at": self._time(given.run_at),
-            "created_at": self._time(given.created_at or given.run_at),
+            "run_at": self.time(given.run_at),
+            "created_at": self.time(given.created_at or given.run_at),
             "attempts": self._integer(given.attempts) if given.attempts else SQL("0"),
             "max_attempts": self._integer(given.max_attempts),
             "priority": self._integer(given.priority),
@@ -174,7 +174,8 @@ class Fragments:
     def _integer(self, source: Source | None) -> Composable:
         return SQL("null::integer") if source is None else part("integer", self._value(source))
 
-    def _time(self, source: Source | None) -> Composable:
+    def time(self, source: Source | None) -> Composable:
+        """Return a column or an expression as a timestamptz."""
         if source is None:
             return SQL("null::timestamptz")
         return part("time_local" if self.types.get(source) == LOCAL else "plain", self._value(source))

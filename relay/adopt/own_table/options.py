@@ -109,7 +109,7 @@ class TableOptions(LibraryOptions):
     For another payload, give the whole call, as in `{ sql = "pg_notify('jobs', queue)" }`.
     """
     head_start_by: Literal["delay", "condition", "reservation"] = "delay"
-    """How a cut-over keeps the new jobs of its share from your workers. See docs/migrating/cutover.md#head-start.
+    """How a cut-over keeps the new jobs of its share from your workers. See docs/migrating/cutover.md.
 
     With `"delay"`, a trigger sets `run_at` or `locked_until` a few seconds ahead. With `"condition"`, you add the
     plan's condition to your workers' claim. With `"reservation"`, a trigger marks the job as done at its commit, which

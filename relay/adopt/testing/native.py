@@ -120,7 +120,7 @@ class NativeSide:
 
     def move_all(self, mover: Mover) -> None:
         """Run the mover until no job is left or no more messages may wait, and assert that it reports no problem."""
-        while mover.round() == 0.0 or mover.undone:
+        while mover.round() == 0.0 or mover.undone or mover.has_delayed_jobs:
             pass
         assert mover.trouble is None
 

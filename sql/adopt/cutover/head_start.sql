@@ -35,8 +35,8 @@ else
 end if;
 
 -- name: installed
--- The source of the trigger's function; no row: the native table has no such trigger.
-select p.prosrc
+-- The source of the trigger's function, whether it runs at the commit, and whether it has a gate. No row: there is no trigger.
+select p.prosrc, t.tgdeferrable, t.tgqual is not null
   from pg_trigger t
   join pg_proc p on p.oid = t.tgfoid
   join pg_class c on c.oid = t.tgrelid
@@ -44,7 +44,7 @@ select p.prosrc
  where n.nspname = %(schema)s and c.relname = %(table)s and t.tgname = %(trigger)s::name
 
 -- name: drop
-drop function if exists {function}() cascade
+drop function if exists {function}(), {gate_function}() cascade
 
 -- name: function
 create function {function}() returns trigger
@@ -54,8 +54,49 @@ as {body}
 -- name: trigger
 create trigger {trigger} before insert on {jobs} for each row execute function {function}()
 
+-- name: gate_body
+-- Counts down how many more new jobs of this transaction the head start's trigger looks at. That is none while no relay is ready.
+-- At 0, PostgreSQL calls neither trigger, so a bulk insert stays fast, and nothing waits for the commit.
+begin
+  begin
+    perform set_config(%(counter)s, coalesce(
+      nullif(current_setting(%(counter)s, true), '')::integer - 1,
+      (select %(jobs)s from relay.head_starts h where h.adoption = %(adoption)s and h.ends[1] > clock_timestamp()), 0)::text, true);
+  exception
+    when others then
+      perform set_config(%(counter)s, '0', true);
+  end;
+  return new;
+exception
+  when others then
+    return new;
+end
+
+-- name: gate_function
+create function {gate_function}() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '50ms'
+as {gate_body}
+
+-- name: is_open
+when (coalesce(pg_catalog.current_setting({counter}, true), '') operator(pg_catalog.<>) '0')
+
+-- name: gate
+create trigger {gate} before insert on {jobs} for each row
+{is_open} execute function {gate_function}()
+
+-- name: noting_function
+create function {function}() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC' set datestyle = 'ISO'
+set extra_float_digits = 1
+as {body}
+
+-- name: gated_trigger
+create trigger {trigger} before insert on {jobs} for each row
+{is_open} execute function {function}()
+
 -- name: deferred_trigger
-create constraint trigger {trigger} after insert on {jobs} deferrable initially deferred for each row execute function {function}()
+create constraint trigger {trigger} after insert on {jobs} deferrable initially deferred for each row
+{is_open} execute function {function}()
 
 -- name: reserving_function
 create function {function}() returns trigger
@@ -64,7 +105,7 @@ set intervalstyle = 'postgres' set extra_float_digits = 1 set enable_seqscan = o
 as {body}
 
 -- name: returning_trigger
-create trigger {returning} after update or delete on {jobs} for each statement execute function {function}()
+create trigger {returning} after insert or update or delete on {jobs} for each statement execute function {function}()
 
 -- name: wait_briefly
 -- The application's inserts would queue behind a statement that waits for the table. If one times out, run them again.
@@ -74,27 +115,38 @@ set lock_timeout = '1s'
 reset lock_timeout
 
 -- name: renew
--- Extends the head start if the native table has the trigger, and returns whether it has. A job must not become due before an
--- earlier one of its key, so end times only grow, and a lower share waits until the last one has passed. Past end times are kept
--- for a minute, as now() of a relay's transaction may be before them.
-with wanted as (
+-- Extends the head start if there is a claim condition or a trigger. Returns null if there is neither, and else whether a trigger
+-- runs at the commit. A job must not become due before an earlier one of its key, so end times only grow, and a lower share waits
+-- until the last one has passed. Past end times are kept for a minute, as now() of a relay's transaction may be before them.
+with installed as (
+  select t.tgdeferrable
+    from pg_trigger t
+    join pg_proc p on p.oid = t.tgfoid
+    join pg_class r on r.oid = t.tgrelid
+    join pg_namespace n on n.oid = r.relnamespace
+   where n.nspname = %(schema)s and r.relname = %(table)s and t.tgname = %(trigger)s::name
+     and case when t.tgdeferrable then %(at_commit)s
+              -- A delay could break a check constraint that is newer than the trigger. Triggers without a gate try none.
+              else %(at_insert)s and (t.tgqual is null or 0 < all (select strpos(p.prosrc, unnest(%(checks)s::text[])))) end
+), wanted as (
   select c.adoption, c.share
     from relay.cutovers c
    where c.adoption = %(adoption)s and c.share > 0 and c.finished_at is null
-     and exists (select from pg_trigger t
-                   join pg_class r on r.oid = t.tgrelid
-                   join pg_namespace n on n.oid = r.relnamespace
-                  where n.nspname = %(schema)s and r.relname = %(table)s and t.tgname = %(trigger)s::name)
+     and (%(condition)s::text is not null or exists (table installed))
 ), renewed as (
-  insert into relay.head_starts as h (adoption, share, ends)
-  select w.adoption, w.share, array[now() + %(seconds)s * interval '1 s'] from wanted w
+  insert into relay.head_starts as h (adoption, share, ends, claim_condition, skipped)
+  select w.adoption, w.share, array[now() + %(seconds)s * interval '1 s'], %(condition)s,
+         array(select hashtextextended(id, 0) from unnest(%(skipped)s::text[]) id)
+    from wanted w
   on conflict (adoption) do update
-     set share = excluded.share,
+     set share = excluded.share, claim_condition = excluded.claim_condition, skipped = excluded.skipped,
          ends = excluded.ends || array(select e from unnest(h.ends) e where e > now() - interval '1 min')
    where h.ends[1] < now()
-      or h.share <= excluded.share and h.ends[1] < excluded.ends[1] - %(seconds)s * interval '1 s' / 4
+      or h.share <= excluded.share
+         and (h.ends[1] < excluded.ends[1] - %(seconds)s * interval '1 s' / 4
+              or h.ends[1] < excluded.ends[1] and not h.skipped @> excluded.skipped)
 )
-select exists (select from wanted)
+select (select exists (select from installed i where i.tgdeferrable) from wanted)
 
 -- name: ends
 (select h.ends from relay.head_starts h where h.adoption = %(adoption)s)::timestamptz[]

@@ -14,7 +14,8 @@ with native as (
     from pg_policy p join native c on c.oid = p.polrelid
    where p.polcmd in ('*', 'a')
 ), privileged as materialized (
-  select r.oid, r.rolname::text as role, r.rolcanlogin, is_exempt or passes_some as may_insert, is_exempt or passes_all as is_free
+  select r.oid, r.rolname::text as role, r.rolcanlogin, is_exempt,
+         is_exempt or passes_some as may_insert, is_exempt or passes_all as is_free
     from pg_roles r
    cross join native c
    cross join lateral (select not c.relrowsecurity or r.rolbypassrls
@@ -33,7 +34,7 @@ with native as (
      and not exists (select from pg_auth_members m where m.member = r.oid and m.roleid = to_regrole('relay_worker'))
 ), producers as (
   -- The roles that can insert a job, and can log in or have the privilege in their own name. Relays insert only in a rollback.
-  select r.oid, r.role, c.oid as native,
+  select r.oid, r.role, r.is_exempt, c.oid as native,
          (select heir.role from privileged heir
            where not heir.is_free and pg_has_role(heir.oid, r.oid, 'usage')
            order by heir.oid <> r.oid, heir.role limit 1) as limited
@@ -44,6 +45,7 @@ with native as (
 ), needs (object, privileges, tested_column, tested_privilege) as (
   values ('head_starts', 'select', 'ends', 'select'),
          ('own_reserved_jobs', 'select, delete, insert (adoption, source, job_id, job), update (reserved_at)', 'job', 'insert'),
+         ('own_delayed_jobs', 'insert', 'delayed', 'insert'),
          ('shadow_jobs', 'insert (adoption, source, job)', 'job', 'insert')
 ), lacking as materialized (
   select p.role, p.limited,
@@ -58,7 +60,32 @@ with native as (
                            where n.nspname = 'relay' and t.relname = w.object) is not true
                    order by w.object) as grants,
          array(select needed from unnest(%(on_native)s::text[]) needed
-                where not has_table_privilege(p.oid, p.native, needed)) as on_native
+                where not has_table_privilege(p.oid, p.native, needed) or needed <> 'insert' and not p.is_exempt) as on_native
     from producers p
 )
 select role, grants, limited, on_native from lacking where grants <> '{}' or on_native <> '{}' order by role
+
+-- name: workers
+-- Each role that can claim jobs and cannot read relay.head_starts, with the statements that let it. It can log in, or has a
+-- privilege on the native table in its own name. Under row security, some policy must let it change a row.
+with workers as materialized (
+  select r.oid, r.rolname::text as role
+    from pg_class c
+    join pg_namespace n on n.oid = c.relnamespace
+   cross join pg_roles r
+   where n.nspname = %(schema)s and c.relname = %(table)s and not r.rolsuper and r.rolname !~ '^pg_|^relay_worker$'
+     and not exists (select from pg_auth_members m where m.member = r.oid and m.roleid = to_regrole('relay_worker'))
+     and has_any_column_privilege(r.oid, c.oid, 'select')
+     and (has_any_column_privilege(r.oid, c.oid, 'update') or has_table_privilege(r.oid, c.oid, 'delete'))
+     and (r.rolcanlogin or r.oid = c.relowner or r.oid in (select g.grantee from aclexplode(c.relacl) g))
+     and (not c.relrowsecurity or r.rolbypassrls or not c.relforcerowsecurity and pg_has_role(r.oid, c.relowner, 'usage')
+          or exists (select from pg_policy p cross join unnest(p.polroles) as given (id)
+                      where p.polrelid = c.oid and p.polpermissive and p.polcmd in ('*', 'w', 'd')
+                        and case when given.id = 0 then true else pg_has_role(r.oid, given.id, 'usage') end))
+)
+select w.role, array[format('grant usage on schema relay to %%I;', w.role), format('grant select on relay.head_starts to %%I;', w.role)]
+  from workers w
+ where not exists (select from pg_class t join pg_namespace n on n.oid = t.relnamespace
+                    where n.nspname = 'relay' and t.relname = 'head_starts'
+                      and has_schema_privilege(w.oid, n.oid, 'usage') and has_table_privilege(w.oid, t.oid, 'select'))
+ order by w.role

@@ -3,12 +3,12 @@
 
 -- name: take
 -- Safe beside workers that claim with "for update skip locked", or with an update that checks the state: both lock the row. The
--- configuration defines which rows wait, and their order.
+-- configuration defines which rows wait, and their order. A job with a noted delay first gets its own time back.
   select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
          {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
     from {jobs} t
    where {waiting}
-     and ({due} or {is_due})
+     and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
      and {not_staying}
@@ -19,17 +19,18 @@
 
 -- name: take_keys
 -- Like `take`, for a table with keys: no job passes one of its key that a worker has, as that may fail and wait again. Either
--- the table says that it runs, or its row could not be locked.
+-- the table says that it runs, or its row could not be locked. A lease that is only a head start does not count.
 with first as materialized (
   select {id_parts}, {key} as key
     from {jobs} t
    where {waiting}
-     and ({due} or {is_due})
+     and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
      and {not_staying}
      and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
-     and ({key} is null or {key} <> all (array(select {key} from {stored} t where {running} and {key} is not null)))
+     and ({key} is null
+          or {key} <> all (array(select {key} from {stored} t where {running} and {key} is not null and {is_noted} is not true)))
    order by {order}
    limit %(limit)s + %(spare)s  -- others may hold the first ones
 ), locked as materialized (

@@ -189,6 +189,11 @@ class TestTableInSql(StandIn):
     def poison(self, conn: Conn) -> str | None:
         return None  # tests/integration/adopt/own_table has the rows for which an expression fails.
 
+
+@pytest.mark.long
+class TestReservingTable(TestTableInSql):
+    options: ClassVar = {**TestTableInSql.options, "head_start_by": "reservation"}
+
     @pytest.fixture
     def url(self, relay_database_url: str) -> Iterator[str]:
         with psycopg.connect(relay_database_url, autocommit=True) as self._relay:

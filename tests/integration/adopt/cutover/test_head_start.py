@@ -77,8 +77,8 @@ def test_commands_create_and_drop_the_trigger(half: Half) -> None:
     reserved = half.reserved()
     assert 70 < reserved < 130
     half.sql("delete from jobs where run_at <= now()")
-    pauses = [mover.round() for _ in range(3)]
-    assert (pauses, mover.moved) == ([0] * 3, reserved), "no pause, and batches grow"
+    half.sql("update relay.delayed_jobs set due_at = due_at - interval '1 s'")
+    assert (mover.round(), mover.moved) == (0, reserved), "in one batch, and without a pause"
     assert half.cutover.outbox.count("run_at is null") == reserved
     half.age("1h")
     assert half.reserved() == 0, "the relay has died"
@@ -173,15 +173,21 @@ def test_the_trigger_of_an_earlier_release_is_kept(half: Half) -> None:
     assert half.turn_on() == []
     assert half.sql(function) == released
     half.renew()
-    assert 70 < half.reserved() < 130
+    delayed = half.reserved()
+    assert 70 < delayed < 130
+    half.sql("delete from jobs where run_at <= now()")
+    mover = half.mover()
+    while half.cutover.native():
+        mover.round()
+    assert half.cutover.outbox.count("run_at is null") == delayed
     head_start.turn_on(half.database, half.adoption.model_copy(update={"kinds": ("Other",)}), print)
     assert half.sql(function) != released, "another configuration replaces it"
     assert half.reserved() == 0
 
 
 def test_a_table_that_allows_none_is_told(half: Half) -> None:
-    half.sql("alter table jobs alter run_at type timestamptz(0), drop constraint jobs_pkey")
-    assert half.turn_on() == [Facts("0 % ... microseconds ... index")]
+    half.sql("alter table jobs alter run_at type timestamptz(0), add unique (kind, run_at)")
+    assert half.turn_on() == [Facts("0 % ... run_at ... unique index ... head_start_by")]
     assert half.sql(TRIGGERS) == [(0,)]
 
 

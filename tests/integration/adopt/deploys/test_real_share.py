@@ -18,6 +18,8 @@ def work(app, jobs=300):
     app.shop.app.execute("update jobs set status = 'done' where status = 'new' and run_at <= now()")
     app.mover.round()
     app.mover.round()
+    while app.mover.has_delayed_jobs:
+        app.mover.round()
     app.shop.app.execute("select pg_stat_force_next_flush()")
     wait_until(lambda: app.value(inserted) >= before + jobs)
 

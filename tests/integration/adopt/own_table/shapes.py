@@ -14,6 +14,8 @@ class Shape(NamedTuple):
     """Runs all jobs that a worker would take now, and returns a row for each."""
     draft: dict
     """Some keys that the plan must draft."""
+    by: str = "delay"
+    """The `head_start_by` with which the table reaches its share. A table without a due time needs a choice."""
 
 
 def _claim(table, condition, change, key="id"):
@@ -106,6 +108,7 @@ SHAPES = {
         ),
         _claim("outbox", "published_at is null", "published_at = now()"),
         {"message_id": "event_id", "key": "aggregate_id", "empty": ["published_at"], "done": {"published_at": "now()"}},
+        "reservation",
     ),
     "no_payload": Shape(
         "mail.email_queue",
@@ -120,6 +123,7 @@ SHAPES = {
             "where": "not is_sent",
             "left_behind": ["last_error"],
         },
+        "reservation",
     ),
     "key_of_two_columns_and_bytes": Shape(
         "tenant_jobs",
@@ -129,6 +133,7 @@ SHAPES = {
         r"insert into tenant_jobs values ('x', 1, 'a', '\xff', 1), ('x', 2, 'a', '\xff', 2)",
         _claim("tenant_jobs", "state = 0", "", "tenant, number"),
         {"id": ["tenant", "number"], "otherwise": "raw", "waiting": [0]},
+        "reservation",
     ),
     "partitions_and_an_enum": Shape(
         '"Event % Queue"',
@@ -141,5 +146,6 @@ SHAPES = {
         """insert into "Event % Queue" ("Type", "Body", "Status") values ('a', '[]', 'IN_PROGRESS')""",
         _claim('"Event % Queue"', "\"Status\" = 'NEW'", "\"Status\" = 'SENT'", '"Id"'),
         {"id": ["Id", "createdAt"], "waiting": ["NEW"], "running": ["IN_PROGRESS"], "done": {"Status": "SENT"}},
+        "reservation",
     ),
 }

@@ -25,7 +25,7 @@ def test_half_of_the_new_jobs_move_beside_a_worker_that_is_always_first(shop, sh
     assert len(shop.app.execute(shape.work.encode()).fetchall()) == 3
 
     shop.name = plan["name"]
-    configuration = plan["configuration"].replace("library =", "ahead = 5000\nlibrary =")
+    configuration = plan["configuration"].replace("library =", f'ahead = 5000\nhead_start_by = "{shape.by}"\nlibrary =')
     shop.owner.configure(f'{SINK}{configuration}head_start = "1h"\n')
     assert "head start" not in shop.start(50)
     mover = shop.mover()
@@ -39,8 +39,6 @@ def test_half_of_the_new_jobs_move_beside_a_worker_that_is_always_first(shop, sh
     # A rollback is whole: with the other rows untouched, exactly the moved jobs are there to run.
     shop.sql("delete from relay.head_starts")
     assert shop.relay.json("cutover", "rollback", shop.name, "--yes")["back"] == len(moved)
-    if shape.create == TEXTBOOK:  # These jobs return with the delay of their head start.
-        shop.sql("update jobs set run_at = run_at - interval '1 h'")
     assert len(shop.app.execute(shape.work.encode()).fetchall()) == len(moved)
     shop.relay("cutover", "set", shop.name, "100")
     drain(mover)

@@ -62,6 +62,7 @@ def test_any_key_takes_sql_and_percent_signs_braces_and_comments_stay_text(shop)
         empty = [{ sql = "doc -> 'moved'" }]
         state = { sql = "doc ? 'gone'" }
         waiting = [false]
+        head_start_by = "reservation"
         order = [{ sql = "(doc -> 'rank')::int desc" }, { sql = "a" }]
         done = { doc = { sql = "doc || '{\\"moved\\": 1}'" } }
     """)
@@ -153,7 +154,7 @@ def test_an_empty_table_is_refused_only_for_what_holds_of_any_row(shop):
 
 def test_the_plans_trigger_waits_for_no_long_transaction_and_is_installed_once(shop):
     shop.create(TEXTBOOK)
-    shop.describe(BOOK)
+    shop.describe(BOOK + 'run_at = "run_at"')
     app = shop.connect()
     app.execute("insert into jobs (kind, payload) values ('a', '{}')")
     with pytest.raises(psycopg.errors.LockNotAvailable):

@@ -1,8 +1,12 @@
-"""The head start of a table without a due time: the application feels nothing, and no job is lost or waits for good."""
+"""The head start by reservation: the inserting transaction feels nothing, and no job is lost or waits for good."""
+
+from pathlib import Path
 
 import psycopg
 import pytest
 
+from relay.adopt.cutover import faults
+from relay.adopt.cutover.share import give_head_start
 from tests.facts import Facts
 from tests.integration.adopt.own_table.conftest import drain
 from tests.servers.base import wait_until
@@ -13,7 +17,8 @@ create table jobs (id serial primary key, kind text not null default 'a', payloa
                    default '"x"',
                    ratio float8 default 0.1 + 0.2::float8, twice int generated always as (id * 2) stored)
 """
-KEYS = 'kind = "kind"\nstate = "status"\nwaiting = ["new"]\nrunning = ["busy"]\n'
+UNCHOSEN = 'kind = "kind"\nstate = "status"\nwaiting = ["new"]\nrunning = ["busy"]\n'
+KEYS = UNCHOSEN + 'head_start_by = "reservation"\n'
 KEPT = 'done = { status = "done" }\n'
 ADD = "insert into jobs select from generate_series(1, 20)"
 WAITING = "select count(*) from jobs where status = 'new'"
@@ -238,3 +243,83 @@ def test_set_says_why_a_table_allows_none_and_what_share_to_expect(shop, change,
     assert shop.plan()[0]["changes"][-1] == Facts(f"0 % ... {reason}")
     assert shop.start(50) == Facts(f"0 % ... {reason}")
     assert shop.value("select count(*) from pg_trigger where tgname ~ '^relay_' and tgrelid = 'jobs'::regclass") == 0
+
+
+def test_nothing_is_reserved_unless_the_key_says_so_and_the_plan_says_what_that_requires(shop):
+    shop.create(TABLE)
+    shop.describe(UNCHOSEN)
+    assert shop.start(50) == Facts('0 % ... run_at ... "condition" ... "reservation"')
+    shop.mover()
+    shop.app.execute(ADD)
+    assert (shop.value(WAITING), shop.value(RESERVED)) == (20, 0)
+    shop.describe(KEYS)
+    assert shop.plan()[0]["changes"][-1] == Facts("only append")
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize(
+    "check",
+    [
+        "create function ok() returns trigger language plpgsql as 'begin return null; end';"
+        "create constraint trigger late after insert on jobs initially deferred for each row execute function ok()",
+        "create table notes (job int constraint late references jobs deferrable)",
+        "alter table jobs add constraint late unique (account) initially deferred",
+    ],
+)
+def test_a_check_at_the_commit_ends_the_reservation_and_is_refused(shop, check):
+    begin(shop, KEPT)
+    shop.sql(f"{check}; delete from relay.head_starts")
+    shop.mover()
+    shop.app.execute(ADD)
+    assert shop.value(WAITING) == 20
+    refused = shop.relay.run("adopt", "inventory", "jobs")
+    assert (refused.returncode, refused.stderr) == (1, Facts("head_start_by ... late"))
+
+
+def test_at_a_share_of_0_no_work_waits_for_the_commit(shop):
+    shop.create(TABLE)
+    shop.describe(KEYS)
+    shop.start(0)
+    shop.mover()
+    # PostgreSQL refuses to alter a table that has pending trigger events.
+    shop.sql(f"{ADD}; alter table jobs add later text")
+    assert shop.value(WAITING) == 20
+
+
+def upgraded(shop, keys):
+    """A cut-over whose trigger is that of the release with schema 40, under its configuration."""
+    shop.create(TABLE)
+    shop.describe(UNCHOSEN + keys)
+    shop.start(100)
+    shop.sql("drop function if exists relay_gate_jobs cascade")
+    shop.sql(Path(__file__).with_name("released_reservation.sql").read_text().replace("APP", shop.roles["app"]))
+    return shop.mover()
+
+
+def test_the_reservation_of_an_earlier_release_goes_on_until_set(shop):
+    mover = upgraded(shop, "")
+    shop.app.execute(ADD)
+    assert shop.value(RESERVED) == 20
+    assert faults.of_table(mover.database, mover.adoption, 100) == []
+    drain(mover)
+    said = []
+    give_head_start(mover.database, mover.adoption, said.append)  # As a ramp does.
+    shop.app.execute(ADD)
+    assert (len(shop.messages()), shop.value(RESERVED), said) == (20, 20, [Facts("only append ... cutover set")])
+    die(shop, mover)
+    assert shop.relay.run("cutover", "set", "jobs", "100").stderr == Facts("earlier trigger ... owner")
+    assert shop.value(RESERVED) == 20
+    assert shop.owner.run("cutover", "set", "jobs", "100").stderr == Facts('0 % ... "condition" ... "reservation"')
+    shop.app.execute(ADD)
+    assert (shop.value(WAITING), shop.value(RESERVED)) == (40, 0)
+
+
+def test_set_turns_an_earlier_reservation_into_a_delay_if_it_can(shop):
+    mover = upgraded(shop, 'run_at = { sql = "coalesce(at, now())" }')
+    shop.app.execute(ADD)
+    assert shop.value(RESERVED) == 20
+    shop.owner("cutover", "set", "jobs", "100")
+    shop.app.execute(ADD)
+    assert (shop.value("select count(*) from jobs where at > now()"), shop.value(RESERVED)) == (20, 0)
+    drain(mover)
+    assert sorted(map(int, shop.messages())) == list(range(1, 41))

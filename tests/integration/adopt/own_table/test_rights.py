@@ -24,10 +24,12 @@ create policy due on jobs for insert to {signed_in} with check (run_at <= now())
 create policy never on jobs as restrictive for insert to {member} with check (false);
 """
 ADD = "insert into jobs (payload) values ('[]')"
+FORGED_NOTE = "insert into relay.own_delayed_jobs values ('jobs', now(), '1', 'jobs', null, '2000-01-01')"
 FORGERIES = (
     "insert into relay.outbox (kind, payload) values ('forged', '1')",
     "select relay.publish('forged', '1')",
     "insert into relay.own_reserved_jobs (adoption, source, job_id, job) values ('jobs', 'jobs', '1', '{}')",
+    FORGED_NOTE,
 )
 FORGED_COPY = "insert into relay.shadow_jobs (adoption, source, job) values ('jobs', 'jobs', '')"
 
@@ -70,19 +72,45 @@ def test_no_role_gets_past_row_security_or_its_columns(shop, more):
     assert able(shop, ADD) == producers
 
     shop.start(0)
-    assert [able(shop, text) for text in (*FORGERIES, FORGED_COPY)] == [set()] * 4
+    assert [able(shop, text) for text in (*FORGERIES, FORGED_COPY)] == [set()] * 5
 
     copies = shop.owner.run("cutover", "shadow", "jobs")
     for line in (copies.stdout + copies.stderr).splitlines():
         shop.sql(line.partition("you run: ")[2] or "select")
-    assert [able(shop, text) for text in (*FORGERIES, FORGED_COPY)] == [set(), set(), set(), {"app", "service"}]
+    assert [able(shop, text) for text in (*FORGERIES, FORGED_COPY)] == [set()] * 4 + [{"app", "service"}]
     assert inserted_by(shop, "service", "(select count(*) from relay.shadow_jobs)") == 1
     shop.owner("cutover", "shadow", "jobs", "--off")
 
     warnings = shop.relay.run("cutover", "set", "jobs", "100").stderr
     shop.mover()
-    assert able(shop, ADD) == producers
+    assert (able(shop, ADD), able(shop, FORGED_NOTE)) == (producers, {"service"})
     assert {name for name in producers if inserted_by(shop, name, "run_at > now()")} == {"app", "service", "narrow"}
     for facts in ("{signed_in} ... row security", "{team} ... row security ... {member}"):
         assert warnings == Facts(facts.format(**shop.roles))
     assert shop.roles["anon"] not in warnings
+
+
+@pytest.mark.parametrize(
+    "limit",
+    [
+        "grant all on other to {app}; alter table other enable row level security;"
+        "create policy own on other to {app} using (kind = 'own')",
+        "grant select, insert (payload), update (payload) on other to {app}",
+    ],
+    ids=["row security", "columns"],
+)
+def test_the_rights_for_one_table_reach_no_second_one(shop, limit):
+    shop.create(TABLE)
+    shop.describe('kind = "kind"\nrun_at = "run_at"')
+    shop.start(100)
+    shop.mover()
+    shop.sql(f"{TABLE.replace('jobs', 'other')}; {limit}; grant relay_writer to {{app}}".format(**shop.roles))
+    for text in (FORGERIES[2], FORGED_NOTE):
+        assert able(shop, text) == {"app"}
+        assert able(shop, "'other'".join(text.rsplit("'jobs'", 1))) == set()
+    assert shop.app.execute(FORGED_COPY).rowcount == 1
+    assert shop.app.execute(FORGED_COPY.replace("'jobs', ''", "'other', ''")).rowcount == 0
+    shop.sql("create trigger copy after insert on other for each row execute function relay.shadow_job('other')")
+    shop.sql("alter table other alter kind set default 'own'")
+    assert shop.app.execute(ADD.replace("jobs", "other")).rowcount == 1
+    assert shop.value("select count(*) from relay.shadow_jobs") == 1

@@ -1,0 +1,58 @@
+"""The head start without a trigger: a team adds one condition to its own workers' claim.
+
+The condition hides the jobs that a ready relay is about to take. It must never hide a job that no relay will take. So
+relays publish which jobs they skip, and a digest by which a condition for another configuration hides nothing.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL, Composable, Composed
+
+from relay.adopt.libraries.table import Table
+from relay.adopt.own_table.fragments import AND
+from relay.adopt.transfer import filters
+from relay.config.adoptions import AdoptionSettings
+from relay.statements import statement
+
+SELECTING_KEYS: Final = (
+    *("id", "key", "kind", "kind_is", "queue", "run_at", "state", "waiting", "where", "empty", "locked_until"),
+    "time_zone",
+)
+"""The keys that the condition is made of. A change of this list would turn off the conditions that are deployed."""
+_ALIAS: Final = re.compile(r"""(?<![\w."'])t\.(?=")""")
+
+
+def digest(adoption: AdoptionSettings) -> str:
+    """Return a short text that differs for configurations that need different conditions."""
+    given = adoption.options.model_dump(mode="json")
+    chosen = [adoption.at.table, adoption.queues, adoption.kinds, *(given[key] for key in SELECTING_KEYS)]
+    return hashlib.blake2b(json.dumps(chosen).encode(), digest_size=4).hexdigest()
+
+
+def text_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> str:
+    """Return the SQL condition that a worker may claim a job. Call `table_checks.problems` first."""
+    table: Table = adoption.at.for_new_rows()
+    names, given = table.names(), table.options
+    types = [table.sql.types.get(one, "") for one in (*given.id_parts, given.key) if one]
+    needed = {
+        "in_share": True,
+        "not_skipped": True,
+        "taken": True,
+        "in_queues": adoption.queues is not None,
+        "of_kinds": adoption.kinds is not None,
+        "same_formats": any(one.startswith(("timestamp", "date")) for one in types),
+    }
+    parts = [_sql(name, **names) for name, is_needed in needed.items() if is_needed]
+    values = {**table.values(), **filters(adoption), "adoption": adoption.name, "digest": digest(adoption)}
+    text = psycopg.ClientCursor(conn).mogrify(_sql("whole", parts=AND.join(parts)), values)
+    return _ALIAS.sub("", text)
+
+
+def _sql(name: str, **parts: Composable) -> Composed:
+    return SQL(statement(f"adopt/cutover/claim_condition/{name}").rstrip()).format(**parts)
