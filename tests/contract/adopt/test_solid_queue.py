@@ -191,6 +191,21 @@ class TestSolidQueue(SolidQueueSide, LibraryContract):
         conn.execute("update solid_queue_scheduled_executions set scheduled_at = scheduled_at - interval '1 day'")
         assert [self.claim(conn)] == ids, "it gets no second head start"
 
+    def test_a_head_start_fails_no_commit_and_defers_nothing_without_a_relay(self, url, conn):
+        conn.execute("create table notes (job bigint references solid_queue_jobs initially deferred)")
+        self.give_head_start(url, conn, 100)
+        with conn.transaction():
+            kept, deleted = self.add(conn, 2)
+            conn.execute("insert into notes values (%s)", [kept])
+            conn.execute("delete from solid_queue_jobs where id = %s", [deleted])
+        waiting = "select job_id::text, finished_at from solid_queue_scheduled_executions, solid_queue_jobs j"
+        assert conn.execute(f"{waiting} where j.id = job_id").fetchall() == [(kept, None)]
+        conn.execute("delete from relay.head_starts")
+        with conn.transaction():
+            self.add(conn)
+            # PostgreSQL refuses this while a trigger waits for the commit.
+            conn.execute("alter table solid_queue_jobs add later text")
+
     def test_job_goes_back_after_the_clean_up_has_deleted_its_row(
         self, url: str, conn: psycopg.Connection[Any]
     ) -> None:
