@@ -162,8 +162,8 @@ def _misfit(library: Library, installed: Installed, wanted: str) -> str | None:
     # A trigger that reserves jobs saves every column.
     if new := (columns if installed.reserves_jobs else columns & _quoted(wanted)) - quoted:
         return f"it does not know the column {', '.join(sorted(new))}"
-    # A session keeps the plans of a trigger that only reads its new row, and they fail for another type.
-    is_replanned = installed.reserves_jobs and code_tokens(installed.source) == code_tokens(wanted)
+    # Unless a trigger names its table, a session keeps its plans, and they fail for another type.
+    is_replanned = "regclass" in names_in(wanted) and code_tokens(installed.source) == code_tokens(wanted)
     if not is_replanned and (retyped := names_in(installed.source) & set(installed.retyped)):
         return f"the type of {', '.join(sorted(retyped))} has changed"
     return None

@@ -15,9 +15,9 @@ MIGRATIONS = {
     "drop_and_add": ("alter table jobs drop remark, add later int", None, UNFIT),
     "rename": ("django rename", None, UNFIT),
     "rename_key": ("django rename_kind", KEYS, KEYS),
-    "bigint": ("django bigint", UNFIT, None),
-    "jsonb": ("alter table jobs alter payload type jsonb", UNFIT, UNFIT),
-    "text": ("django text", UNFIT, None),
+    "bigint": ("django bigint", None, None),
+    "jsonb": ("alter table jobs alter payload type jsonb", None, UNFIT),
+    "text": ("django text", None, None),
     "rename_table": ("django rename_table", KEYS, KEYS),
     "swap": (SWAP, LOST, LOST),
     "swap_and_drop": (SWAP_AND_DROP, LOST, LOST),
@@ -170,3 +170,29 @@ def test_the_check_names_a_swap_that_ends_the_shadow_copies(app):
     assert app.check() == Facts("relay cutover shadow jobs")
     app.shop.owner("cutover", "shadow", "jobs")
     assert app.check() == ""
+
+
+def test_a_new_type_in_a_librarys_table_is_named_and_set_mends_it_for_open_connections(app):
+    app.shop.create(
+        "create table delayed_jobs (id serial primary key, priority int not null default 0, attempts int not null "
+        "default 0, handler text not null, last_error text, run_at timestamp, locked_at timestamp, failed_at "
+        "timestamp, locked_by varchar, queue varchar, created_at timestamp, updated_at timestamp)"
+    )
+    adoption = '[adopt.jobs]\nlibrary = "delayed_job"\nsink = "main"\n[cutover.jobs]\nhead_start = "1h"\n'
+    app.shop.owner.configure(f'[sinks.main]\ntype = "memory"\n{adoption}')
+    app.shop.start(100)
+    app.shop.mover()
+
+    def is_delayed():
+        now = "now() at time zone 'UTC'"
+        insert = f"insert into delayed_jobs (handler, run_at) values (%s, {now}) returning run_at > {now}"
+        handler = (
+            "--- !ruby/object:ActiveJob::QueueAdapters::DelayedJobAdapter::JobWrapper\njob_data:\n  job_class: A\n"
+        )
+        return app.shop.app.execute(insert.encode(), [handler]).fetchone()[0]
+
+    assert is_delayed()
+    app.migrate("alter table delayed_jobs alter id type bigint")
+    assert app.check() == Facts("type of id ... relay cutover set jobs 100")
+    app.shop.owner("cutover", "set", "jobs", "100")
+    assert (app.check(), is_delayed()) == ("", True)
