@@ -5,7 +5,7 @@ Counts cover the whole table. Sizes, ages and untranslatable jobs come from a sa
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
@@ -15,9 +15,12 @@ import psycopg
 from psycopg.rows import dict_row
 from psycopg.sql import SQL
 
-from relay.adopt import table_checks
+from relay.adopt import obstacles, table_checks
 from relay.adopt.examples import Example, examples
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
+from relay.adopt.own_table.definers import definer_warnings
+from relay.adopt.own_table.sample import Spread
 from relay.adopt.ruby.base import RubyLibrary
 from relay.adopt.skipped import SAMPLE, Skipped, list_skipped, sampled
 from relay.adopt.transfer import LenientText, filters
@@ -79,9 +82,11 @@ class Inventory:
     version: str | None = None
     """The version of the library's schema; None if it is unknown."""
     warnings: list[str] = field(default_factory=list)
-    """Warnings of jobs that move, but that the sink's usual consumers cannot run."""
+    """Warnings of jobs that move, but that the sink's usual consumers cannot run, and of a share that would be off."""
     examples: list[Example] = field(default_factory=list)
     """One job of each kind, as the sink would send it."""
+    missing_grants: list[str] = field(default_factory=list)
+    """The GRANT statements that the connected role needs to move the jobs, if it is a member of relay_worker."""
 
     def document(self) -> dict[str, Any]:
         return asdict(self)
@@ -103,11 +108,15 @@ def read_inventory(
         payload: leave the values in the examples unmasked.
 
     Raises:
-        ActionRequired: the tables are missing, or do not match the library.
+        ActionRequired: the tables are missing, or do not match the library, or a cut-over names a view or the like.
     """
     library: Library = adoption.at
     with _explained(adoption.at), database.transaction() as conn:
+        # Jobs can move from a view or a foreign table, as long as none has to return.
+        if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
+            obstacles.refuse_no_table(conn, library.table)
         counts = _counts(conn, adoption)
+        missing_grants = obstacles.missing_grants(conn, adoption)
         pages = list(sampled(conn, adoption, sample))
         skipped = list_skipped(conn, adoption, sink, pages)
         unknown = table_checks.unknown(conn, adoption)
@@ -119,10 +128,13 @@ def read_inventory(
         )
         sessions = cursor.execute(statement("adopt/inventory/sessions")).fetchall()
         grants = cursor.execute(statement("adopt/inventory/grants"), {"schema": schema, "table": table}).fetchall()
+        has_own_share = adoption.cutover is not None and isinstance(library, Table)
+        definers = definer_warnings(conn, library.table) if has_own_share and adoption.head_start else []
     jobs = [job for page in pages for job in page]
     _describe(counts, jobs)
     shown = examples(adoption, sink, jobs, payload=payload)
     warnings = kind_warnings(adoption, sink, (count.kind for count in counts))
+    warnings += [*definers, *_key_warnings(jobs)] if has_own_share else []
     known = {one.reason for one in skipped}
     warnings += [
         f"job {one.id} of {one.kind} would move, and then be dead: {one.refusal}"
@@ -131,8 +143,19 @@ def read_inventory(
     ]
     return Inventory(
         library.name, f"{schema}.{table}", counts, len(jobs), len(jobs) < sample, skipped, workers, sessions, grants,
-        unknown, version, warnings, shown,
+        unknown, version, warnings, shown, missing_grants,
     )  # fmt: skip
+
+
+def _key_warnings(jobs: Sequence[dict[str, Any]]) -> list[str]:
+    keys = Counter(job["key"] for job in jobs if job["key"] is not None)
+    spread = Spread(len(jobs), len(keys), max(keys.values(), default=0))
+    if not spread.is_lumpy:
+        return []
+    return [
+        f"one key has {spread.most:,} of {spread.rows:,} jobs. All jobs of a key stay on one side, so the real share "
+        "can be far from the one that is set; if they need no order, remove key from the adoption"
+    ]
 
 
 def read_skipped(

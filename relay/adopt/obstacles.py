@@ -6,6 +6,9 @@ from typing import Any, Final
 
 import psycopg
 
+from relay.adopt import table_checks
+from relay.config.adoptions import AdoptionSettings
+from relay.errors import ActionRequired
 from relay.statements import statement
 
 _NO_TABLES: Final = {
@@ -24,3 +27,22 @@ def no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | Non
         part = "" if name is None else f"one whose part {name} is "
         return f"expected {'.'.join(table)} to be a table, got {part}{_NO_TABLES[kind]}"
     return None
+
+
+def refuse_no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> None:
+    """Raise `ActionRequired` with the text of `no_table`, if there is one."""
+    if obstacle := no_table(conn, table):
+        raise ActionRequired(obstacle)
+
+
+def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[str]:
+    """Return the grants without which the connected role cannot move jobs. Call `table_checks.check` first.
+
+    The list is empty unless it is a role for relays, because any reader may take an inventory.
+    """
+    schema, table = adoption.at.table
+    ((is_relay, may_lock),) = conn.execute(statement("adopt/obstacles/role"), {"schema": schema, "table": table})
+    # Without a rollback, fewer privileges may be enough.
+    if not is_relay or (adoption.cutover is None and may_lock):
+        return []
+    return [text for text, is_missing in table_checks.grants(conn, adoption.at) if is_missing]

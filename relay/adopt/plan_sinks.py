@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.inventory import Inventory
 from relay.adopt.library import Library
+from relay.adopt.own_table.vocabulary import OUTBOX
 from relay.adopt.toml_text import section
 from relay.config.registry import PlugInError, load_sink
 from relay.config.settings import SinkKeys, SinkSettings
@@ -60,7 +61,7 @@ def for_own_table(table: str, keys: Mapping[str, Any], wanted: str | None, exist
             and a stream for jobs that are bytes.
     """
     unfit = JSON_SINKS if keys.get("otherwise") == "raw" else ()
-    likely = "kafka" if re.search("outbox|event", table.lower()) else "redis-stream" if unfit else "sidekiq"
+    likely = "kafka" if OUTBOX.search(table.lower()) else "redis-stream" if unfit else "sidekiq"
     configured = [str(one.get("type")) for _, one in _sinks(existing) if one.get("type") not in unfit]
     chosen = wanted or (likely if likely in configured or not configured else configured[0])
     is_ordered = "key" in keys and chosen in ("kafka", "redis-stream", "local")
@@ -95,7 +96,7 @@ def stand_in(existing: Sources, suggested: Mapping[str, Any], name: str) -> Sink
         options = found.Options.model_validate({key: keys[key] for key in keys.keys() & found.Options.model_fields})
         client = {"bootstrap.servers": "localhost"} if keys["type"] == "kafka" else {}
         common = {key: keys[key] for key in keys.keys() & {"type", "large_payloads", "message_bytes"}}
-        sink = SinkSettings(**common, client=client, name=name, sink_class=found, options=options)
+        sink = SinkSettings(**common, client=client, shards=0, name=name, sink_class=found, options=options)
         found(sink.config)
     except (PlugInError, BadOption, ValueError):
         return None

@@ -68,7 +68,8 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
 
     It shows one job of each kind as the sink would send it, with its values masked unless you pass --payload.
 
-    Reads only. Exit code 3 if jobs cannot be moved as they are, or the sink would refuse them.
+    Reads only. Exit code 3 if jobs cannot be moved as they are, the sink would refuse them, or the relay's role
+    lacks a grant.
     """
     from relay.adopt.inventory import read_inventory
     from relay.config.load import load_usable
@@ -83,6 +84,9 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
         print_json(found.document())
     else:
         _print(found)
+    if found.missing_grants:
+        grants = " ".join(found.missing_grants)
+        raise CheckFailed(f"this role may read the jobs, but not move them; as the owner of the tables, run: {grants}")
     if found.problems:
         jobs = sum(problem.jobs for problem in found.problems)
         raise CheckFailed(f"{counted(jobs, 'job')} cannot be moved as they are; {found.sampled:,} were examined")

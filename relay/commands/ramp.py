@@ -148,6 +148,7 @@ def _parse_steps(text: str, seconds: float | None) -> list[Step]:
 
 def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) -> tuple[list[MovedJob] | None, str]:
     """Return the ramp's jobs that are not known to have finished (None if nobody can tell), and the remedy."""
+    from relay.adopt.cutover.ramp.local_jobs import runs_jobs
     from relay.history.resend import find_unfinished
 
     progress = ended.progress
@@ -161,6 +162,8 @@ def _unfinished(options: Globals, database: Database, ended: Ramp, sink: str) ->
     except RelayError as error:
         print_notice(f"warning: the unfinished jobs cannot be listed: {error}")
         return None, advice
+    if runs_jobs(settings):
+        advice = f"Failed jobs are retried. After the repair, requeue the dead ones: relay dead requeue --sink {sink}"
     return jobs, advice if jobs else ""
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.ramp.jobs import MovedJob, MovedJobs, by_destination, database_now, ledger_name
+from relay.adopt.cutover.ramp.local_jobs import runs_jobs, unfinished_jobs
 from relay.claims.ctid import Ids
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -49,6 +50,8 @@ def find_unfinished(
         f'sink "{sink.name}" cannot tell which jobs have finished, but relay replay can send all of a period again'
     )
     jobs, now, gone = MovedJobs(database, adoption, sink.name, since), database_now(database), set[int]()
+    if runs_jobs(sink):
+        return Unfinished(unfinished_jobs(database, adoption, sink.name, now, with_dead=True), [])
     with closing(sink.sink_class(sink.config)) as broker:
         if not isinstance(broker, Tracked):
             raise UsageError(refusal)

@@ -14,3 +14,9 @@ select case when f.is_part then c.oid::regclass::text end, c.relkind::text
  where c.relkind in ('v', 'm', 'f')
  order by f.is_part, 1
  limit 1
+
+-- name: role
+-- Whether the connected role is a member of relay_worker, and whether it may lock the table's rows.
+select coalesce(pg_has_role(to_regrole('relay_worker'), 'usage'), false), has_any_column_privilege(c.oid, 'update')
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = %(schema)s and c.relname = %(table)s

@@ -12,7 +12,7 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from relay.admin import audit
-from relay.adopt import table_checks
+from relay.adopt import obstacles, table_checks
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
@@ -81,6 +81,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings) -> None:
     asked = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
         conn.execute(statement("adopt/transfer/begin"), asked)
+        obstacles.refuse_no_table(conn, adoption.at.table)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
@@ -112,6 +113,10 @@ def naming_missing_grants(database: Database, adoption: AdoptionSettings) -> Ite
     try:
         yield
     except ActionRequired as error:
+        # A cut-over may have started on a view while no job waited.
+        if isinstance(error.__cause__, psycopg.errors.UndefinedColumn):
+            with database.transaction() as conn:
+                obstacles.refuse_no_table(conn, adoption.at.table)
         if not isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
             raise
         with database.transaction() as conn:

@@ -10,6 +10,7 @@ from relay.adopt.own_table import vocabulary as words
 from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.checks import BODIES, NUMBERS
 from relay.adopt.own_table.draft import JSONS, TEXTS, Draft, quoted, sql
+from relay.adopt.own_table.order import draft_order
 from relay.adopt.sql_text import code_tokens, name_of
 
 
@@ -19,35 +20,76 @@ def draft_id(draft: Draft) -> None:
     keys = [key for key in definition.unique_keys() if all(definition.columns[name].not_null for name in key)]
     key = keys[0] if keys else ["id"]
     draft.set(
-        "id", key[0] if len(key) == 1 else key, None if keys else "no index is unique: name what tells rows apart"
+        "id",
+        key[0] if len(key) == 1 else key,
+        None if keys else "Which columns tell the rows apart? No index is unique.",
     )
     if len(key) == 1:
         draft.free.pop(key[0], None)
     uuids = [one for one in definition.columns.values() if one.type == "uuid" and definition.is_unique([one.name])]
-    if own := [
-        *uuids,
-        *(one for one in draft.matching(words.MESSAGE_ID) if one.type == "uuid" or definition.is_unique([one.name])),
-    ]:
-        draft.set("message_id", next(draft.taken(own)).name, "consumers recognize duplicates by it")
+    named = [
+        one
+        for one in draft.matching(words.MESSAGE_ID)
+        if definition.is_unique([one.name]) or (one.type == "uuid" and draft.sample.spread(one).most <= 1)
+    ]
+    if own := next(draft.taken([*uuids, *named]), None):
+        is_clear = definition.is_unique([own.name]) or draft.sample.spread(own).is_unique
+        question = f"Does each job have another {own.name}? Consumers drop a job whose id they have seen."
+        draft.set("message_id", own.name, None if is_clear else question)
 
 
 def draft_contents(draft: Draft) -> None:
     """Add the keys about a job's contents to `draft`, and list the columns that remain. Call this last."""
-    kind = draft.set_column("kind", words.KIND, TEXTS)
+    kind = _kind(draft)
     if column := draft.take(words.QUEUE, TEXTS):
-        draft.set("queue", column.name, "jobs of all queues move; if one is for failed jobs, leave it out with where")
-    draft.set_column("key", words.KEY)
+        draft.set("queue", column.name)
+        if not {"state", "failed", "where"} & draft.keys.keys():
+            draft.ask("queue", "Does one of the queues keep failed jobs? Then leave it out with where.")
+    _key(draft)
     draft.set_column("priority", words.PRIORITY, NUMBERS)
     body = _body(draft)
     if kind is None and not (body and _kind_in_body(draft, body)):
         queue = draft.keys.get("queue")
-        draft.set("kind" if queue else "kind_is", queue or draft.table, "no column seems to have a job's kind")
+        question = "Is this the name by which consumers find a job's code? No column seems to have a kind."
+        draft.set("kind" if queue else "kind_is", queue or draft.table, question)
     _headers(draft)
-    _order(draft)
+    draft_order(draft)
     _notify(draft)
     draft.take_all(lambda one: one.name in draft.id_columns)
     if draft.free:
-        draft.set("left_behind", list(draft.free), "their values do not move with a job")
+        draft.set("left_behind", list(draft.free))
+    if useful := [one.name for one in draft.free.values() if _is_useful(one)]:
+        draft.ask("left_behind", f"Can consumers do without {', '.join(useful)}? If not, add it to body or headers.")
+
+
+def _kind(draft: Draft) -> Column | None:
+    """Draft the key `kind`, and return its column. A column in which each job has its own value has no kinds."""
+    clear = draft.matching(words.CLEAR_KIND, TEXTS)
+    named = (one for one in draft.matching(words.KIND, TEXTS) if one in clear or not draft.sample.spread(one).is_unique)
+    if column := next(draft.taken(named), None):
+        is_clear = clear == [column] or (not clear and draft.sample.spread(column).is_lumpy)
+        draft.set("kind", column.name, None if is_clear else f"Does {column.name} say which code runs a job?")
+    return column
+
+
+def _key(draft: Draft) -> None:
+    """Draft the key `key`. All jobs of a key stay on one side, so a column with few values would undo the share."""
+    if (column := next(iter(draft.matching(words.KEY)), None)) is None:
+        return
+    spread, name = draft.sample.spread(column), column.name
+    # Outside an outbox, a plain `key` is as often the name of a queue.
+    is_clear = words.plain(name) != "key" or bool(words.OUTBOX.search(words.plain(draft.table)))
+    question = f"Must jobs with the same {name} run in order? If not, remove this line."
+    if is_clear or spread.is_varied:
+        if spread.is_lumpy:
+            question += f" One value has {spread.most:,} of {spread.rows:,} rows, so the real share can be far off."
+        draft.set("key", draft.free.pop(name).name, None if is_clear and not spread.is_lumpy else question)
+        return
+    remedy = f'If jobs with the same {name} must run in order, set key = "{name}".'
+    if "queue" not in draft.keys and column.type in TEXTS and not draft.definition.is_unique([name]):
+        draft.set("queue", draft.free.pop(name).name, f"Is {name} the name of a queue? {remedy}")
+    else:
+        draft.notes.append(f"What does {name} mean? The sample shows few values, or none. {remedy}")
 
 
 def _has_json(draft: Draft, column: Column) -> bool:
@@ -84,16 +126,20 @@ def _body(draft: Draft) -> Column | None:
     named = _payload_columns(draft, own)
     if not named or {words.plain(one.name) for one in named} >= {"args", "kwargs"}:
         parts = list(draft.taken(named or own))
-        draft.set("body", sql(_json_object(parts)), "no single column seems to have the payload")
+        draft.set("body", sql(_json_object(parts)), "Is this the payload that your consumers expect?")
         return None
     column = next(draft.taken(named))
     is_json = _has_json(draft, column)
     if column.not_null:
         draft.set("body", column.name)
     else:
-        draft.set("body", sql(f"coalesce({column.quoted}, {quoted('{}' if is_json else '')})"), "it may be null")
+        draft.set("body", sql(f"coalesce({column.quoted}, {quoted('{}' if is_json else '')})"))
+    if len(named) > 1:
+        draft.ask("body", f"Is the whole payload in {column.name}, and none of it in {named[1].name}?")
     if not is_json:
-        draft.set("otherwise", "raw", f"{column.name} is not JSON, so it is sent as bytes")
+        draft.set("otherwise", "raw")
+    elif column.type not in JSONS and not draft.sample.contents(column):
+        draft.ask("body", f'Does {column.name} hold JSON? If not, set otherwise = "raw".')
     return column
 
 
@@ -103,7 +149,9 @@ def _kind_in_body(draft: Draft, body: Column) -> bool:
     fields = [name for one in values if isinstance(one, dict) for name, value in one.items() if isinstance(value, str)]
     usual = {words.plain(name): name for name in fields if 2 * fields.count(name) > len(values)}
     if name := next((usual[one] for one in words.KIND_IN_BODY if one in usual), None):
-        draft.set("kind", sql(f"{_as_json(body, 'json')} ->> {quoted(name)}"), "most jobs have it")
+        is_clear = fields.count(name) == len(values) and words.plain(name) in words.CLEAR_KIND
+        question = None if is_clear else f"Does the payload's field {name} say which code runs a job?"
+        draft.set("kind", sql(f"{_as_json(body, 'json')} ->> {quoted(name)}"), question)
     return name is not None
 
 
@@ -128,55 +176,27 @@ def _headers(draft: Draft) -> None:
         own = _as_json(column, "jsonb")
         parts.insert(0, f"case jsonb_typeof({own}) when 'object' then {own} else '{{}}' end")
     if parts:
-        draft.set("headers", sql(" || ".join(parts)), "consumers may need these")
+        draft.set("headers", sql(" || ".join(parts)))
 
 
 def _json_object(columns: Sequence[Column]) -> str:
     return f"jsonb_build_object({', '.join(f'{quoted(one.name)}, {one.quoted}' for one in columns)})"
 
 
-def _order(draft: Draft) -> None:
-    """Draft the order from the index that workers seem to use, or else from the times and the id."""
-    keys, columns = draft.keys, draft.definition.columns
-    time = keys.get("run_at") or (
-        keys.get("created_at") if len(draft.id_columns) > 1 or _has_random_id(draft) else None
-    )
-    named = [name_of(one) for one in code_tokens(time["sql"])] if isinstance(time, dict) else [time]
-    times = [name for name in named if name in columns]
-    order = times if len(times) == 1 else list(filter(None, [time]))
-    order += [name for name in draft.id_columns if name not in order]
-    if priority := keys.get("priority"):
-        falling = [
-            one.descending[one.columns.index(priority)] for one in draft.definition.indexes if priority in one.columns
-        ]
-        if falling:
-            order.insert(0, "-" * falling[0] + priority)
-        else:
-            draft.notes.append(
-                f'To keep priorities, begin order with "{priority}", or "-{priority}" if high ones run first.'
-            )
-    if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
-        draft.set("order", order, "the order in which your workers take jobs")
-
-
-def _has_random_id(draft: Draft) -> bool:
-    column = draft.definition.columns.get(draft.id_columns[0])
-    return column is not None and column.type not in NUMBERS
-
-
 def _notify(draft: Draft) -> None:
     """Draft how workers hear of a job that returns. If it returns by an insert, their own trigger tells them."""
     triggers = draft.definition.notifying_triggers
     if triggers and draft.keys["done"] != "delete" and (call := _notification(draft, triggers[0])):
-        draft.set("notify", call, "what your trigger sends for a new job")
+        question = "Does a job's id on this channel wake your workers? If not, give the whole call as SQL."
+        draft.set("notify", call, question if isinstance(call, str) else None)
     elif not triggers and draft.sample.channels:
         draft.notes.append(
-            f"Sessions listen on {', '.join(draft.sample.channels[:5])}. If those are your workers, set notify, "
+            f"Are the sessions that listen on {', '.join(draft.sample.channels[:5])} your workers? Then set notify, "
             "or they will not hear of jobs that a rollback returns."
         )
     elif not triggers and "run_at" not in draft.keys:  # Workers must poll a table with due times.
         draft.notes.append(
-            "If your workers wait for a NOTIFY, set notify, or they will not hear of jobs that a rollback returns."
+            "Do your workers wait for a NOTIFY? Then set notify, or they will not hear of jobs that a rollback returns."
         )
 
 

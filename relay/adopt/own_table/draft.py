@@ -1,7 +1,10 @@
 """Drafts the keys of `[adopt.NAME]` for a table of your own, from its definition and some of its values.
 
-`Draft` holds the keys and the columns that are still unexplained. `waiting_rows` guesses which rows wait, and
+`Draft` holds the keys and the columns that are still unexplained. `waiting_rows` drafts which rows wait, and
 `contents` what a job consists of.
+
+A key is a *guess* if it has a second likely reading that neither the catalog nor the sample rules out. Only a guess
+gets a question, so that the mark still warns.
 """
 
 from __future__ import annotations
@@ -14,12 +17,15 @@ from relay.adopt.own_table.catalog import Column, Definition
 from relay.adopt.own_table.checks import NUMBERS, TIMES
 from relay.adopt.own_table.fragments import LOCAL
 from relay.adopt.own_table.sample import Sample
-from relay.adopt.own_table.vocabulary import plain
+from relay.adopt.own_table.vocabulary import CREATED_AT, plain
+from relay.adopt.sql_text import names_in
 
 TEXTS: Final = ("text", "character varying", "character")
 JSONS: Final = ("json", "jsonb")
 MOMENTS: Final = (*TIMES, *NUMBERS, "numeric", "double precision")
 """The types of a column with a time, which may be a number since 1970."""
+EPOCH_S: Final = 1e9
+"""A number of seconds that every time since 1970 in a queue exceeds, and no duration does."""
 UNITS: Final = ((1e14, "microseconds", " / 1000000.0"), (1e11, "milliseconds", " / 1000.0"), (0.0, "seconds", ""))
 """The units of a time since 1970: the number that today's times exceed, the name, and the division into seconds."""
 
@@ -33,16 +39,32 @@ class Draft:
         self.sample = sample
         self.keys: dict[str, Any] = {}
         self.guesses: dict[str, str] = {}
-        """For each key that the table's definition does not prove, what the guess rests on, or what to check."""
+        """The question that the user must answer, for each key that is a guess."""
         self.notes: list[str] = []
         """Sentences on what the draft could not find out."""
         self.free = dict(definition.columns)
         """The columns that no key uses yet."""
 
-    def set(self, key: str, value: Any, guess: str | None = "by its name") -> None:
+    def set(self, key: str, value: Any, question: str | None = None) -> None:
         self.keys[key] = value
-        if guess:
-            self.guesses[key] = guess
+        if question:
+            self.ask(key, question)
+
+    def ask(self, key: str, question: str) -> None:
+        """Mark a key as a guess, or add a question to those that it has."""
+        self.guesses[key] = f"{self.guesses.get(key, '')} {question}".lstrip()
+
+    def column_of(self, key: str) -> Column | None:
+        """Return the column that a key names, or that its SQL is computed from; None if that is not one column."""
+        value, columns = self.keys.get(key), self.definition.columns
+        names = names_in(value["sql"]) & columns.keys() if isinstance(value, dict) else columns.keys() & [value]
+        return columns[str(*names)] if len(names) == 1 else None
+
+    def add_condition(self, condition: str, question: str | None = None) -> None:
+        """Add a condition to the key `where`."""
+        conditions = list(filter(None, [self.keys.get("where"), condition]))
+        text = " and ".join(f"({one})" if len(conditions) > 1 and "or" in names_in(one) else one for one in conditions)
+        self.set("where", text, question)
 
     def matching(self, names: Sequence[str] | Pattern[str], types: Collection[str] = ()) -> list[Column]:
         """Return the free columns with one of these names, the likeliest first. An enum counts as text."""
@@ -72,17 +94,31 @@ class Draft:
         given = self.keys["id"]
         return [given] if isinstance(given, str) else list(given)
 
+    def times(self, names: Sequence[str] | Pattern[str]) -> list[Column]:
+        """Return the `matching` columns that may have a point in time. A small number is rather a duration."""
+        return [
+            one
+            for one in self.matching(names, MOMENTS)
+            if one.type in TIMES or not (one.type == "smallint" or 1 < self._usual_number(one) < EPOCH_S)
+        ]
+
+    def _usual_number(self, column: Column) -> float:
+        default = column.default or ""
+        return self.sample.largest(column) or (float(default) if default.isdecimal() else 0.0)
+
     def set_time(self, key: str, column: Column) -> None:
         """Set a key to a column with a time, converted if that is a number."""
         if column.type in TIMES:
             self.set(key, column.name)
             self.need_time_zone(column)
             return
-        largest = self.sample.largest(column)
-        if not largest and (plain(column.name).endswith(("ms", "millis")) or "1000" in (column.default or "")):
-            largest = 1e12
-        _, unit, division = next(one for one in UNITS if largest >= one[0])
-        self.set(key, sql(f"to_timestamp({column.quoted}{division})"), f"{unit} since 1970")
+        largest, default = self.sample.largest(column), (column.default or "").lower()
+        if not largest and (plain(column.name).endswith(("ms", "millis")) or "1000" in default):
+            largest = 1e15 if "1000000" in default else 1e12
+        _, unit, division = next(one for one in UNITS if max(largest, 0) >= one[0])
+        is_clear = largest >= EPOCH_S or "epoch" in default
+        question = None if is_clear else f"Does {column.name} count {unit} since 1970?"
+        self.set(key, sql(f"to_timestamp({column.quoted}{division})"), question)
 
     def need_time_zone(self, column: Column) -> None:
         """Set the key `time_zone` if a column's times have none."""
@@ -91,10 +127,17 @@ class Draft:
         defaults = [
             one.default.lower() for one in self.definition.columns.values() if one.type == LOCAL and one.default
         ]
+        written = [
+            one for one in self.definition.columns.values() if one.type == LOCAL and plain(one.name) in CREATED_AT
+        ]
+        zones = dict.fromkeys(("UTC", self.sample.time_zone))
+        proven = [zone for zone in zones for one in written[:1] if self.sample.is_recent(one, zone)]
         # A default that is the local time says little if an ORM made it: Prisma's client writes UTC itself.
         is_local = any("now()" in one and "utc" not in one for one in defaults)
-        zone = self.sample.time_zone if is_local else "UTC"
-        self.set("time_zone", zone, f"{column.name} has no zone; with a wrong one, jobs move hours early or late")
+        zone = next(iter(proven), self.sample.time_zone if is_local else "UTC")
+        is_clear = proven or any("utc" in one for one in defaults)
+        question = f"Does your application write {column.name} in this zone? If not, jobs move hours early or late."
+        self.set("time_zone", zone, None if is_clear else question)
 
 
 def sql(text: str) -> dict[str, str]:

@@ -2,18 +2,52 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
 
 import psycopg
-from psycopg.sql import SQL
+from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Parsed, Untranslatable, parse
 from relay.adopt.library import identifier
 from relay.adopt.own_table.catalog import Column
-from relay.adopt.own_table.fragments import part, raw
+from relay.adopt.own_table.fragments import AND, TRUE, literal_array, part, raw
 from relay.adopt.transfer import LenientText
 from relay.statements import statement
+
+ENOUGH_ROWS: Final = 20
+"""The fewest rows whose values say something about a column."""
+
+
+class Spread(NamedTuple):
+    """How the values of a column are spread over some rows."""
+
+    rows: int
+    values: int
+    """The number of different values, without null."""
+    most: int
+    """The number of rows with the most frequent value."""
+
+    @property
+    def is_lumpy(self) -> bool:
+        """True if one value has more than a tenth of the rows, and that is no accident."""
+        return self.most >= ENOUGH_ROWS / 2 and self.most * 10 > self.rows
+
+    @property
+    def is_varied(self) -> bool:
+        return self.values >= ENOUGH_ROWS and not self.is_lumpy
+
+    @property
+    def is_unique(self) -> bool:
+        """True if nearly every row has a value of its own."""
+        return self.values >= max(ENOUGH_ROWS, 0.9 * self.rows)
+
+
+def condition(name: str, column: Column, other: Column | None = None, values: Sequence[object] = ()) -> Composable:
+    """Return the condition `name` of `sample.sql` for a column. None of them runs code of the table's owner."""
+    return SQL(statement(f"adopt/own_table/sample/{name}")).format(
+        column=raw(column.name), other=raw((other or column).name), values=literal_array(list(map(str, values)))
+    )
 
 
 class Sample:
@@ -45,10 +79,32 @@ class Sample:
         """Return the largest of some values of a column with numbers; 0 if it has none."""
         return max(filter(None, self._read("largest", column)), default=0.0)
 
-    def _read(self, name: str, column: Column, **values: Any) -> list[Any]:
-        own = raw(column.name)
+    def spread(self, column: Column) -> Spread:
+        return Spread(*next(iter(self._read("spread", column)), (0, 0, 0)))
+
+    def numbers(self, column: Column, *conditions: Composable) -> dict[int, int]:
+        """Return the numbers of some rows that meet all conditions, by their value in a column. The most come first."""
+        return dict(self._read("numbers", column, {"condition": AND.join(conditions or [TRUE])}))
+
+    def has_rows(self, *conditions: Composable) -> bool:
+        """Return whether one of the first rows meets all conditions."""
+        return bool(self._read("has_rows", None, {"condition": AND.join(conditions or [TRUE])}))
+
+    def overtakers(self, priority: Column, since: Column, ran_at: Column, *conditions: Composable) -> tuple[int, int]:
+        """Return how many jobs ran before an earlier one with a lower `priority`, and before one with a higher."""
+        parts = {"since": raw(since.name), "ran_at": raw(ran_at.name), "condition": AND.join(conditions or [TRUE])}
+        high, low = next(iter(self._read("overtakers", priority, parts)), (0, 0))
+        return high, low
+
+    def is_recent(self, column: Column, zone: str) -> bool:
+        """Return whether a column's latest time, which has no zone, is only minutes old in this zone."""
+        return self._read("is_recent", column, zone=zone) == [True]
+
+    def _read(self, name: str, column: Column | None, parts: Mapping[str, Composable] = {}, **values: Any) -> list[Any]:
+        own = raw(column.name) if column else TRUE
+        value = own if column and column.type == "bytea" else part("text", own)
         query = SQL(statement(f"adopt/own_table/sample/{name}")).format(
-            jobs=identifier(*self._table), column=own, value=own if column.type == "bytea" else part("text", own)
+            jobs=identifier(*self._table), column=own, value=value, **parts
         )
         cursor = self._conn.cursor()
         cursor.adapters.register_loader("text", LenientText)

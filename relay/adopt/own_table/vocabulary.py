@@ -14,11 +14,15 @@ def _words(text: str) -> tuple[str, ...]:
     return tuple(text.split())
 
 
-KIND: Final = _words(
+CLEAR_KIND: Final = _words(
     "kind jobkind jobtype eventtype eventtypename recordtype taskname tasktype jobname jobclass messagetype eventname "
-    "type classname class handler task jobtask job actor actorname function entrypoint methodname command action "
-    "operation event name method topic routingkey worker"
+    "type classname class handler jobtask actorname function func entrypoint methodname"
 )
+KIND: Final = (
+    *CLEAR_KIND,
+    *_words("task job actor command action operation event name method topic routingkey worker"),
+)
+"""The names after those of `CLEAR_KIND` may also mean something else, such as a title."""
 KIND_IN_BODY: Final = _words(
     "function actorname jobclass taskname task displayname class eventtype jobtype kind type job handler event name"
 )
@@ -37,13 +41,20 @@ QUEUE: Final = _words("queue queuename qname topic destination channelname")
 KEY: Final = _words(
     "partitionkey orderingkey messagekey eventkey recordkey aggregateid groupkey messagegroupid streamid key"
 )
+OUTBOX: Final = re.compile(r"outbox|event")
+"""Matches the name of a table of events."""
 PRIORITY: Final = _words("priority prio")
 RUN_AT: Final = _words(
     "runat availableat scheduledat scheduledfor scheduled executeat executiontime runafter notbefore dueat due "
     "visibleat processat processafter executeafter startafter performat deliverat sendat sendafter nextrunat "
-    "nextattemptat nextretryat nexttryat retryat retryafter delayeduntil delayed attemptat eta vt"
+    "visibleafter availableafter availablefrom startat nextrun "
+    "nextattemptat nextretryat nexttryat retryat retryafter delayeduntil delayuntil delayed attemptat eta vt"
 )
-LIKE_RUN_AT: Final = re.compile(r"^(run|avail|sched|due|next|retry|visible|exec|notbefore)(?!.*(ed(at|on)|count)$)")
+RETRY_TIME: Final = re.compile(r"retry|attempt|try|backoff")
+"""Matches a due time that workers may read only after a failure."""
+LIKE_RUN_AT: Final = re.compile(
+    r"^(run|avail|sched|due|next|retry|visible|exec|notbefore|backoff)(?!.*(ed(at|on)|count)$)"
+)
 CREATED_AT: Final = _words(
     "createdat insertedat enqueuedat queuedat pushedat created createdon createdonutc createddate datecreated "
     "createtime creationtime added occurredat occurredon occurredonutc publicationdate timestamp"
@@ -52,10 +63,15 @@ ATTEMPTS: Final = _words(
     "attempts attempt attemptcount numattempts attemptsmade tries trycount retries retrycount numretries failures "
     "failurecount failcount consecutivefailures errorcount"
 )
+ATTEMPTS_LEFT: Final = re.compile(
+    r"^(attempts|tries|retries|retry)(left|remaining)$|^remaining(attempts|tries|retries)$"
+)
+ERROR: Final = re.compile(r"^(last)?(error|exception|failure)(message|msg|text|reason)?$")
 MAX_ATTEMPTS: Final = _words("maxattempts maxtries attemptlimit maxfailures maxretries retrylimit maxretrycount")
 STATE: Final = re.compile(r"^(?!.*(response|http)).*(status|state|phase|stage)(name)?$")
 LOCKED_UNTIL: Final = re.compile(
-    r"^(lock|lease|reserv|claim|invisible|visibility)\w*(until|expir\w*|timeout\w*|deadline)"
+    r"^(lock|lease|reserv|claim|invisible|visibility|hidden|processing)\w*(until|till|expir\w*|timeout\w*|deadline)|"
+    r"^(lock|lease)ends?(at)?$"
 )
 LOCK: Final = re.compile(r"^(lock|lease)$")
 """Matches a time that is either the end of a lease or its beginning."""
@@ -80,6 +96,8 @@ STATES: Final = {
     "withheld": _words("cancelled canceled deleted paused blocked suspended disabled held onhold draft"),
 }
 """The states by their meaning. A column such as `published`, `is_sent` or `locked_at` says the same as its state."""
+MAY_BE_RETRIED: Final = _words("failed error errored")
+"""The states of failure from which many workers take a job again."""
 PERMITS: Final = _words("enabled isenabled active isactive visible isvisible ready isready approved isapproved")
 """Names of a flag without which a job does not run."""
 SCHEDULE: Final = re.compile(r"^(is)?(cron|repeat|recurr|periodic|interval|frequency|rrule)(?!.*(id|until|count)$)")
@@ -88,7 +106,7 @@ NO_JOBS: Final = (*STATES["failed"], "recurring", "periodic", "cron")
 """Names of a queue, and parts of a key, that set rows apart from the waiting jobs."""
 CONDITION: Final = re.compile(
     r"stat(us|e)(name|id|code)?$|delay|expir|lock(ed)?(by|id|token)?$|lease|owner|worker|depend|parent|^after|"
-    r"attempts|tries|retry$"
+    r"attempt(s|count)?$|tries|retry(count)?$"
 )
 """Matches columns that may say whether a job runs, although they are no time, flag or enum."""
 LAST_CHANGE: Final = re.compile(r"^(last|updat|modif|mtime$)|heartbeat")

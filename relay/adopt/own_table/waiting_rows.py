@@ -6,10 +6,14 @@ import re
 from typing import Any, Final
 
 from relay.adopt.own_table import vocabulary as words
+from relay.adopt.own_table.attempts import draft_attempts
 from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.checks import NUMBERS, TIMES
-from relay.adopt.own_table.draft import MOMENTS, TEXTS, Draft, quoted, sql
+from relay.adopt.own_table.discovery import sign_of_results
+from relay.adopt.own_table.draft import EPOCH_S, MOMENTS, TEXTS, Draft, quoted, sql
+from relay.adopt.own_table.fragments import ZONED
 from relay.adopt.own_table.options import NOW
+from relay.adopt.own_table.sample import condition
 from relay.adopt.sql_text import names_in, strings_in
 
 _SELECTING: Final = frozenset(("state", "empty", "where", "locked_until"))
@@ -22,31 +26,35 @@ def draft_waiting(draft: Draft) -> None:
     done = _state(draft)
     _permits(draft)
     done = _marks(draft, done)
-    _attempts(draft)
+    draft_attempts(draft)
     if not _SELECTING & draft.keys.keys():
         _by_index(draft)
     _rows_apart(draft)
-    if done:
-        draft.set("done", done, "what your workers write after a success")
-    else:
-        draft.set("done", "delete", "no column seems to mark a finished job")
-    _doubts(draft, has_end=bool(done))
-
-
-def _doubts(draft: Draft, *, has_end: bool) -> None:
-    """Note what the draft does not know about which rows wait."""
-    if not has_end and "state" not in draft.keys:
-        draft.notes.append(
-            "No column seems to mark a finished job. If your workers keep such rows, or track their progress in "
-            "another table, leave those rows out with where. Otherwise they move, and run again."
+    draft.set("done", done or "delete")
+    if not done and "state" in draft.keys:
+        draft.ask("done", "Do your workers delete a finished job? If they keep it, give the values that they write.")
+    elif not done:
+        draft.ask(
+            "done",
+            "Do your workers delete a finished job? If they keep it, or track their progress in another table, leave "
+            "such rows out with where, or they run again.",
         )
+    _doubts(draft)
+
+
+def _doubts(draft: Draft) -> None:
+    """Note what the draft does not know about which rows wait."""
+    if sign := sign_of_results(draft.definition):
+        draft.notes.append(f"Is this a table of results? Every row has {sign}, so its jobs would run again.")
     if "run_at" not in draft.keys:
         draft.notes.append(
-            "No column seems to say when a job is due, so a delayed job would move at once. If its payload has that "
-            "time, give run_at as SQL."
+            "Can a job be delayed? No column seems to say when one is due, so it would move at once. If its payload "
+            "has that time, give run_at as SQL."
         )
     if unclear := [one.name for one in draft.free.values() if _may_select(draft, one)]:
-        draft.notes.append(f"If {' or '.join(unclear)} says whether or when a job may run, use it in where or run_at.")
+        draft.notes.append(
+            f"Does {' or '.join(unclear)} say whether or when a job may run? Then use it in where or run_at."
+        )
 
 
 def _may_select(draft: Draft, column: Column) -> bool:
@@ -60,21 +68,48 @@ def _may_select(draft: Draft, column: Column) -> bool:
 
 
 def _times(draft: Draft) -> None:
-    if lease := draft.take(words.LOCKED_UNTIL, MOMENTS):
-        draft.set_time("locked_until", lease)
-    due = draft.matching(words.RUN_AT, MOMENTS) or [
-        one
-        for one in draft.matching(words.LIKE_RUN_AT, MOMENTS)
-        if one.type in TIMES or draft.sample.largest(one) > 1e9
+    _lease(draft)
+    due = draft.times(words.RUN_AT) or [
+        one for one in draft.times(words.LIKE_RUN_AT) if one.type in TIMES or draft.sample.largest(one) > EPOCH_S
     ]
     if due := list(draft.taken([one for one in due if one.type == due[0].type])):
-        draft.set_time("run_at", due[0])
-        if not due[0].not_null:
-            draft.guesses["run_at"] += "; a row in which it is null is due"
-    if len(due) > 1 and due[0].type in TIMES:
-        draft.set("run_at", sql(f"greatest({', '.join(one.quoted for one in due)})"), "a job waits for each of these")
-    if created := draft.take(words.CREATED_AT, MOMENTS):
+        _due_time(draft, due)
+    if created := next(draft.taken(draft.times(words.CREATED_AT)), None):
         draft.set_time("created_at", created)
+
+
+def _lease(draft: Draft) -> None:
+    if lease := next(draft.taken(draft.times(words.LOCKED_UNTIL)), None):
+        draft.set_time("locked_until", lease)
+    elif (lock := next(iter(draft.matching(words.LOCK, TIMES)), None)) and not _begins_lease(draft, lock):
+        draft.set_time("locked_until", draft.free.pop(lock.name))
+        if lock.type != ZONED or not draft.sample.has_rows(condition("is_ahead", lock)):
+            draft.ask(
+                "locked_until",
+                f"Is a job free once {lock.name} has passed? If workers set it to the time at which they take a job, "
+                "list it in empty instead.",
+            )
+
+
+def _begins_lease(draft: Draft, lock: Column) -> bool:
+    """Return whether a time such as `lock` seems to say since when a job runs: it is null in some rows, never ahead."""
+    return draft.sample.has_rows(condition("is_null", lock)) and not draft.sample.has_rows(condition("is_ahead", lock))
+
+
+def _due_time(draft: Draft, due: list[Column]) -> None:
+    first = due[0]
+    draft.set_time("run_at", first)
+    if len(due) > 1 and first.type in TIMES:
+        question = f"Do your workers wait for each of {' and '.join(one.name for one in due)}?"
+        draft.set("run_at", sql(f"greatest({', '.join(one.quoted for one in due)})"), question)
+    elif words.RETRY_TIME.search(words.plain(first.name)):
+        draft.ask(
+            "run_at",
+            f"Do your workers wait for {first.name} before a job's first attempt too? If they read it only for "
+            'retries, a delay hides no new job from them, and few jobs move: set head_start_by = "condition".',
+        )
+    elif words.plain(first.name) not in words.RUN_AT:
+        draft.ask("run_at", f"Do your workers leave a job alone until {first.name}?")
 
 
 def _state(draft: Draft) -> dict[str, Any]:
@@ -96,14 +131,40 @@ def _state(draft: Draft) -> dict[str, Any]:
     def having(*wanted: str | None) -> list[Any]:
         return [int(one) if column.type in NUMBERS else one for one, meaning in meanings.items() if meaning in wanted]
 
-    draft.set("state", column.name)
-    unclear = ", ".join(map(str, having(None, "later")))
-    guess = "only these rows move" if having("waiting") else "the plan cannot tell which states wait: list them"
-    draft.set("waiting", having("waiting"), guess + (f"; rows in these states stay: {unclear}" if unclear else ""))
-    for key in ("running", "failed"):
-        if having(key):
-            draft.set(key, having(key), "by their names" if key == "running" else "these are given up, not retried")
-    return {column.name: having("done")[0]} if having("done") else {}
+    # Only an enum or a constraint shows that there are no further states.
+    is_complete = bool(column.labels) or any(
+        one.columns == [column.name] and _constants(column, one.sql) for one in draft.definition.checks
+    )
+    is_clear = len(known) == 1 or sum(any(map(words.meaning_of_state, one)) for one in known.values()) == 1
+    draft.set("state", column.name, None if is_clear else f"Is a job's state in {column.name}?")
+    draft.set("waiting", having("waiting"), _waiting_question(having("waiting"), having(None, "later"), is_complete))
+    if having("running"):
+        draft.set("running", having("running"))
+    if failed := having("failed"):
+        draft.set("failed", failed, _failed_question(draft, column, failed))
+    if not (done := having("done")):
+        return {}
+    if len(done) > 1:
+        draft.ask("done", f"Which of {', '.join(done)} do your workers write after a success?")
+    return {column.name: done[0]}
+
+
+def _waiting_question(waiting: list[Any], unclear: list[Any], is_complete: bool) -> str | None:
+    stay = f" Rows in these states stay: {', '.join(map(str, unclear))}." if unclear else ""
+    if not waiting:
+        return f"In which states does a job wait? List them.{stay}"
+    return None if is_complete and not unclear else f"Do jobs wait in any other state?{stay}"
+
+
+def _failed_question(draft: Draft, state: Column, failed: list[Any]) -> str | None:
+    if not (unclear := [one for one in failed if words.plain(one) in words.MAY_BE_RETRIED]):
+        return None
+    used, most = (draft.matching(names, NUMBERS)[:1] for names in (words.ATTEMPTS, words.MAX_ATTEMPTS))
+    rows = condition("is_among", state, values=unclear)
+    has_count = used and most and draft.sample.has_rows(rows)
+    if has_count and not draft.sample.has_rows(rows, condition("is_below", *used, *most)):
+        return None
+    return "Are these jobs given up? If your workers retry them, move the state to waiting."
 
 
 def _known_states(draft: Draft, column: Column) -> list[str]:
@@ -134,7 +195,7 @@ def _permits(draft: Draft) -> None:
     for flag in draft.matching(words.PERMITS, ("boolean",)):
         # `active` may also mean running, unless a new row has it.
         if "active" not in flag.name.lower() or flag.default == "true":
-            _add_condition(draft, draft.free.pop(flag.name).quoted)
+            draft.add_condition(draft.free.pop(flag.name).quoted, f"Does a job run only if {flag.name} is true?")
 
 
 def _rows_apart(draft: Draft) -> None:
@@ -142,7 +203,8 @@ def _rows_apart(draft: Draft) -> None:
     keys = [draft.definition.columns[name] for name in draft.id_columns[1:]]
     for column in (*draft.matching(words.QUEUE, TEXTS)[:1], *(one for one in keys if one.type in TEXTS)):
         for value in draft.sample.among(column, words.NO_JOBS):
-            _add_condition(draft, f"{column.quoted} {'<>' if column.not_null else 'is distinct from'} {quoted(value)}")
+            other = f"{column.quoted} {'<>' if column.not_null else 'is distinct from'} {quoted(value)}"
+            draft.add_condition(other, f"Should the rows stay whose {column.name} is {value}?")
 
 
 def _meaning(draft: Draft, column: Column) -> str | None:
@@ -150,6 +212,8 @@ def _meaning(draft: Draft, column: Column) -> str | None:
     name = words.plain(column.name)
     if words.SCHEDULE.search(name):
         return "withheld"
+    if words.LOCK.search(name) and column.type in TIMES:
+        return "running"
     # A queue delivers a job to a worker, and again if that worker does not delete it in time.
     if name.startswith("delivered") and draft.matching(("queue", "queuename")):
         return "running"
@@ -165,6 +229,8 @@ def _marks(draft: Draft, done: dict[str, Any]) -> dict[str, Any]:
     for column, meaning in marks:
         if meaning == "done" and (done or not has_state) and (value := _set_value(draft, column)) is not None:
             done = {**done, column.name: value}
+            if not has_state and not _is_in_use(draft, column):
+                draft.ask("done", f"Do your workers set {column.name} after a success, and only then?")
             del draft.free[column.name]
         # Beside a state or a lease, the mark of an earlier attempt may stay on a job that waits again.
         if meaning == "withheld" or not (has_state or (has_lease and meaning == "running")):
@@ -172,15 +238,29 @@ def _marks(draft: Draft, done: dict[str, Any]) -> dict[str, Any]:
             unset.setdefault(meaning, []).append(column)
     columns = [one for group in unset.values() for one in group]
     if empty := [one.name for one in columns if _blank(one) is None]:
-        draft.set("empty", empty, "only rows in which these are null move")
+        draft.set("empty", empty)
     for column in columns:
         if column.name not in empty:
-            _add_condition(draft, _is_unset(column))
+            draft.add_condition(_is_unset(column))
+    if doubtful := [*unset.get("running", ()), *unset.get("failed", ())]:
+        draft.ask(
+            "empty" if any(one.name in empty for one in doubtful) else "where",
+            f"Does no waiting job have {' or '.join(one.name for one in doubtful)} set, not even one that is retried? "
+            "Such a job would stay.",
+        )
     for key, later in (("running", ("done", "failed", "withheld")), ("failed", ("done",))):
         if key in unset:
             tests = [_is_set(unset[key][0]), *(_is_unset(one) for end in later for one in unset.get(end, ()))]
             draft.set(key, sql(" and ".join(tests)))
     return done
+
+
+def _is_in_use(draft: Draft, mark: Column) -> bool:
+    """Return whether the rows or a partial index show that workers set a mark."""
+    if any(mark.name in names_in(one.predicate or "") for one in draft.definition.indexes):
+        return True
+    values = draft.sample.spread(mark).values
+    return values > (0 if _blank(mark) is None else 1)
 
 
 def _set_value(draft: Draft, column: Column) -> Any:
@@ -220,42 +300,10 @@ def _is_unset(column: Column) -> str:
     return f"{column.quoted} = {blank}" if column.not_null else f"coalesce({column.quoted}, {blank}) = {blank}"
 
 
-def _attempts(draft: Draft) -> None:
-    # A number that does not start at 0 is a limit, or counts down.
-    counts = (one for one in draft.matching(words.ATTEMPTS, NUMBERS) if one.default in (None, "0"))
-    if (attempts := next(draft.taken(counts), None)) is None:
-        return
-    draft.set("attempts", attempts.name)
-    used = attempts.quoted if attempts.not_null else f"coalesce({attempts.quoted}, 0)"
-    limits = [one.predicate for one in draft.definition.indexes if attempts.name in names_in(one.predicate or "")]
-    if most := draft.set_column("max_attempts", words.MAX_ATTEMPTS, NUMBERS):
-        counts_retries = "retr" in most.name.lower()
-        if counts_retries:
-            draft.set("max_attempts", sql(f"{most.quoted} + 1"), "the first attempt is no retry")
-        # The last retry still waits, unless only the count says that a job is given up.
-        test = f"{used} {'<=' if counts_retries and 'failed' in draft.keys else '<'} {most.quoted}"
-        _add_condition(draft, limits[0] if limits else test if most.not_null else f"({test}) is not false")
-        if "failed" not in draft.keys and not {"state", "empty"} & draft.keys.keys():
-            draft.set("failed", sql(f"{used} >= {most.quoted}"), "no state says that a job is given up")
-    elif limits:
-        _add_condition(draft, limits[0])
-    elif "failed" not in draft.keys:
-        draft.notes.append(
-            f"If your workers give a job up after some attempts, add {used} < N to where. "
-            "Otherwise such jobs move, and run again."
-        )
-
-
 def _by_index(draft: Draft) -> None:
     """Take the condition of a partial index for that of waiting jobs, which is what such an index is usually for."""
     for index in draft.definition.indexes:
         if index.predicate and not index.is_unique:
-            draft.set("where", index.predicate, "the condition of an index; only these rows move")
+            draft.set("where", index.predicate, "Is this condition of an index that of the waiting jobs?")
             draft.take_all(lambda one: one.name in names_in(draft.keys["where"]))
             return
-
-
-def _add_condition(draft: Draft, condition: str | None) -> None:
-    conditions = list(filter(None, [draft.keys.get("where"), condition]))
-    text = " and ".join(f"({one})" if len(conditions) > 1 and "or" in names_in(one) else one for one in conditions)
-    draft.set("where", text, "only rows that meet this move")

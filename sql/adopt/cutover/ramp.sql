@@ -96,3 +96,20 @@ select count(*) over (), date_part('epoch', d.due), left(o.last_error, 200)
  where o.sink = %(sink)s and o.headers ->> 'adopted_from' = %(adoption)s and d.due <= to_timestamp(%(now)s)
  order by d.due
  limit 1
+
+-- name: local_jobs
+-- The adoption's messages that were due at `now`, or have failed an attempt since their move, and on request the dead ones. The
+-- time is as in `oldest`. A job that snoozes or is deferred has an error too, but has used no attempt.
+select date_part('epoch', d.due), o.id, o.message_id, o.kind,
+       case when o.attempts > coalesce(substring(o.headers ->> 'native_attempts' from '^[0-9]{1,18}$')::bigint, 0)
+            then 'failed' else 'unknown' end,
+       left(o.last_error, 200)
+  from relay.outbox o
+ cross join lateral (select case when o.last_error is null then coalesce(nullif(o.run_at, 'infinity'), o.due_at, o.created_at)
+                                 else o.created_at end) d (due)
+ where o.sink = %(sink)s and o.headers ->> 'adopted_from' = %(adoption)s and d.due <= to_timestamp(%(now)s)
+ union all
+select date_part('epoch', d.died_at), d.id, d.message_id, d.kind, 'failed', 'dead: ' || left(d.error, 200)
+  from relay.dead d
+ where %(with_dead)s and d.sink = %(sink)s and d.headers ->> 'adopted_from' = %(adoption)s
+ order by 1, 2

@@ -60,3 +60,14 @@ select p.prosrc
  where t.tgrelid = %(oid)s and not t.tgisinternal and t.tgtype & 4 = 4 and t.tgname !~ '^relay_'
    and p.prosrc ~* '\m(pg_)?notify\M'
  order by t.tgname
+
+-- name: functions
+-- The application's functions and procedures: the name, the name with its schema, the owner of a security definer, and the source.
+select p.proname::text, format('%I.%I', n.nspname, p.proname), case when p.prosecdef then pg_get_userbyid(p.proowner)::text end,
+       coalesce(nullif(p.prosrc, ''), pg_get_functiondef(p.oid))
+  from pg_proc p
+  join pg_namespace n on n.oid = p.pronamespace
+  join pg_language l on l.oid = p.prolang
+ where p.prokind in ('f', 'p') and l.lanname not in ('internal', 'c') and p.proname !~ '^relay_'
+   and n.nspname not in ('pg_catalog', 'information_schema', 'relay')
+ order by 2

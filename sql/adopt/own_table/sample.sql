@@ -16,6 +16,54 @@ select distinct s.value from (select concat({column}) as value from {jobs} t lim
 -- name: largest
 select max(s.value)::float8 from (select {column} as value from {jobs} t limit 1000) s
 
+-- name: spread
+-- Among the first rows: their number, that of a column's values, and that of the rows with its most frequent value.
+select array[coalesce(sum(g.rows), 0), count(g.value), coalesce(max(g.rows) filter (where g.value is not null), 0)]::bigint[]
+  from (select s.value, count(*) as rows
+          from (select case when num_nonnulls({column}) = 1 then concat({column}) end as value from {jobs} t limit 10000) s
+         group by s.value) g
+
+-- name: numbers
+-- The values of a column with numbers, each with its number of rows, among the first rows that meet a condition.
+select array[s.value, count(*)]
+  from (select {column}::bigint as value from {jobs} t where {column} is not null and {condition} limit 10000) s
+ group by s.value order by count(*) desc, s.value
+
+-- name: has_rows
+select true from (select * from {jobs} t limit 100000) t where {condition} limit 1
+
+-- name: overtakers
+-- The numbers of jobs that ran before an earlier one with a lower priority number, and before one with a higher number.
+with runs as materialized (
+  select row_number() over () as nth, {column} as priority, {since} as since, {ran_at} as ran_at
+    from {jobs} t where {ran_at} is not null and {condition} limit 500
+)
+select array[count(distinct a.nth) filter (where a.priority > b.priority), count(distinct a.nth) filter (where a.priority < b.priority)]
+  from runs a join runs b on a.since > b.since and a.ran_at < b.ran_at
+
+-- name: is_recent
+-- Whether the latest of some times without a zone lies in the last ten minutes, if it is read in this zone.
+select max(s.value) at time zone %(zone)s between now() - interval '10 min' and now() + interval '1 min'
+  from (select {column} as value from {jobs} t limit 100000) s
+
+-- name: no_error
+concat({column}) = ''
+
+-- name: is_among
+concat({column}) = any ({values}::text[])
+
+-- name: is_null
+num_nulls({column}) = 1
+
+-- name: is_ahead
+{column} > now() + interval '1 s'
+
+-- name: is_first_run
+coalesce({column}, 0) <= 1
+
+-- name: is_below
+{column} < {other}
+
 -- name: surroundings
 -- The time zone that the application's sessions probably have, and the channels on which sessions have just begun to listen.
 select (select s.reset_val from pg_settings s where s.name = 'TimeZone'),

@@ -19,6 +19,7 @@ SCANS = {
     **_each(
         "A cut-over knows its jobs by a header, which has no index.",
         *(f"adopt/cutover/ramp/{name}" for name in ("copies", "dead", "in_history", "oldest", "retried")),
+        "adopt/cutover/ramp/local_jobs",
         *("adopt/cutover/gates/sink", "adopt/cutover/samples/add", "adopt/cutover/shadow/discard"),
         *("adopt/cutover/status/messages", "adopt/cutover/verify/undelivered"),
     ),

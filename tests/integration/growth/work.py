@@ -102,6 +102,7 @@ BY_HAND = [
     *("write/cancel", "write/reschedule", "celery/cancel_task", "celery/waiting_tasks", "messages/stored_failures"),
     *("django/unrouted_kinds", "django/has_messages", "messages/hand_over", "maintenance/promote_each_sink"),
     *(f"adopt/cutover/ramp/{name}" for name in ("dead", "failed_since", "copies", "retried", "in_history", "oldest")),
+    "adopt/cutover/ramp/local_jobs",
     *("adopt/cutover/gates/sink", "doctor/common/first_in_line", "doctor/common/estimate_due"),
     *("adopt/cutover/verify/undelivered", "apply/history", "erase/owners", "replay/undelivered", "replay/count_copies"),
     *("dead/not_requeued", "dead/requeued_in_history", "dead/requeued_sink", "settle/postpone_keys"),

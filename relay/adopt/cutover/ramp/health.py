@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from relay.adopt.cutover.gates import sink_gates
 from relay.adopt.cutover.ramp.consumers import WAIVER, Queues, failed_jobs, overdue_jobs
-from relay.adopt.cutover.ramp.jobs import MovedJobs, ledger_name
+from relay.adopt.cutover.ramp.jobs import MovedJob, MovedJobs, ledger_name
+from relay.adopt.cutover.ramp.local_jobs import runs_jobs, unfinished_jobs
 from relay.adopt.cutover.ramp.own_check import run_commands
 from relay.adopt.cutover.ramp.state import Check, Plan, Progress
 from relay.adopt.cutover.verify import PROBLEMS, verify
@@ -28,6 +29,8 @@ VERIFY_INTERVAL_S: Final = 300.0
 """Seconds between runs of `verify` within a step. Each run reads the broker back, and is logged."""
 VERIFY_OVERLAP_S: Final = 60.0
 """Seconds by which a run of `verify` overlaps the one before, as a move commits later than the time that it records."""
+ANY_AGE_S: Final = 1e9
+"""An age in seconds that no message reaches."""
 
 
 class Health:
@@ -45,6 +48,8 @@ class Health:
         self._asked = {"adoption": adoption.name, "sink": sink.name}
         self._broker = sink.sink_class(sink.config)
         self._queues = Queues(self._broker, sink, plan)
+        self._is_local = runs_jobs(sink) and "consumers" not in plan.without
+        """True if the outbox has the results of the jobs."""
         self._jobs: dict[float, MovedJobs] = {}
         """The jobs of the current ramp, by the time at which it began."""
         for name, problem in self._unmeasurable():
@@ -63,7 +68,7 @@ class Health:
         if self._plan.commands and not self._commands:
             yield "command", "the ramp began with --check, whose text is not stored, so pass it again"
         try:
-            if self._tracker({}):
+            if self._is_local or self._tracker({}):
                 return
         except BadOption as error:
             yield "finished", f"{error.name}: expected {error.expected}"
@@ -80,18 +85,25 @@ class Health:
         """Return whether consumers could lose a job, which only the sink's missing history could bring back."""
         tracker = self._tracker({})
         kept = self._database.query(statement("replay/sink"), self._asked)
-        return (tracker is None or tracker.loses_jobs) and kept != [(True,)]
+        return not runs_jobs(self._sink) and (tracker is None or tracker.loses_jobs) and kept != [(True,)]
 
     def check(self, progress: Progress, now: float) -> list[Check]:
         """Run the checks, and note in `progress` what the next ones compare with. Raises as `Database.query` does."""
         # Before the ledger: a delivery that is not committed yet still has its message in the outbox.
-        waiting, due, error = (self._query("oldest", now=now) or [(0, now, None)])[0]
+        steps = [tally.since for tally in progress.tallies]
+        names = self._adoption.name, self._sink.name
+        local = unfinished_jobs(self._database, *names, now, steps) if self._is_local else []
+        waiting, due, error = self._backlog(local, now)
         progress.sent_upto, age = due, now - max(due, progress.judged_since)
         backlog = f"the oldest due message has waited in the outbox for {self._plan.age_text(age)}"
         jobs = self._jobs_of(progress)
-        consumers = self._consumers(jobs, progress, now)
-        dead = Counter(dict(self._query("dead", steps=[tally.since for tally in progress.tallies])))
-        _count(progress, jobs, dead, waiting)
+        if self._is_local:
+            jobs.read(None, now, due, steps)
+            jobs.finished, consumers = jobs.delivered, _by_results(local, progress, now)
+        else:
+            consumers = self._consumers(jobs, progress, now)
+        dead = Counter(dict(self._query("dead", steps=steps)))
+        _count(progress, jobs, dead + Counter(job.step for job in local if job.result.state == "failed"), waiting)
         gates = {gate.name: Check.of(*gate) for gate in sink_gates(self._database, self._adoption)}
         if progress.recheck and not dead[len(progress.tallies) - 1]:
             del gates["dead"]
@@ -111,6 +123,14 @@ class Health:
 
     def _query(self, name: str, **more: Any) -> list[Any]:
         return self._database.query(statement(f"adopt/cutover/ramp/{name}"), self._asked | more)
+
+    def _backlog(self, local: Sequence[MovedJob], now: float) -> tuple[int, float, str | None]:
+        """Return the number of due messages in the outbox, and the oldest one's due time and last error."""
+        if not self._is_local:
+            return next(iter(self._query("oldest", now=now)), (0, now, None))
+        # The check `failures` judges the others, and may allow some.
+        waiting = [job for job in local if job.result.state == "unknown"]
+        return (len(waiting), waiting[0].at, waiting[0].result.detail) if waiting else (0, now, None)
 
     def _jobs_of(self, progress: Progress) -> MovedJobs:
         if progress.started_at not in self._jobs:
@@ -144,11 +164,7 @@ class Health:
                 "consumers": lambda: self._queues.consumers(progress, now),
                 "failures": lambda: self._queues.failures(progress, jobs.kinds, stored),
             }
-        judged = [job for job in jobs.unfinished.values() if job.at > progress.judged_since]
-        return {
-            "consumers": lambda: overdue_jobs(judged, progress, now),
-            "failures": lambda: failed_jobs(judged, progress),
-        }
+        return _by_results(jobs.unfinished.values(), progress, now)
 
     def _ask(self, name: str, check: Callable[[], Check]) -> Check:
         if name in self._plan.without:
@@ -176,7 +192,9 @@ class Health:
             return last
         start = max(progress.verified_at - VERIFY_OVERLAP_S, progress.started_at, progress.judged_since)
         name, since = self._adoption.name, datetime.fromtimestamp(start, UTC).isoformat()
-        report = verify(self._database, name, self._sink, since=since, max_age=self._plan.max_age, limit=0)
+        # A local job that waits for a retry is no unsent message.
+        max_age = ANY_AGE_S if self._is_local else self._plan.max_age
+        report = verify(self._database, name, self._sink, since=since, max_age=max_age, limit=0)
         progress.verified_at = report.until.timestamp()
         # Jobs that were never sent count whatever their age, so they say nothing about a lower share.
         judged = [one for one in PROBLEMS if not (progress.recheck and one == "never_sent")]
@@ -187,16 +205,27 @@ class Health:
         return Check.of("verified", not problems, found)
 
 
+def _by_results(unfinished: Collection[MovedJob], progress: Progress, now: float) -> dict[str, Callable[[], Check]]:
+    judged = [job for job in unfinished if job.at > progress.judged_since]
+    return {
+        "consumers": lambda: overdue_jobs(judged, progress, now),
+        "failures": lambda: failed_jobs(judged, progress),
+    }
+
+
 def _off(name: str) -> Check:
     return Check(name=name, result="off", found="left out by --without")
 
 
-def _count(progress: Progress, jobs: MovedJobs, dead: Counter[int], waiting: int) -> None:
-    """Update the tallies. `dead` has the dead messages of each, and `waiting` counts the due ones in the outbox."""
-    failed = dead + Counter(job.step for job in jobs.unfinished.values() if job.result.state == "failed")
+def _count(progress: Progress, jobs: MovedJobs, undelivered: Counter[int], waiting: int) -> None:
+    """Update the tallies. `undelivered` has the failed jobs of each that the ledger lacks, such as dead messages.
+
+    `waiting` counts the other due messages in the outbox.
+    """
+    failed = undelivered + Counter(job.step for job in jobs.unfinished.values() if job.result.state == "failed")
     last = len(progress.tallies) - 1
     for step, tally in enumerate(progress.tallies):
         if tally.since >= jobs.since:
-            tally.moved = jobs.delivered[step] + dead[step] + waiting * (step == last)
+            tally.moved = jobs.delivered[step] + undelivered[step] + waiting * (step == last)
             tally.finished, tally.failed = jobs.finished[step], failed[step]
     progress.jobs = jobs.delivered[last]

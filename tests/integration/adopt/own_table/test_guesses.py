@@ -37,8 +37,8 @@ def test_only_the_waiting_row_moves_and_only_once(shop, columns, change):
 
 @pytest.mark.parametrize(
     "column",
-    ["delay int", "lock timestamptz", "owner_id int", "depends_on int", "expire int", "active boolean", "run_on date",
-     "attempts int default 5"],
+    ["delay int", "owner_id int", "depends_on int", "expire int", "active boolean", "run_on date",
+     "attempts int default 1"],
 )  # fmt: skip
 def test_it_asks_about_a_column_that_may_hold_a_job_back_even_if_that_is_in_the_payload(shop, column):
     shop.create(f"create table email_queue (id serial primary key, recipient text, {column})")
@@ -47,7 +47,8 @@ def test_it_asks_about_a_column_that_may_hold_a_job_back_even_if_that_is_in_the_
 
 def test_it_asks_about_what_no_column_tells(shop):
     shop.create(f"create table jobs ({JOB})")
-    assert shop.plan()[0]["questions"][-3:] == [Facts("where"), Facts("run_at"), Facts("notify")]
+    plan, _ = shop.plan()
+    assert [plan["guesses"]["done"], *plan["questions"][-2:]] == [Facts("where"), Facts("run_at"), Facts("notify")]
 
 
 @pytest.mark.parametrize(

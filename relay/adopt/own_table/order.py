@@ -1,0 +1,73 @@
+"""The part of a draft that says in which order jobs move."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from relay.adopt.own_table import vocabulary as words
+from relay.adopt.own_table.catalog import Column
+from relay.adopt.own_table.checks import NUMBERS
+from relay.adopt.own_table.draft import MOMENTS, Draft
+from relay.adopt.own_table.sample import condition
+
+ENOUGH_OVERTAKERS: Final = 5
+"""The fewest jobs that must have overtaken others in one direction to prove it."""
+CLEAR_MAJORITY: Final = 10
+"""The factor by which those must outnumber the jobs that did so in the other direction."""
+
+
+def draft_order(draft: Draft) -> None:
+    """Add the key `order` to `draft`, unless the default is right: the due time, and then the id."""
+    keys = draft.keys
+    key = "created_at" if "run_at" not in keys and (len(draft.id_columns) > 1 or _has_random_id(draft)) else "run_at"
+    column = draft.column_of(key)
+    order = list(filter(None, [column.name if column else keys.get(key)]))
+    order += [name for name in draft.id_columns if name not in order]
+    if priority := draft.column_of("priority"):
+        order = [*_by_priority(draft, priority), *order]
+    if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
+        draft.set("order", order)
+
+
+def _has_random_id(draft: Draft) -> bool:
+    column = draft.definition.columns.get(draft.id_columns[0])
+    return column is not None and column.type not in NUMBERS
+
+
+def _by_priority(draft: Draft, priority: Column) -> list[str]:
+    """Return the entry of `order` for the priority; none if nothing hints at its direction."""
+    name = priority.name
+    # Each index gives the direction of the priority, followed by those of its later columns.
+    indexes = [one.descending[one.columns.index(name) :] for one in draft.definition.indexes if name in one.columns]
+    high_first = _high_ran_first(draft, priority)
+    # An index can be read backwards, so only one that differs from its next column says much.
+    if high_first is None and any(one[0] and not any(one[1:2]) for one in indexes):
+        high_first = True
+    if high_first is not None:
+        return ["-" * high_first + name]
+    if any(one[:2] == [False, False] for one in indexes):
+        draft.ask("order", f'Do low numbers run first, as an index suggests? If high ones do, write "-{name}".')
+        return [name]
+    draft.ask(
+        "priority",
+        f'Do high or low numbers run first? Begin order with "-{name}" or with "{name}". Until then, jobs move '
+        "without regard to it.",
+    )
+    return []
+
+
+def _high_ran_first(draft: Draft, priority: Column) -> bool | None:
+    """Return the direction in which the sampled jobs have overtaken each other; None if it is not clear."""
+    times = [one for one in draft.definition.columns.values() if one.type in MOMENTS]
+    since = next((one for one in map(draft.column_of, ("run_at", "created_at")) if one and one.not_null), None)
+    since = since or draft.column_of("created_at")
+    runs = [one for end in ("running", "done") for one in times if words.meaning_of_mark(one.name) == end]
+    if since is None:
+        return None
+    # A retry runs late, whatever its priority is.
+    first_runs = [condition("is_first_run", attempts)] if (attempts := draft.column_of("attempts")) else []
+    for ran_at in runs:
+        high, low = draft.sample.overtakers(priority, since, ran_at, *first_runs)
+        if max(high, low) >= max(ENOUGH_OVERTAKERS, CLEAR_MAJORITY * min(high, low)):
+            return high > low
+    return None
