@@ -129,7 +129,8 @@ def read_inventory(
         sessions = cursor.execute(statement("adopt/inventory/sessions")).fetchall()
         grants = cursor.execute(statement("adopt/inventory/grants"), {"schema": schema, "table": table}).fetchall()
         has_own_share = adoption.cutover is not None and isinstance(library, Table)
-        definers = definer_warnings(conn, library.table) if has_own_share and adoption.head_start else []
+        has_trigger = has_own_share and adoption.head_start and library.options.head_start_by != "condition"
+        definers = definer_warnings(conn, library.table, library.options.head_start_by) if has_trigger else []
     jobs = [job for page in pages for job in page]
     _describe(counts, jobs)
     shown = examples(adoption, sink, jobs, payload=payload)

@@ -10,7 +10,7 @@ import psycopg
 from relay.statements import statement
 
 
-def definer_warnings(conn: psycopg.Connection[Any], table: tuple[str, str]) -> list[str]:
+def definer_warnings(conn: psycopg.Connection[Any], table: tuple[str, str], head_start_by: str) -> list[str]:
     """Return a warning for each role that owns such a function. The functions are only read, and never run."""
     functions = conn.execute(statement("adopt/own_table/catalog/functions")).fetchall()
     schema, name = map(re.escape, table)
@@ -24,8 +24,10 @@ def definer_warnings(conn: psycopg.Connection[Any], table: tuple[str, str]) -> l
             if definer:
                 by_owner.setdefault(definer, []).append(full_name)
         wanted = "|".join(rf'\b{re.escape(short)}"?\s*\(' for short, _, definer, _ in found if not definer)
+    # A reservation's trigger is deferred. Before PostgreSQL 18, it runs as the role that commits.
+    or_caller = ", or at the commit as the function's caller" if head_start_by == "reservation" else ""
     return [
         f"jobs come through {', '.join(sorted(set(names)))}, which is security definer. The head start's trigger "
-        f'then runs as role "{owner}", so that role needs the grants of the plan, or few of these jobs move'
+        f'then runs as role "{owner}"{or_caller}. Unless that role has the grants of the plan, few of these jobs move'
         for owner, names in sorted(by_owner.items())
     ]
