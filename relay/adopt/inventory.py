@@ -114,7 +114,7 @@ def read_inventory(
     with _explained(adoption.at), database.transaction() as conn:
         # Jobs can move from a view or a foreign table, as long as none has to return.
         if adoption.cutover is not None or library.table not in table_checks.adapt(conn, library):
-            obstacles.refuse_no_table(conn, library.table)
+            obstacles.refuse_no_table(conn, library)
         counts = _counts(conn, adoption)
         missing_grants = obstacles.missing_grants(conn, adoption)
         pages = list(sampled(conn, adoption, sample))

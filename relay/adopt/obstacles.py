@@ -7,6 +7,7 @@ from typing import Any, Final
 import psycopg
 
 from relay.adopt import table_checks
+from relay.adopt.library import Library
 from relay.config.adoptions import AdoptionSettings
 from relay.errors import ActionRequired
 from relay.statements import statement
@@ -29,9 +30,11 @@ def no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | Non
     return None
 
 
-def refuse_no_table(conn: psycopg.Connection[Any], table: tuple[str, str]) -> None:
-    """Raise `ActionRequired` with the text of `no_table`, if there is one."""
-    if obstacle := no_table(conn, table):
+def refuse_no_table(conn: psycopg.Connection[Any], library: Library) -> None:
+    """Raise `ActionRequired` with the text of `no_table` for a library's main table, if there is one."""
+    # The installed version can decide which relation has the jobs.
+    table_checks.adapt(conn, library)
+    if obstacle := no_table(conn, library.table):
         raise ActionRequired(obstacle)
 
 

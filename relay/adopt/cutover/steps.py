@@ -81,7 +81,7 @@ def _rehearse(database: Database, adoption: AdoptionSettings) -> None:
     asked = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
         conn.execute(statement("adopt/transfer/begin"), asked)
-        obstacles.refuse_no_table(conn, adoption.at.table)
+        obstacles.refuse_no_table(conn, adoption.at)
         table_checks.check(conn, adoption)
         refuse_missing_grants(conn, adoption)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
@@ -116,7 +116,7 @@ def naming_missing_grants(database: Database, adoption: AdoptionSettings) -> Ite
         # A cut-over may have started on a view while no job waited.
         if isinstance(error.__cause__, psycopg.errors.UndefinedColumn):
             with database.transaction() as conn:
-                obstacles.refuse_no_table(conn, adoption.at.table)
+                obstacles.refuse_no_table(conn, adoption.at)
         if not isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):
             raise
         with database.transaction() as conn:
