@@ -116,6 +116,10 @@ class Record:
     """The reason why it cannot be read. `message` then has its raw content."""
     may_be_passed_over: bool = False
     """True if `crashes` also counts the consumers that did not want it."""
+    may_be_repeated: bool = False
+    """True if another consumer may have stored it in the outbox, and could not tell the broker."""
+    is_foreign: bool = False
+    """True if it has a `problem` because none of our sinks wrote it. A consumer with `kinds` passes it over."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -236,6 +236,7 @@ class KafkaSource(Source):
                 if progress.take(offset := item.offset()):
                     record = _record_of(item, progress.lease, (progress, offset))
                     record.crashes = 2 if offset < progress.suspect_below else 0
+                    record.may_be_repeated = offset < (progress.doubtful_below or 0)
                     records.append(record)
         # A record that kills the process at once must have left its trace.
         self._commit(risky, is_running=True, wait=True)

@@ -256,7 +256,7 @@ class StreamSource(Source):
         except Unreadable as error:
             place = f"stream {self._stream}, entry {position.decode()}"
             return unreadable(error, place, key_text, data or b"", headers | fields, lease, position)
-        record.crashes = deliveries - 1
+        record.crashes, record.may_be_repeated = deliveries - 1, deliveries > 1
         return record
 
     def _report_trimmed(self) -> None:

@@ -248,7 +248,8 @@ class SqsSource(Source):
             place = f"queue {self._queue}, message {message['MessageId']}"
             return unreadable(error, place, key, data, headers | fields, lease, handle)
         # SQS also counts a message that a stopping consumer gives back. One such stop is allowed for.
-        record.crashes = max(int(system.get("ApproximateReceiveCount", 1)) - 2, 0)
+        receives = int(system.get("ApproximateReceiveCount", 1))
+        record.crashes, record.may_be_repeated = max(receives - 2, 0), receives > 1
         record.may_be_passed_over = self._is_choosy
         return record
 

@@ -203,7 +203,8 @@ class Consumer:
         wanted, size, largest = [], self._backlog.size, self._settings.message_bytes
         for record in records:
             message = record.message
-            if record.problem is None and (SHADOW in message.headers or not self._is_wanted(message.kind)):
+            is_known = record.problem is None or record.is_foreign
+            if is_known and (SHADOW in message.headers or not self._is_wanted(message.kind)):
                 # No consumer runs a shadow copy, so none has to be left to another.
                 (shadows if SHADOW in message.headers else unwanted).append(record)
                 continue
