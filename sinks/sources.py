@@ -13,7 +13,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, ClassVar, Final, NamedTuple
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
@@ -122,6 +122,34 @@ class Record:
     """True if it has a `problem` because none of our sinks wrote it. A consumer with `kinds` passes it over."""
 
 
+class Measurement(NamedTuple):
+    """The backlog of a group in its broker."""
+
+    messages: int
+    """About how many messages the group has not acknowledged."""
+    oldest_seconds: float | None = None
+    """The age of the oldest of them, or 0 without any. None if the broker does not tell."""
+    lost: int = 0
+    """The messages that the broker has deleted ahead of the group, and that no consumer has reported yet. A loss of
+    unknown size counts as 1."""
+    retention_seconds: float | None = None
+    """The age at which the broker deletes a message, even an unread one. None without a known limit."""
+    group_retention_seconds: float | None = None
+    """The time after which the broker forgets a group without members. None as above."""
+
+
+class Observer:
+    """Takes what a consumer learns about the broker's backlog while it reads. This one ignores it."""
+
+    def note_loss(self, messages: int) -> None:
+        """Note that the broker has deleted messages before the group ran them. A loss of unknown size counts as 1."""
+
+    def note_received(self, sent_at: float) -> None:
+        """Note when a message that has just come was sent, in seconds since 1970. It serves to estimate the age of the
+        backlog, so only a source whose `measure` lacks that age calls it.
+        """
+
+
 @dataclass(frozen=True, slots=True)
 class Owner:
     """The consumer, as its source sees it."""
@@ -130,6 +158,7 @@ class Owner:
     """Set when the consumer has something to do. A source may wait for it, and its own threads may set it."""
     wind_down: Callable[[Collection[Lease]], None] = lambda leases: None
     """Lets the running jobs of these leases end, for a limited time. It calls `acknowledge`, but never `fetch`."""
+    observer: Observer = field(default_factory=Observer)
 
 
 class Source(ABC):
@@ -172,6 +201,12 @@ class Source(ABC):
     @abstractmethod
     def lag(self) -> int:
         """Return about how many messages the group has not acknowledged. It does not join; call `close` afterwards."""
+
+    def measure(self) -> Measurement:
+        """Return the lag with all else that the broker tells about the backlog. It is used like `lag`, but a relay
+        calls it every few seconds, so it should keep its connections until `close`.
+        """
+        return Measurement(self.lag())
 
     @abstractmethod
     def rewind(self, to_ms: int) -> None:

@@ -17,6 +17,7 @@ from prometheus_client.registry import Collector
 
 from relay.claims.settlement import Settlement
 from relay.database.connection import EPOCH_2000_US
+from relay.telemetry.source_observers import SourceObserver
 from relay.telemetry.stats_counters import BOUNDS_S, Counters, count_batch
 from relay.telemetry.traces import Traces
 from sinks.scheduling.jobs import ScheduledCall
@@ -107,6 +108,14 @@ class Metrics:
         self.messages_dropped = counter(
             "relay_unroutable_dropped", "Events that RabbitMQ had no queue for. They also count as `delivered`.", sink
         )
+        self._source_lost = counter(
+            "relay_source_lost_messages",
+            "Messages that a consumer found deleted from its broker before they ran. A loss of unknown size "
+            "counts as 1.",
+            sink,
+        )
+        self.observers: dict[str, SourceObserver] = {}
+        """By the name of each sink that has consumed a broker."""
         self._steps = {step: StepDurations(step) for step in ("claim", "send", "settle")}
         for durations in self._steps.values():
             self.registry.register(durations)
@@ -149,6 +158,10 @@ class Metrics:
         for durations in self._steps.values():
             durations.add(sink, [])
         self.counters.add(sink, Counters())
+
+    def observer(self, sink: str) -> SourceObserver:
+        """Return the observer for the sources of a sink."""
+        return self.observers.setdefault(sink, SourceObserver(self._source_lost.labels(sink)))
 
     def may_reap(self, sinks: Iterable[str]) -> None:
         """Create at zero, for each of `sinks`, the counter of messages freed from expired claims (`relay_reaped`). A

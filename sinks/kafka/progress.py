@@ -22,6 +22,14 @@ MOST_RANGES: Final = 100
 _NOTE: Final = re.compile(r"outbox-relay at=(\d+) running=([01]) suspect=(\d+) ended=((?:\d+,\d+,?)*)")
 
 
+def ended_ranges(offset: int, note: str | None) -> list[tuple[int, int]]:
+    """Return the ranges of offsets, each without its end, that the note of a commit marks as ended."""
+    if not (found := _NOTE.fullmatch(note or "")) or int(found[1]) != offset:
+        return []
+    bounds = list(accumulate(map(int, filter(None, found[4].split(","))), initial=offset))[1:]
+    return list(zip(bounds[::2], bounds[1::2], strict=False))
+
+
 class Progress:
     """One partition while this consumer owns it. It starts from the group's commit, which is negative without one."""
 
@@ -44,8 +52,7 @@ class Progress:
         # A tool that resets the offset may keep the note.
         if found and int(found[1]) == offset:
             self.follows_crash, self.suspect_below = found[2] == "1", int(found[3])
-            bounds = list(accumulate(map(int, filter(None, found[4].split(","))), initial=offset))[1:]
-            self._ended.extend(zip(bounds[::2], bounds[1::2], strict=False))
+            self._ended.extend(ended_ranges(offset, note))
 
     def take(self, offset: int) -> bool:
         """Note a fetched record. Return False if an earlier owner has ended it."""

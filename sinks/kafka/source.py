@@ -12,20 +12,21 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.envelopes.reading import Unreadable, record_of, text_of, unreadable
 from sinks.kafka.client import POLL_INTERVAL_S
 from sinks.kafka.errors import as_outage, denied, describe, library_log, log
 from sinks.kafka.groups import Partition
+from sinks.kafka.lag import GroupLag, report_gap
 from sinks.kafka.listeners import bootstrap_addresses
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import TopicReader, consumer_of, offsets_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
 from sinks.patterns import matches, overlap
-from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
+from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 
 COMMIT_INTERVAL_S: Final = 0.1
 PAUSE_AFTER_S: Final = 1.0
@@ -47,6 +48,7 @@ class KafkaSource(Source):
         self._topics = _topics_of(config, subscription)
         session_ms = options.get("session.timeout.ms", 1000 * max(subscription.lease_s, SHORTEST_SESSION_S))
         self._session_s = min(float(session_ms) / 1000, 1800)
+        self._lag = GroupLag(options, self._group, self._timeout, self._partitions)
         self._consumer: Any = None
         self._owned: dict[Partition, Progress | None] = {}
         """The assigned partitions. One has no progress until its first record."""
@@ -83,17 +85,16 @@ class KafkaSource(Source):
             del progress.unfinished[offset]
 
     def close(self) -> None:
+        self._lag.close()
         if self._consumer is not None:
             self._give_up(list(self._owned))
             self._leave()
 
     def lag(self) -> int:
-        with consumer_of(self._options, "read_committed", self._group) as consumer:
-            if not (partitions := self._partitions(consumer)):
-                return 0
-            committed = offsets_of(consumer.committed([TopicPartition(*one) for one in partitions], self._timeout))
-            firsts, ends = (self._offsets_at(consumer, partitions, at) for at in (OFFSET_BEGINNING, OFFSET_END))
-        return sum(ends[one] - (at if firsts[one] <= at <= ends[one] else firsts[one]) for one, at in committed.items())
+        return self._lag.count()
+
+    def measure(self) -> Measurement:
+        return self._lag.measure()
 
     def rewind(self, to_ms: int) -> None:
         with consumer_of(self._options, "read_committed", self._group) as consumer:
@@ -267,11 +268,7 @@ class KafkaSource(Source):
             progress.lease.lose()
             progress = self._owned[partition] = Progress(Lease(self._alive_until, time.monotonic()), offset, None)
         elif offset > progress.next >= 0:
-            # Transactions and compaction leave gaps too, but not before the partition's first offset.
-            first = self._consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)[0]
-            if (lost := min(first, offset) - progress.next) > 0:
-                text = "Kafka has deleted up to %d records of topic %s, partition %d, before group %s read them"
-                log.error(text, lost, *partition, self._group, code="source_lost_messages")
+            report_gap(self._consumer, self._group, partition, progress.next, offset, self._owner.observer)
         return progress
 
     def _on_error(self, error: Any) -> None:

@@ -21,35 +21,23 @@ from uuid import uuid4
 
 from sinks.base import SinkUnavailable
 from sinks.envelopes.reading import Unreadable, record_of, text_of, unreadable
-from sinks.events import Events
 from sinks.redis.cluster import slot_of
 from sinks.redis.connection import Argument, pairs, request
+from sinks.redis.lag import FUNCTIONS, StreamLag
 from sinks.redis.server import ServerFence
 from sinks.redis.slots import TAGS, SlotFence
 from sinks.redis.url import Location
-from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
-
-log = Events("sinks.redis")
+from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 
 CONSUMER: Final = "outbox-relay"
 MOST_IDS: Final = 1000
 """The most entries in one command. A script can pass on 8,000 arguments."""
 CHECK_INTERVAL_S: Final = 1.0
-"""The seconds between two looks for abandoned entries, for trimmed ones, and for a free turn."""
+"""The seconds between two looks for abandoned entries, and for a free turn."""
 SHORTEST_BLOCK_S: Final = 0.01
-MOST_COUNTED: Final = 100_000
-"""The most unread entries that are counted, where Redis does not know their number."""
 
-_SCRIPT: Final = re.sub(r"(?m)^--.*\n", "", Path(__file__).with_name("source.lua").read_text("utf-8"))
+_SCRIPT: Final = re.sub(r"(?m)^--.*\n", "", FUNCTIONS + Path(__file__).with_name("source.lua").read_text("utf-8"))
 """It is sent whole with each command, so it needs no loading after a restart or a fail-over."""
-_COUNT: Final = """
-local count, after = 0, ARGV[1]
-repeat
-  local page = redis.call('XRANGE', KEYS[1], '(' .. after, '+', 'COUNT', 500)
-  count = count + #page
-  if #page > 0 then after = page[#page][1] end
-until #page < 500 or count >= tonumber(ARGV[2])
-return count"""
 _FIELDS: Final = {b"message_id": "message_id", b"kind": "kind", b"created_at": "created_at"}
 
 
@@ -71,7 +59,8 @@ class StreamSource(Source):
         self._place = place
         self._stream, self._group, self._ordered = stream, subscription.group, subscription.ordered
         self._owner, self._servers, self._disconnect = owner, servers, disconnect
-        self._longest_block_s, self._maxlen = timeout / 4, maxlen
+        self._longest_block_s = timeout / 4
+        self._lag = StreamLag(stream, self._group, maxlen, self._plain, owner.observer)
         self._lease_s, self._lease_ms = subscription.lease_s, round(1000 * subscription.lease_s)
         self._turn = f"outbox-relay:turn:{{{TAGS[slot_of(stream)]}}}:{stream}:{self._group}"
         self._token = ""
@@ -121,14 +110,10 @@ class StreamSource(Source):
         self._disconnect()
 
     def lag(self) -> int:
-        if not (length := self._plain("XLEN", self._stream)):
-            return 0
-        if (group := self._group_info()) is None:
-            return int(length)
-        # Unknown before Redis 7, and after a rewind or a deletion.
-        if (unread := group.get(b"lag")) is None:
-            unread = self._plain("EVAL", _COUNT, 1, self._stream, group[b"last-delivered-id"], MOST_COUNTED)
-        return int(min(unread + group[b"pending"], length))
+        return self.measure().messages
+
+    def measure(self) -> Measurement:
+        return self._lag.measure()
 
     def rewind(self, to_ms: int) -> None:
         if not self._plain("EXISTS", self._stream):
@@ -136,7 +121,8 @@ class StreamSource(Source):
         self._create_group()
         # The id of an entry, because one in the future would hide all entries until then.
         before = self._plain("XREVRANGE", self._stream, f"({max(to_ms, 1)}-0", "-", "COUNT", 1)
-        self._plain("XGROUP", "SETID", self._stream, self._group, before[0][0] if before else 0)
+        start = [before[0][0]] if before else self._lag.start_at_oldest()
+        self._plain("XGROUP", "SETID", self._stream, self._group, *start)
 
     def conflict_with(self, other: Source) -> str | None:
         if not (isinstance(other, StreamSource) and (other._stream, other._group) == (self._stream, self._group)):
@@ -163,7 +149,7 @@ class StreamSource(Source):
         # Asked first, because the connection is dropped after a refusal.
         if not self._plain("EXISTS", self._stream) or self._group_info() is None:
             try:
-                self._plain("XGROUP", "CREATE", self._stream, self._group, 0, "MKSTREAM")
+                self._plain("XGROUP", "CREATE", self._stream, self._group, *self._lag.start_of_new_group(), "MKSTREAM")
             except SinkUnavailable as error:
                 if "BUSYGROUP" not in error.reason:
                     raise
@@ -200,20 +186,21 @@ class StreamSource(Source):
             # They look abandoned, and this delivery does not count as a crash.
             abandoned = ("TIME", 1, "RETRYCOUNT", deliveries - 1, "JUSTID")
             for ids in _chunks(released):
-                self._call("XCLAIM", self._stream, self._group, CONSUMER, 0, *ids, *abandoned)
+                kept = self._call("XCLAIM", self._stream, self._group, CONSUMER, 0, *ids, *abandoned)
+                self._lag.report_gone({*ids} - {*kept})
 
     # Reading.
 
     def _read(self, lease: Lease, most: int, wait_s: float) -> list[Record]:
         if time.monotonic() >= self._check_at:
             self._check_at = time.monotonic() + CHECK_INTERVAL_S
-            self._report_trimmed()
             if not self._ordered:
                 self._abandoned_after = self._abandoned_after or b"0-0"
         if self._abandoned_after is not None:
             return self._claim_abandoned(lease, most, self._abandoned_after)
         reply = self._call("XREADGROUP", "GROUP", self._group, CONSUMER, "COUNT", most, "STREAMS", self._stream, ">")
         if isinstance(reply, list):
+            self._lag.report_skipped(reply.pop())
             return [self._record_of(lease, position, flat, 1) for position, flat in _unpacked(*reply)]
         # A script cannot wait, so a command that takes nothing does.
         if (block_s := min(wait_s, self._longest_block_s)) >= SHORTEST_BLOCK_S:
@@ -231,10 +218,7 @@ class StreamSource(Source):
         self._abandoned_after = pending[-1][0] if len(pending) == most else None
         entries = {entry[0]: entry[1] for entry in claimed if entry}
         # The others are another member's by now, or gone. Redis 7 drops those from the group, and Redis 6 does not.
-        missing = deliveries.keys() - entries.keys()
-        if gone := [one for one in missing if not self._plain("XRANGE", self._stream, one, one)]:
-            self._ended += gone
-            self._log_loss(str(len(gone)))
+        self._ended += self._lag.report_gone(deliveries.keys() - entries.keys())
         return [self._record_of(lease, position, flat, deliveries[position]) for position, flat in entries.items()]
 
     def _record_of(self, lease: Lease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
@@ -258,23 +242,6 @@ class StreamSource(Source):
             return unreadable(error, place, key_text, data or b"", headers | fields, lease, position)
         record.crashes, record.may_be_repeated = deliveries - 1, deliveries > 1
         return record
-
-    def _report_trimmed(self) -> None:
-        """Log it if the stream has lost entries that the group has not read."""
-        stream, group = pairs(self._plain("XINFO", "STREAM", self._stream)), self._group_info()
-        if group is None or group[b"last-delivered-id"] == b"0-0" or not stream[b"length"]:
-            return
-        if _id_of(stream[b"first-entry"][0]) <= _id_of(group[b"last-delivered-id"]):
-            return
-        if (read := group.get(b"entries-read")) is not None:
-            if (lost := stream[b"entries-added"] - stream[b"length"] - read) > 0:
-                self._log_loss(str(lost))
-        elif self._maxlen is not None and stream[b"length"] >= self._maxlen:
-            self._log_loss("an unknown number of")
-
-    def _log_loss(self, number: str) -> None:
-        text = "Redis has deleted %s entries of stream %s before group %s ran them"
-        log.error(text, number, self._stream, self._group, code="source_lost_messages")
 
     def _group_info(self) -> dict[bytes, Any] | None:
         groups = map(pairs, self._plain("XINFO", "GROUPS", self._stream))
@@ -300,7 +267,3 @@ def _unpacked(counts: bytes, sizes: bytes, joined: bytes) -> Iterator[tuple[byte
 
 def _chunks(ids: list[bytes]) -> Iterator[list[bytes]]:
     return (ids[start : start + MOST_IDS] for start in range(0, len(ids), MOST_IDS))
-
-
-def _id_of(position: bytes) -> list[int]:
-    return [int(part) for part in position.split(b"-")]

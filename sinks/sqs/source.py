@@ -28,8 +28,9 @@ from sinks.aws.sink import MAX_ENTRIES
 from sinks.base import BadOption, SinkConfig, SinkUnavailable, read_headers
 from sinks.envelopes.reading import Unreadable, record_of, unreadable
 from sinks.references import REFERENCE
-from sinks.sources import CannotRewind, Lease, Owner, Record, Source, Subscription
+from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 from sinks.sqs.client import SqsClient
+from sinks.sqs.lag import SENT_AT, measure, note_received
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, account_and_name, emulator_of, is_queue
 
 POLL_S: Final = 2
@@ -130,11 +131,10 @@ class SqsSource(Source):
         self._cooling.clear()
 
     def lag(self) -> int:
-        try:
-            counts = self._open().counts(self._queue)
-        except AwsError as error:
-            raise SinkUnavailable(str(error), unknown=False) from error
-        return counts.visible + counts.in_flight
+        return self.measure().messages
+
+    def measure(self) -> Measurement:
+        return measure(self._open(), self._queue)
 
     def rewind(self, to_ms: int) -> None:
         raise CannotRewind("SQS deletes a message that is acknowledged: relay replay sends it again from the history")
@@ -215,6 +215,7 @@ class SqsSource(Source):
             self._asked, self._receives = self._asked - most, self._receives - 1
             messages = response.get("Messages", ()) if response else ()
             self._has_backlog = bool(messages)
+            note_received(messages, self._owner.observer)
             if response and messages:
                 # A frozen process reads the response long after SQS has chosen the messages.
                 since = min(response["at"], started + POLL_S)
@@ -231,7 +232,7 @@ class SqsSource(Source):
             WaitTimeSeconds=POLL_S,
             VisibilityTimeout=self._lease_s,
             MessageAttributeNames=["All"],
-            AttributeNames=["ApproximateReceiveCount", "MessageGroupId"],
+            AttributeNames=["ApproximateReceiveCount", "MessageGroupId", SENT_AT],
         )
 
     def _record_of(self, message: Mapping[str, Any], lease: Lease) -> Record:

@@ -84,7 +84,7 @@ class Consumer:
         self.name = settings.name
         self.ended = engine.consumer_ended
         self._wake = threading.Event()
-        self._owner = Owner(self._wake, self._wind_down)
+        self._owner = Owner(self._wake, self._wind_down, metrics.observer(self.name))
         self._source = cast(Consumable, broker).source(settings.subscription, self._owner)
         self.scheduler = Scheduler(
             lambda: engine.slots, shared.judge, self._wake.set, settings.batch_messages, math.inf

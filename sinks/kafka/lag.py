@@ -1,0 +1,154 @@
+"""Measures how far a consumer group is behind its topics, and reports the records that it has lost."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from typing import Any, Final
+
+from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
+
+from sinks.base import SinkUnavailable
+from sinks.kafka.errors import as_outage, library_log, log
+from sinks.kafka.groups import Partition
+from sinks.kafka.progress import ended_ranges
+from sinks.kafka.reader import consumer_of, offsets_of
+from sinks.sources import Measurement, Observer
+
+READING_S: Final = 1.5
+"""The most seconds for reading the oldest records, and as many for the settings of the retention."""
+RETENTION_INTERVAL_S: Final = 600.0
+"""The seconds between two requests for the settings of the retention."""
+
+_ONE_RECORD: Final = {"enable.partition.eof": True, "max.partition.fetch.bytes": 1024, "queued.min.messages": 1}
+"""A broker sends a partition's first batch even if it exceeds the limit."""
+
+
+class GroupLag:
+    """The backlog of one group. It keeps its connections until `close`, and never joins the group.
+
+    Args:
+        options: those of the sink's producers.
+        partitions: returns the partitions that the group reads.
+    """
+
+    def __init__(
+        self, options: Mapping[str, Any], group: str, timeout: float, partitions: Callable[[Consumer], list[Partition]]
+    ) -> None:
+        self._options, self._group, self._timeout, self._partitions = options, group, timeout, partitions
+        self._clients = ExitStack()
+        self._consumer: Any = None
+        self._written_at: dict[tuple[Partition, int], float] = {}
+        """The time of the first record from an offset on, in seconds since 1970. A stalled group costs no reads."""
+        self._retention: tuple[float | None, float | None] = None, None
+        self._retention_due_at = 0.0
+
+    def count(self) -> int:
+        """Return the number of offsets that the group has not ended."""
+        with as_outage():
+            return sum(count for _, count in self._backlog()[0].values())
+
+    def measure(self) -> Measurement:
+        with as_outage():
+            backlog, lost = self._backlog()
+            starts = {one: start for one, (start, count) in backlog.items() if count}
+            times = self._times_at(starts)
+            if backlog and time.monotonic() >= self._retention_due_at:
+                self._retention = self._read_retention({topic for topic, _ in backlog})
+                self._retention_due_at = time.monotonic() + RETENTION_INTERVAL_S
+        # Transaction markers and aborted records have offsets too, so a partition may have no record to run.
+        messages = sum(backlog[one][1] for one in starts if times.get(one, 0.0) is not None)
+        known = [at for at in times.values() if at is not None and at > 0]
+        oldest_s = max(time.time() - min(known), 0.0) if known else None if messages else 0.0
+        return Measurement(messages, oldest_s, lost, *self._retention)
+
+    def close(self) -> None:
+        self._consumer = None
+        with suppress(SinkUnavailable):
+            self._clients.close()
+
+    def _backlog(self) -> tuple[dict[Partition, tuple[int, int]], int]:
+        """Return each partition's first offset that is not ended, with the number of such offsets; and the number of
+        such offsets that Kafka has deleted.
+        """
+        if self._consumer is None:
+            opened = consumer_of({**self._options, **_ONE_RECORD}, "read_committed", self._group)
+            self._consumer = self._clients.enter_context(opened)
+        self._consumer.poll(0)  # With OAUTHBEARER this renews the token.
+        if not (partitions := self._partitions(self._consumer)):
+            return {}, 0
+        # In this order, a group that moves on meanwhile seems neither overtaken nor beyond the end.
+        firsts = self._offsets_at(partitions, OFFSET_BEGINNING)
+        commits = self._consumer.committed([TopicPartition(*one) for one in partitions], self._timeout)
+        offsets_of(commits)
+        ends = self._offsets_at(partitions, OFFSET_END)
+        backlog, lost = {}, 0
+        for commit in commits:
+            one = commit.topic, commit.partition
+            is_valid = 0 <= commit.offset <= ends[one]
+            ended = ended_ranges(commit.offset, commit.metadata) if is_valid else []
+            start = max(commit.offset, firsts[one]) if is_valid else firsts[one]
+            backlog[one] = start, _not_ended(start, ends[one], ended)
+            lost += _not_ended(commit.offset, start, ended) if is_valid else 0
+        return backlog, lost
+
+    def _offsets_at(self, partitions: Sequence[Partition], at: int) -> dict[Partition, int]:
+        asked = [TopicPartition(*one, at) for one in partitions]
+        return offsets_of(self._consumer.offsets_for_times(asked, self._timeout))
+
+    def _times_at(self, starts: Mapping[Partition, int]) -> dict[Partition, float | None]:
+        """Return the time of each partition's first record from these offsets on; None if it has no such record. A
+        partition that does not answer in time is left out.
+        """
+        self._written_at = {at: self._written_at[at] for at in starts.items() if at in self._written_at}
+        times: dict[Partition, float | None] = {one: at for (one, _), at in self._written_at.items()}
+        if unread := [TopicPartition(*one, start) for one, start in starts.items() if one not in times]:
+            self._consumer.incremental_assign(unread)
+            deadline = time.monotonic() + READING_S
+            while len(times) < len(starts) and time.monotonic() < deadline:
+                if (item := self._consumer.poll(0.05)) is None or (one := (item.topic(), item.partition())) in times:
+                    continue
+                if item.error() is None:
+                    times[one] = self._written_at[one, starts[one]] = item.timestamp()[1] / 1000
+                    self._consumer.incremental_unassign([TopicPartition(*one)])
+                elif item.error().name() == "_PARTITION_EOF":
+                    times[one] = None
+            self._consumer.unassign()
+        return times
+
+    def _read_retention(self, topics: set[str]) -> tuple[float | None, float | None]:
+        """Return the seconds for which Kafka keeps records, and the offsets of a group without members. Each is None if
+        there is no limit, or if the user lacks the right `DescribeConfigs`.
+        """
+        admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
+        admin.poll(0)
+        brokers = list(self._consumer.list_topics(min(topics), self._timeout).brokers)[:1]
+        asked = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
+        asked += [ConfigResource(ResourceType.BROKER, str(broker)) for broker in brokers]
+        records, offsets = [], None
+        for answer in admin.describe_configs(asked, request_timeout=READING_S).values():
+            with suppress(KafkaException):
+                found = {name: str(entry.value) for name, entry in answer.result().items()}
+                if "offsets.retention.minutes" in found:
+                    offsets = 60.0 * int(found["offsets.retention.minutes"])
+                elif "delete" in found.get("cleanup.policy", "") and int(found.get("retention.ms", -1)) > 0:
+                    records.append(int(found["retention.ms"]) / 1000)
+        return min(records, default=None), offsets
+
+
+def _not_ended(start: int, end: int, ended: Sequence[tuple[int, int]]) -> int:
+    return max(end - start, 0) - sum(max(min(high, end) - max(low, start), 0) for low, high in ended)
+
+
+def report_gap(
+    consumer: Consumer, group: str, partition: Partition, expected: int, offset: int, observer: Observer
+) -> None:
+    """Report the loss, if a consumer's jump from the offset `expected` to `offset` has skipped deleted records."""
+    # Transactions and compaction leave gaps too, but not before the partition's first offset.
+    first = consumer.get_watermark_offsets(TopicPartition(*partition), cached=True)[0]
+    if (lost := min(first, offset) - expected) > 0:
+        text = "Kafka has deleted up to %d records of topic %s, partition %d, before group %s read them"
+        log.error(text, lost, *partition, group, code="source_lost_messages")
+        observer.note_loss(lost)

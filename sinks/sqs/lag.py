@@ -1,0 +1,33 @@
+"""Measures the backlog of an SQS queue. Only CloudWatch knows its age, so the relay estimates that from the times at
+which the received messages were sent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from sinks.aws.errors import AwsError
+from sinks.base import SinkUnavailable
+from sinks.sources import Measurement, Observer
+from sinks.sqs.client import SqsClient
+
+SENT_AT: Final = "SentTimestamp"
+"""The attribute that a receive must ask for."""
+
+
+def measure(client: SqsClient, queue: str) -> Measurement:
+    try:
+        found = client.attributes(client.destination(queue).address)
+    except AwsError as error:
+        raise SinkUnavailable(str(error), unknown=False) from error
+    # Some emulators have only the first attribute.
+    messages = int(found["ApproximateNumberOfMessages"]) + int(found.get("ApproximateNumberOfMessagesNotVisible", 0))
+    retention_s = float(found.get("MessageRetentionPeriod", 0)) or None
+    return Measurement(messages, None if messages else 0.0, retention_seconds=retention_s)
+
+
+def note_received(messages: Sequence[Mapping[str, Any]], observer: Observer) -> None:
+    """Tell the observer when the oldest message of a response was sent."""
+    if sent_ms := [int(at) for one in messages if (at := one.get("Attributes", {}).get(SENT_AT))]:
+        observer.note_received(min(sent_ms) / 1000)
