@@ -1,18 +1,14 @@
 """What a local sink does with the messages of a broker, whichever that is. Real relays against the real servers."""
 
 import json
-import signal
 import time
 from collections import Counter
-from contextlib import ExitStack
 from datetime import UTC, datetime
 
 import pytest
 
-from tests.harness.consuming import BROKERS, Shop, new_broker
+from tests.harness.consuming import BROKERS, FOR_EVER, Shop, new_broker, numbered
 from tests.servers.base import wait_until
-
-FOR_EVER = 1000
 
 
 def brokers(*names, core=BROKERS):
@@ -29,10 +25,6 @@ def shop(request, outbox, broker):
         )
 
     return make
-
-
-def numbered(count, start=0, **orders):
-    return [{"n": n, **orders} for n in range(start, start + count)]
 
 
 def assert_same_as_from_the_table(shop, outbox):
@@ -98,48 +90,6 @@ def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox
     assert "message_id" in dead[3][4]
 
 
-@brokers(core=("redis", "kafka"))
-def test_later_messages_of_a_key_wait_behind_its_failure_also_after_a_restart(shop, outbox):
-    shop = shop(ordered=True, max_attempts=FOR_EVER)
-    shop.write({"n": 0}, {"n": 1, "fails": FOR_EVER}, {"n": 2}, key="stuck")
-    shop.write(*numbered(5), key="free")
-    with outbox.relay() as relay:
-        shop.wait_until_acknowledged()
-        relay.signal(signal.SIGTERM)
-        assert relay.exit_code() == 0
-    shop.write(*numbered(2, 3), key="stuck")
-    shop.write(*numbered(5, 5), key="free")
-    with outbox.relay():
-        shop.wait_for(11)
-        wait_until(lambda: outbox.count("sink = 'billing'") == 4)
-        assert shop.numbers(key="stuck") == [0]
-        shop.touch("mended")
-        shop.wait_for(15)
-        outbox.wait_until_empty()
-        shop.write({"n": 5}, key="stuck")
-        (last_id,) = outbox.sql("select last_value from relay.outbox_id_seq")[0]
-        shop.wait_for(16)
-    assert (shop.numbers(key="stuck"), shop.numbers(key="free")) == (list(range(6)), list(range(10)))
-    assert outbox.sql("select last_value from relay.outbox_id_seq") == [(last_id,)], (
-        "the key runs from the broker again"
-    )
-
-
-@brokers(core=("redis",))
-def test_a_dead_message_blocks_its_key_until_it_is_requeued(shop, outbox):
-    shop = shop(ordered=True, after_dead="block")
-    shop.write({"n": 0, "rejects": True}, *numbered(2, 1), key="blocked")
-    shop.write({"n": 9}, key="free")
-    with outbox.relay():
-        shop.wait_until_acknowledged()
-        wait_until(lambda: outbox.count("run_at = 'infinity'") == 2)
-        assert shop.numbers() == [9]
-        shop.touch("mended")
-        assert outbox.run_relay("dead", "requeue", "--sink", "billing", "--yes").returncode == 0
-        shop.wait_for(4)
-    assert shop.numbers() == [9, 0, 1, 2]
-
-
 @brokers(core=("redis",))
 def test_concurrency_bounds_the_broker_and_the_table_together(shop, outbox):
     shop = shop(concurrency=4, partitions=1)
@@ -153,56 +103,6 @@ def test_concurrency_bounds_the_broker_and_the_table_together(shop, outbox):
         shop.touch("go")
         shop.wait_until_finished()
     assert sorted(shop.numbers()) == list(range(9))
-
-
-@brokers(core=())
-@pytest.mark.parametrize("ordered", [False, True])
-def test_a_job_that_outlasts_the_lease_stays_with_its_consumer(shop, outbox, ordered):
-    shop = shop(ordered=ordered, concurrency=1)
-    with outbox.relay(), outbox.relay():
-        shop.write(*numbered(10))
-        shop.wait_until_acknowledged()
-        time.sleep(3)  # Kafka's rebalance for the second relay.
-        shop.write({"n": 10, "until": "go"})
-        shop.wait_for(11, "begun")
-        time.sleep(9)
-        assert shop.lag() == 1
-        shop.touch("go")
-        shop.wait_until_acknowledged()
-    assert sorted(shop.numbers("begun")) == list(range(11))
-
-
-@brokers(core=("kafka",))
-def test_a_stop_gives_a_running_job_back_and_repeats_no_finished_one(shop, outbox):
-    shop = shop(partitions=1)
-    shop.write({"n": 0, "until": "go"}, *numbered(50, 1))
-    with outbox.relay("--grace", "0.5s") as relay:
-        shop.wait_for(50)
-        relay.signal(signal.SIGTERM)
-        relay.exit_code()
-    shop.touch("go")
-    with outbox.relay():
-        shop.wait_until_finished()
-    assert sorted(shop.numbers()) == list(range(51))
-
-
-@brokers(core=())
-@pytest.mark.timeout(240)
-def test_a_message_that_kills_its_process_ends_dead_and_its_neighbours_do_not(shop, outbox):
-    shop = shop(max_attempts=2, partitions=1, lease="2s", send_timeout="1s")
-    shop.write(*numbered(5), {"n": 5, "kills": True}, *numbered(5, 6))
-    shop.send()
-
-    def is_finished():
-        return outbox.count(table="dead") and outbox.is_empty() and not shop.lag()
-
-    for _ in range(10):
-        with outbox.relay(wait=False) as relay:
-            wait_until(lambda: relay.server.process.poll() is not None or is_finished(), timeout=60, interval=0.2)
-            if is_finished():
-                break
-    assert outbox.sql("select payload ->> 'n' from relay.dead") == [("5",)]
-    assert set(shop.numbers()) == set(range(11)) - {5}
 
 
 @brokers("redis", "kafka", core=("kafka",))
@@ -230,19 +130,6 @@ def test_groups_are_independent_and_one_is_paused_and_rewound(shop, outbox, brok
         shop.wait_until_finished()
     assert set(shop.numbers()[6:]) == {1, 2}
     assert outbox.count("command = 'relay rewind'", table="audit") >= 1
-
-
-@brokers(core=())
-def test_a_paused_sink_reads_nothing(shop, outbox):
-    shop = shop()
-    outbox.run_relay("pause", "billing", "--reason", "wait")
-    shop.write(*numbered(3))
-    with outbox.relay() as relay:
-        wait_until(lambda: shop.lag() == 3)
-        time.sleep(1)
-        assert (shop.notes("begun"), relay.ready()) == ([], True)
-        outbox.run_relay("resume", "billing")
-        shop.wait_for(3)
 
 
 @brokers(core=("redis",))
@@ -282,24 +169,3 @@ def test_messages_that_the_broker_deleted_unread_are_reported(request, shop, out
         shop.wait_for(3)
         (event,) = relay.events("source_lost_messages")
     assert (event["level"], sorted(shop.numbers())) == ("error", [0, 4, 5])
-
-
-@brokers(core=())
-def test_members_that_come_and_go_repeat_nothing(shop, outbox):
-    shop = shop(ordered=True, partitions=4, concurrency=2)
-    with ExitStack() as relays:
-        running = [relays.enter_context(outbox.relay())]
-        for step in range(3):
-            outbox.sql(
-                "insert into relay.outbox (kind, key, payload) select 'order.made', 'k' || n %% 8,"
-                " json_build_object('n', n, 'fails', (n %% 50 = 7)::int) from generate_series(%s::int, %s::int) n",
-                step * 400,
-                step * 400 + 399,
-            )
-            running.append(relays.enter_context(outbox.relay()))
-            shop.wait_for(step * 400 + 100)
-            running[0].signal(signal.SIGTERM)
-            assert running.pop(0).exit_code() == 0
-        shop.wait_until_finished()
-    for key in range(8):
-        assert shop.numbers(key=f"k{key}") == list(range(key, 1200, 8))

@@ -1,13 +1,15 @@
-"""A local sink that consumes a real broker: the brokers, a handler that notes what it gets, and their configuration."""
+"""A local sink that consumes a real broker or the table: a handler that notes what it gets, and the configuration."""
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import signal
 import time
+from collections import Counter
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -17,18 +19,48 @@ from relay.config.consume import open_source
 from relay.config.load import load
 from sinks.local import Defer, Reject
 from tests.servers.base import wait_until
+from tests.servers.proxy import FaultProxy
 
 BROKERS = ("redis", "kafka", "sqs")
+WAYS = ("table", *BROKERS)
 FOLDER = "TEST_CONSUMING_FOLDER"
+FOR_EVER = 1000
+"""A number of attempts that no test reaches."""
+WRITE_ALL = """
+insert into relay.outbox (kind, key, payload)
+select %s, job ->> 'key', job from json_array_elements(%s::json) with ordinality as jobs (job, nth) order by nth
+"""
+
+
+def numbered(count, start=0, **orders):
+    return [{"n": n, **orders} for n in range(start, start + count)]
 
 
 def handle(message):
-    """Does what the payload says. `fails`: in so many attempts. `until`: the name of a file that it waits for."""
+    """Does what the payload says, and notes that it has `begun`, and that it is `done` or has `failed`.
+
+    `until`: the name of a file that it waits for. `gate`: the name of a `Shop.gate` that it waits for, in one call that
+    nothing interrupts. `sleeps`: seconds. `fails`: in so many attempts. The file `mended` ends sleeps and failures.
+    """
     folder = Path(os.environ[FOLDER])
     orders = message.payload if message.body is None and isinstance(message.payload, dict) else {}
-    _note(folder, message, "begun")
+    try:
+        _note(folder, message, "begun", has_row=message.id > 0)
+        _obey(folder, message, orders)
+    except BaseException:
+        _note(folder, message, "failed")
+        raise
+    _note(folder, message, "done")
+
+
+def _obey(folder, message, orders):
     while "until" in orders and not (folder / orders["until"]).exists():
         time.sleep(0.01)
+    if "gate" in orders:
+        with (folder / orders["gate"]).open() as gate:
+            fcntl.flock(gate, fcntl.LOCK_SH)
+    if "sleeps" in orders and not (folder / "mended").exists():
+        time.sleep(orders["sleeps"])
     if orders.get("kills"):
         os.kill(os.getpid(), signal.SIGKILL)
     if orders.get("rejects") and not (folder / "mended").exists():
@@ -37,10 +69,9 @@ def handle(message):
         raise Defer("as the message says")
     if message.attempts <= orders.get("fails", 0) and not (folder / "mended").exists():
         raise RuntimeError
-    _note(folder, message, "done")
 
 
-def _note(folder, message, what):
+def _note(folder, message, what, **more):
     line = {
         "what": what,
         "pid": os.getpid(),
@@ -52,6 +83,7 @@ def _note(folder, message, what):
         "headers": dict(message.headers),
         "created_at": message.created_at.isoformat(),
         "attempts": message.attempts,
+        **more,
     }
     file = os.open(folder / "notes.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
     os.write(file, json.dumps(line).encode() + b"\n")
@@ -60,7 +92,7 @@ def _note(folder, message, what):
 
 @dataclass
 class Broker:
-    """A fresh topic, stream or queue."""
+    """A fresh topic, stream or queue. The one with the name `table` stands for no broker."""
 
     name: str
     sink: dict[str, Any]
@@ -70,6 +102,8 @@ class Broker:
 
 
 def new_broker(request, name, *, ordered=False, partitions=2):
+    if name == "table":
+        return Broker(name, {}, None)
     if name == "kafka":
         from confluent_kafka import Producer
 
@@ -95,8 +129,25 @@ def new_broker(request, name, *, ordered=False, partitions=2):
     return Broker(name, {"type": "sqs", "queue": queue, "client": server.client}, send)
 
 
+def new_proxy(request, broker):
+    """Return a proxy in front of a broker, and the keys of a sink that lead through it."""
+    if broker.name == "kafka":
+        kafka = request.getfixturevalue("kafka")
+        request.addfinalizer(kafka.brokers[0].proxy.resume)
+        return kafka.brokers[0].proxy, {"client": broker.sink["client"] | kafka.proxied_client}
+    url = broker.sink["url"] if broker.name == "redis" else broker.sink["client"]["endpoint_url"]
+    proxy = FaultProxy.before(url).__enter__()
+    request.addfinalizer(proxy.__exit__)
+    if broker.name == "redis":
+        return proxy, {"url": proxy.url(url)}
+    return proxy, {"client": broker.sink["client"] | {"endpoint_url": proxy.url(url)}}
+
+
 class Shop:
-    """The sink `orders`, which writes everything to a broker, and the local sink `billing`, which consumes it."""
+    """The sink `orders`, which writes everything to a broker, and the local sink `billing`, which consumes it.
+
+    Without a broker, everything goes straight to `billing`.
+    """
 
     def __init__(self, outbox, broker, *, ordered=False, orders=None, consume=None, others=None, **billing):
         self.outbox, self.broker, self.group = outbox, broker, f"billing-{uuid4().hex[:8]}"
@@ -109,6 +160,8 @@ class Shop:
         }
         for name, keys in (others or {}).items():
             self.sinks[name] = {**self.local, "consume": {"sink": "orders", "group": f"{self.group}-{name}"}, **keys}
+        if broker.name == "table":
+            self.sinks = {"billing": {**self.local, **billing}}
         outbox.configure(self.sinks)
         outbox.environment[FOLDER] = str(outbox.folder)
 
@@ -117,26 +170,52 @@ class Shop:
         for payload in payloads:
             self.outbox.insert(kind=kind, key=key, payload=json.dumps(payload), **columns)
 
+    def write_all(self, payloads, kind="order.made"):
+        """Write the payloads in one statement, in their order. Each may name its `key`."""
+        self.outbox.sql(WRITE_ALL, kind, json.dumps(payloads))
+
     def send(self):
         """Deliver what is written to the broker, and consume nothing."""
-        assert self.outbox.run_relay("run", "--sink", "orders", "--drain").returncode == 0
+        if "orders" in self.sinks:
+            assert self.outbox.run_relay("run", "--sink", "orders", "--drain").returncode == 0
+
+    @contextmanager
+    def gate(self, name):
+        """Keep the jobs with this `gate` waiting, for the length of a `with` block."""
+        with (self.outbox.folder / name).open("w") as gate:
+            fcntl.flock(gate, fcntl.LOCK_EX)
+            try:
+                yield
+            finally:
+                fcntl.flock(gate, fcntl.LOCK_UN)
 
     def touch(self, name):
         (self.outbox.folder / name).touch()
 
     def notes(self, what="done"):
+        """The notes of one sort, or with `...` all, oldest first."""
         file = self.outbox.folder / "notes.jsonl"
         lines = file.read_text().split("\n")[:-1] if file.exists() else []
-        return [note for note in map(json.loads, lines) if note["what"] == what]
+        return [note for note in map(json.loads, lines) if what in (..., note["what"])]
 
     def numbers(self, what="done", key=...):
         """The `n` of each noted payload, in the order of the notes."""
         return [json.loads(note["data"])["n"] for note in self.notes(what) if key in (..., note["key"])]
 
+    def most_copies(self):
+        """The most runs of one job that were under way at once. A run whose process was killed never ends."""
+        running, most = Counter(), 0
+        for note in self.notes(...):
+            running[note["message_id"]] += 1 if note["what"] == "begun" else -1
+            most = max(most, running[note["message_id"]])
+        return most
+
     def wait_for(self, count, what="done", timeout=60):
         wait_until(lambda: len(self.notes(what)) >= count, timeout=timeout, what=f"{count} jobs being {what}")
 
     def lag(self, sink="billing"):
+        if self.broker.name == "table":
+            return 0
         with closing(open_source(load(None, self.outbox.environment).sinks[sink])) as source:
             return source.lag()
 

@@ -404,6 +404,11 @@ def _properties(broker: Broker, nodes: list[Broker], settings: Mapping[str, str 
         "transaction.state.log.replication.factor": min(3, len(nodes)),
         "transaction.state.log.min.isr": min(2, len(nodes)),
         "group.initial.rebalance.delay.ms": 0,
+        # The newer group protocol takes its times from the broker. These are the shortest of the classic one.
+        "group.consumer.session.timeout.ms": 6000,
+        "group.consumer.min.session.timeout.ms": 6000,
+        "group.consumer.heartbeat.interval.ms": 1000,
+        "group.consumer.min.heartbeat.interval.ms": 1000,
         # The tests' messages carry times of long ago, and Kafka counts a record's age from its own timestamp.
         "log.retention.ms": -1,
         # A node that is back leads again what it led.
