@@ -25,6 +25,9 @@ JOB: Final = "relay.job"
 UNREADABLE: Final = "relay.unreadable"
 """The kind of the dead message that stands for a record which cannot be read."""
 
+NO_HANDLER: Final = "no handler for this kind"
+"""The reason of a `Defer` that is no outage: such a message waits in the outbox."""
+
 Names = Annotated[
     tuple[Annotated[str, Field(min_length=1)], ...],
     BeforeValidator(lambda names: [names] if isinstance(names, str) else names),

@@ -1,4 +1,4 @@
--- What a local sink that reads a broker asks of the database. Run by relay/delivery/consuming/failures.py.
+-- What a local sink that reads a broker asks of the database. Run by store.py and takeovers.py in relay/delivery/consuming/.
 
 -- name: store
 -- The function is called in the order of the arrays, so the ids of a key's messages keep that order.
@@ -12,9 +12,52 @@ select relay.store_failure(%(sink)s, %(source)s, %(group)s, m.message_id, m.kind
        as m (message_id, kind, error, payload, body, key, headers, created_us, after, counted, rejected, suspect, max_attempts, nth)
  order by m.nth
 
+-- name: find
+-- The rows that `store` has written for these messages, each with its position. The dedupe_key is that of relay.store_failure.
+select m.nth, o.*
+  from unnest(%(keys)s::text[], %(digests)s::text[]) with ordinality as m (key, digest, nth)
+ cross join lateral (
+       select f.ctid as place, f.id, f.shard, f.run_at from relay.outbox f
+        where f.sink = %(sink)s
+          and f.dedupe_key = 'consumed:' || lpad(coalesce(relay.hash_of(m.key, null) & 9223372036854775807, 0)::text, 20, '0')
+                             || ':from:' || %(source)s::text || ':' || %(group)s::text || ':' || m.digest
+        limit 1) o
+
+-- name: stored
+select found.nth from ({consuming/find}) found
+
+-- name: claim
+-- Claim a message that this transaction has stored. Other workers see the row and its claim together, so no lock is needed. In an
+-- ordered sink the claim is narrowed to its key, as claims/narrow_to_keys does, because another worker may have the shard.
+with found as materialized (
+  select found.* from ({consuming/find}) found
+   where found.run_at is null
+     and (select not s.resharding and (s.shards > 0) = %(ordered)s from relay.sinks s where s.name = %(sink)s)
+), claim as (
+  insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids, shards, counts)
+  select %(token)s::uuid, %(sink)s, %(worker)s::text || case when %(ordered)s then ' (keys only)' else '' end, clock_timestamp(),
+         clock_timestamp() + make_interval(secs => %(lease)s::float8), array[found.id],
+         case when %(ordered)s then array[found.shard] end, case when %(ordered)s then array[1] end
+    from found
+)
+select m.* from found cross join lateral relay.read_claimed(%(sink)s, array[found.place], null, %(ordered)s) m
+
+-- name: delete
+-- Delete the message of such a claim.
+delete from relay.outbox
+ where ctid = (select o.ctid from relay.outbox o
+                where o.sink = %(sink)s and o.shard = %(shard)s and o.run_at is null and o.id = %(id)s
+                limit 1)
+
 -- name: waiting
--- The positions of those of these keys that wait.
-select k.nth from unnest(%(keys)s::text[]) with ordinality as k (key, nth) where relay.is_key_waiting(%(sink)s, k.key)
+-- The positions of those of these keys that wait, each with its `KeyState`.
+select k.nth,
+       coalesce((select case when s.retry_at is null or s.hold is not null then 'blocked'
+                             when s.retry_at > now() + make_interval(secs => %(seconds)s::float8) then 'stuck' end
+                   from relay.stuck_keys s
+                  where s.sink = %(sink)s and s.key_hash = relay.hash_of(k.key, null) and s.key = k.key), 'waiting')
+  from unnest(%(keys)s::text[]) with ordinality as k (key, nth)
+ where relay.is_key_waiting(%(sink)s, k.key)
 
 -- name: keys
 -- The key of each stored message, and each blocked key. relay.failure_prefix explains the range.

@@ -2,7 +2,8 @@
 
 -- name: report
 -- Make this relay's rows match its jobs, and return the numbers of the cancelled ones. A job's row is written again only when half
--- of its time is over. A broker may deliver a cancelled job once more if its relay has died, so a new row inherits the cancellation.
+-- of its time is over, or its message has moved from a broker to the outbox. A broker may deliver a cancelled job once more if its
+-- relay has died, so a new row inherits the cancellation.
 with jobs as materialized (
   select * from unnest(%(numbers)s::bigint[], %(sinks)s::text[], %(ids)s::bigint[], %(message_ids)s::uuid[], %(kinds)s::text[],
                        %(keys)s::text[], %(attempts)s::integer[], %(seconds)s::float8[])
@@ -22,9 +23,10 @@ with jobs as materialized (
          now() + make_interval(secs => %(valid)s::float8),
          (select min(c.cancelled_at) from cancelled c where (c.sink, c.message_id, c.id) is not distinct from (j.sink, j.message_id, j.id))
     from jobs j
-   where j.number not in (select r.number from relay.running_jobs r
-                           where r.relay = %(relay)s and r.valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
-      on conflict (relay, number) do update set valid_until = excluded.valid_until
+   where (j.number, j.id is null) not in (
+           select r.number, r.id is null from relay.running_jobs r
+            where r.relay = %(relay)s and r.valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
+      on conflict (relay, number) do update set valid_until = excluded.valid_until, id = excluded.id
 )
 select c.number from cancelled c where c.relay = %(relay)s
 

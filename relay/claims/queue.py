@@ -137,6 +137,10 @@ class Queue(ABC):
         return self._database
 
     @property
+    def worker(self) -> str:
+        return self._worker
+
+    @property
     def can_claim_ahead(self) -> bool:
         """True if the next claim takes the oldest messages, so that a plain settle can make it in the same call."""
         return not (self._scheduler.is_choosing or self._sizer.without_data)

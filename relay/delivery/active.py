@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
-from contextvars import Context
+from contextvars import Context, copy_context
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from relay.claims.claim import Claim
 from relay.claims.outages.searches import Search
 from relay.delivery.leases import Lease
-from sinks.base import Outcome
+from sinks.base import Cancellation, Outcome
 from sinks.concurrency import Origin
 
 LONGEST_WAIT_S = 1.0
@@ -51,6 +52,16 @@ class ClaimOrigin(Origin):
     """A claim as the scheduler knows it."""
 
     active: ActiveClaim
+
+
+def origin_of(active: ActiveClaim, max_attempts: int, is_stopping: Callable[[], bool]) -> ClaimOrigin:
+    """Return the origin of a claim's jobs, which are about to be scheduled. `max_attempts` is the sink's limit."""
+    claim, cancellation = active.claim, Cancellation(active.lease.lost, is_stopping)
+    start_by = time.monotonic() + LONGEST_WAIT_S
+    origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active)
+    origin.max_attempts = max_attempts
+    origin.own_max_attempts = {row.id: row.max_attempts for row in claim.rows if row.max_attempts}
+    return origin
 
 
 @dataclass(slots=True)

@@ -7,21 +7,21 @@ import time
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Any, cast
 from uuid import UUID
 
 from relay.claims.claim import Claim
 from relay.claims.queue import Queue
-from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, ClaimOrigin, Sent
+from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, ClaimOrigin, Sent, origin_of
+from relay.delivery.consuming.link import ConsumerLink
 from relay.delivery.endings import Ending, Endings, ids_by_claim, pool_refused, sent_of
 from relay.delivery.engine import Engine
 from relay.delivery.surplus import SurplusParking
 from relay.delivery.suspects import Suspects
 from relay.errors import RelayError, SchemaMismatch
 from relay.liveness import expect_work_done_by
-from sinks.base import DELIVERED, Batch, Cancellation, Outcome, Sink
+from sinks.base import DELIVERED, Batch, Outcome, Sink
 from sinks.concurrency import Concurrent
 from sinks.scheduling.jobs import Job, jobs_of, link_lanes
 from sinks.scheduling.scheduler import Scheduler
@@ -40,9 +40,9 @@ class CallEngine(Engine):
     def __init__(self, queue: Queue, sink: Sink, **arguments: Any) -> None:
         super().__init__(queue, sink, **arguments)
         size = (MOST_BATCHES - 1) * self._settings.batch_bytes
-        self._scheduler = Scheduler(
-            self._callee, queue.shared.judge, self._note_due, self._settings.batch_messages, size
-        )
+        self._scheduler = Scheduler(self._callee, queue.shared.judge, self._settings.batch_messages, size)
+        self._feed = self._scheduler.new_feed(self._note_due)
+        self._link: ConsumerLink | None = None
         self._surplus = SurplusParking(queue, self._scheduler)
         self._endings = Endings()
         self._unsettled_endings: deque[Ending] = deque()
@@ -56,6 +56,17 @@ class CallEngine(Engine):
     @property
     def scheduler(self) -> Scheduler:
         return self._scheduler
+
+    def link_consumer(self) -> ConsumerLink:
+        """Return the link through which a consumer of a broker shares this worker's sink. Call it before any round."""
+        self._link = ConsumerLink(
+            self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._calls, self._shutdown
+        )
+        return self._link
+
+    @property
+    def has_claims(self) -> bool:
+        return super().has_claims or (self._link is not None and self._link.keeps_worker)
 
     def run_once(self) -> float | None:
         self.is_finishing = self._shutdown.is_set()
@@ -73,17 +84,20 @@ class CallEngine(Engine):
         return 0.0
 
     def until_due(self) -> float | None:
-        if not self.has_claims:
-            return None
-        return 0.0 if self._unsettled_endings else min(self._scheduler.until_due(), LONGEST_WAIT_S)
+        if self.has_claims:
+            return 0.0 if self._unsettled_endings else min(self._scheduler.until_due(self._feed), LONGEST_WAIT_S)
+        # The consumer's jobs may have made room.
+        return 0.0 if self._link is not None and not self._scheduler.until_due(self._feed) else None
 
     # Settle.
 
     def _settle_ended(self) -> None:
         # If a claim follows anyway, the settle costs no round trip of its own.
-        jobs = self._scheduler.collect(early=not self._claimer.knows_next and self._room() > 0)
+        jobs = self._scheduler.collect(self._feed, early=not self._claimer.knows_next and self._room() > 0)
+        if self._link is not None:
+            self._link.receive(jobs)
         self._time_calls(jobs)
-        stuck = self._scheduler.stuck_jobs()
+        stuck = self._scheduler.stuck_jobs(self._feed)
         self._stuck = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck}
         self._suspects.dismiss(self._stuck)
         self._unsettled_endings += self._endings.of(jobs, stuck)
@@ -122,7 +136,7 @@ class CallEngine(Engine):
             self._metrics.took_calls(self.name, calls)
 
     def _oldest_call_ends_by(self) -> float:
-        if (call := self._scheduler.oldest_call()) is None:
+        if (call := self._scheduler.oldest_call(self._feed)) is None:
             return math.inf
         batch = Batch(cast(ClaimOrigin, call.origin).active.claim.token, call.messages, call.origin.claimed_us)
         return call.started + self._sender.sink.longest_send(batch)
@@ -133,9 +147,9 @@ class CallEngine(Engine):
         if not self._may_claim():
             return 0
         if self._surplus.is_parking and not self._recovery.is_testing:
-            return self._scheduler.space()  # The messages of other destinations may be far behind.
+            return self._scheduler.space(self._feed)  # The messages of other destinations may be far behind.
         prefetch = self._may_prefetch and not self._recovery.is_testing
-        return self._scheduler.room(prefetch=prefetch, slow=self._surplus.rooms(), top_up=top_up)
+        return self._scheduler.room(self._feed, prefetch=prefetch, slow=self._surplus.rooms(), top_up=top_up)
 
     def _may_claim(self) -> bool:
         if (
@@ -184,12 +198,8 @@ class CallEngine(Engine):
             self._settler.settle(Sent(active, active.claim, [self._suspects.postponement()] * len(active.claim.rows)))
 
     def _jobs_of(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> list[Job]:
-        claim, cancellation = active.claim, Cancellation(active.lease.lost, self._shutdown.is_set)
-        start_by = time.monotonic() + LONGEST_WAIT_S
-        origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active)
-        origin.max_attempts = self._settings.max_attempts
-        origin.own_max_attempts = {row.id: row.max_attempts for row in claim.rows if row.max_attempts}
-        jobs = jobs_of(self._sender.sink, claim.messages, origin)
+        origin = origin_of(active, self._settings.max_attempts, self._shutdown.is_set)
+        jobs = jobs_of(self._sender.sink, active.claim.messages, origin)
         for position, outcome in decided.items():
             jobs[position].outcome = outcome
         return jobs
@@ -198,7 +208,7 @@ class CallEngine(Engine):
         active.is_scheduled = True
         if active.claim.waiting:
             self._unsettled_endings.append(Ending([], active))
-        self._scheduler.add(lanes)
+        self._scheduler.add(self._feed, lanes)
         if not self.queue.has_backlog:
             self._claimer.expect_nothing()
 

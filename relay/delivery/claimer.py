@@ -104,12 +104,19 @@ class Claimer:
             self._abandon_unconfirmed()
 
     def begin(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
-        """Start the heartbeat and the trace span of a claim that was requested at `asked_at`, a `time.monotonic()`."""
+        """Do `hold`, and count the claim among the worker's own."""
+        active = self.hold(claim, purpose, asked_at)
+        self._queue.in_flight[claim.token] = claim
+        return active
+
+    def hold(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
+        """Start the heartbeat and the trace span of a claim that was requested at `asked_at`, a `time.monotonic()`. Any
+        thread may call this.
+        """
         context, resources = Context(), ExitStack()
         lease = resources.enter_context(self._leases.holding(claim, self._shared.settings.lease, asked_at))
         context.run(resources.enter_context, self._metrics.traces.batch(claim, asked_at))
         context.run(self._metrics.took, "claim", claim.sink, asked_at)
-        self._queue.in_flight[claim.token] = claim
         return ActiveClaim(claim, purpose, time.monotonic(), lease, context, resources)
 
     def end(self, active: ActiveClaim) -> None:

@@ -67,7 +67,6 @@ class RunningJobs:
             call: (sink, scheduler)
             for sink, scheduler in self._schedulers()
             for call in scheduler.stoppable_calls(since)
-            if not call.is_waiting
         }
         if not (owners or self._numbers):
             return

@@ -56,7 +56,7 @@ class UploadEngine(CallEngine):
         return self._uploads
 
     def _room(self, *, top_up: bool = False) -> int:
-        return self._scheduler.space() if self._may_claim() else 0
+        return self._scheduler.space(self._feed) if self._may_claim() else 0
 
     def _start(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> None:
         claim, sink = active.claim, cast(Uploading, self._sender.sink)

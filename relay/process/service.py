@@ -357,8 +357,7 @@ class Service:
 
     def _schedulers(self) -> list[tuple[str, CallScheduler]]:
         engines = (worker.engine for worker in self._supervisor.workers)
-        of_outbox = [(engine.name, engine.scheduler) for engine in engines if isinstance(engine, CallEngine)]
-        return of_outbox + [(consumer.name, consumer.scheduler) for consumer in self._supervisor.consumers]
+        return [(engine.name, engine.scheduler) for engine in engines if isinstance(engine, CallEngine)]
 
     def _can_listen(self) -> bool:
         # A relay that drains is about to end, so no other should stand by for it.

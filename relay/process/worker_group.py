@@ -10,8 +10,8 @@ from relay.admin.connections import pool_size
 from relay.claims.queue import SharedState
 from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
+from relay.delivery.call_engine import CallEngine
 from relay.delivery.consuming.consumer import Consumer
-from relay.delivery.consuming.slots import SharingEngine
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.context import Context
 from relay.process.worker import Worker, new_engine, new_queue
@@ -117,7 +117,7 @@ def new_worker_group(
     database = partial(context.pooled_database, sink=sink.name)
 
     def new_worker(name: str) -> Worker:
-        engine = (new_engine if sink.source is None else SharingEngine)(
+        engine = (new_engine if sink.source is None else CallEngine)(
             new_queue(database(name), sink, f"{context.relay_name}:{name}", shared),
             sink.new_sink(),
             leases=context.leases,
@@ -130,10 +130,10 @@ def new_worker_group(
     workers = [new_worker(f"{sink.name}/{number}{mark}") for number in range(sink.workers)]
     group = WorkerGroup(destination, workers, shutdown, sink.lease)
     for number, worker in enumerate(workers):
-        if isinstance(worker.engine, SharingEngine) and (source := sink.source) is not None:
+        if isinstance(worker.engine, CallEngine) and (source := sink.source) is not None:
             name = f"{sink.name}/{number}{mark}"
             consumer = Consumer(
-                worker.engine,
+                worker.engine.link_consumer(),
                 source.sink_class(source.config),
                 database(f"failures {name}"),
                 shutdown=shutdown,

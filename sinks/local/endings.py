@@ -11,6 +11,7 @@ from sinks.events import Events
 from sinks.local.event_loop import Wait, call_hook
 from sinks.local.message import Defer, Message, Reject, Retry, Snooze, TimedOut
 from sinks.local.tracebacks import describe_error, format_error, release_frames
+from sinks.sources import NO_HANDLER
 
 log = Events("sinks.local")
 
@@ -79,7 +80,7 @@ def no_handler(kind: str) -> Ending:
     if kind not in _missing and len(_missing) < MAX_LOGGED_KINDS:
         _missing.add(kind)
         log.warning("no handler for kind %s", kind, code="handler_missing")
-    return Ending(base.Defer("no handler for this kind", kind))
+    return Ending(base.Defer(NO_HANDLER, kind))
 
 
 def _request_in(error: BaseException) -> BaseException | None:

@@ -38,12 +38,13 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
             self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
         )
         is_due, left = threading.Event(), len(jobs)
-        scheduler = Scheduler(lambda: self, self._judge, is_due.set, max(left, self.capacity().calls), math.inf)
-        scheduler.add(link_lanes(self, jobs, ordered=self.config.ordered))
+        scheduler = Scheduler(lambda: self, self._judge, max(left, self.capacity().calls), math.inf)
+        feed = scheduler.new_feed(is_due.set)
+        scheduler.add(feed, link_lanes(self, jobs, ordered=self.config.ordered))
         while left:
-            is_due.wait(min(scheduler.until_due(), RECENT_S))
+            is_due.wait(min(scheduler.until_due(feed), RECENT_S))
             is_due.clear()
-            left -= len(scheduler.collect())
+            left -= len(scheduler.collect(feed))
         outcomes = [job.outcome or job.cause or NOT_STARTED for job in jobs]
         for error in (one.error for one in outcomes if isinstance(one, Failed) and one.error is not None):
             if not isinstance(error, SinkUnavailable):

@@ -1,14 +1,19 @@
-"""Jobs, which are messages on their way through the scheduler, and the lanes in which they wait for each other."""
+"""Jobs, which are messages on their way through the scheduler, their feeds, and the lanes in which they wait."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Final, cast
 
 from sinks.base import Message, Outcome, Reject, Sink
 from sinks.concurrency import Call, Concurrent, Origin, Result, Uploading
 
+PREFETCH_S: Final = 0.25
+"""About as many jobs as were delivered in this many seconds may wait for a slot."""
+GATHER_S: Final = 0.003
+"""The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
 CANCELLED: Final = Reject("cancelled by an operator")
 """The `cause` of a job that an operator has cancelled while it ran. Its owner neither retries nor stores it."""
 
@@ -16,7 +21,10 @@ CANCELLED: Final = Reject("cancelled by an operator")
 class Job:
     """One message, from its fetch until its owner has collected it."""
 
-    __slots__ = ("call", "cause", "destination", "message", "next", "origin", "outcome")
+    __slots__ = ("call", "cause", "destination", "feed", "message", "next", "origin", "outcome")
+
+    feed: Feed
+    """Set when the job is added to a scheduler."""
 
     def __init__(self, message: Message, origin: Origin, destination: str | None) -> None:
         self.message = message
@@ -49,8 +57,41 @@ class ScheduledCall(Call):
     ended: float = 0.0
     results: Sequence[Result] = ()
     is_cancelled: bool = False
-    is_waiting: bool = False
-    """True while it waits for a slot that another scheduler's call has."""
+
+
+@dataclass(slots=True, eq=False)
+class Feed:
+    """One source of jobs, such as the outbox or a broker. Its owner adds and collects jobs in a thread of its own.
+    Only the scheduler changes it. Times are those of `time.monotonic`.
+    """
+
+    on_due: Callable[[], None]
+    """Called from any thread when the owner should collect sooner than it knows."""
+    origins: set[Origin] = field(default_factory=set)
+    waiting: int = 0
+    """The number of its jobs that need only a slot."""
+    behind: int = 0
+    """The number of its jobs that wait behind another of their lane."""
+    low_water: int = 0
+    """Half of the jobs that waited at the last collection, or were added since."""
+    wants_room: bool = False
+    """True if the owner has found no room, while another feed may have the slots."""
+    ended: list[Job] = field(default_factory=list)
+    first_end: float = math.inf
+    """The earliest end of a call that has not been collected."""
+    collect_at: float = math.inf
+    announced: float = math.inf
+    """The time of the next collection, as the owner knows it."""
+
+    def due_at(self) -> float:
+        """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
+        gathered = self.first_end + (PREFETCH_S / 2 if self.waiting > self.low_water else GATHER_S)
+        return gathered if gathered < self.collect_at else self.collect_at
+
+    def return_now(self, job: Job) -> None:
+        """Have the owner collect a job without delay."""
+        self.ended.append(job)
+        self.collect_at = 0.0
 
 
 def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[Job]:

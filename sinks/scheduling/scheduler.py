@@ -1,7 +1,8 @@
 """The scheduler: it keeps the order of each lane and the limits of each destination, and starts a sink's calls.
 
-Its owner adds jobs, and collects those that have ended, in one thread. A call that ends starts the next, in the thread
-that reports the end. So a job never waits for the owner, which may be busy with its source of messages.
+Jobs come from one feed, or from two: the outbox and a broker. Each feed's owner adds jobs, and collects those that have
+ended, in one thread. A call that ends starts the next, in the thread that reports the end. So a job never waits for an
+owner, which may be busy with its source of messages.
 """
 
 from __future__ import annotations
@@ -13,19 +14,13 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Final
 
-from sinks.base import DELIVERED, Defer, Outcome
+from sinks.base import DELIVERED, Defer, Message, Outcome
 from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
 from sinks.key_order import AFTER_FAILURE
-from sinks.scheduling.jobs import CANCELLED, Job, ScheduledCall
+from sinks.scheduling.jobs import CANCELLED, GATHER_S, PREFETCH_S, Feed, Job, ScheduledCall
 from sinks.scheduling.judge import RECENT_S, Judge, Record
 from sinks.scheduling.lock import PollingLock
-
-PREFETCH_S: Final = 0.25
-"""About as many jobs as were delivered in this many seconds may wait for a slot."""
-GATHER_S: Final = 0.003
-"""The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
 
 
 class _Pace:
@@ -64,7 +59,7 @@ class _Destination:
     cause: Defer | None = None
     """The refusal that halted it."""
     origin: Origin | None = None
-    """That of its latest call."""
+    """The origin of the jobs in its latest call."""
     message_bytes: int = 0
     """The mean size of the messages in its latest call."""
     full_since: float = math.inf
@@ -76,17 +71,13 @@ class Scheduler:
 
     Args:
         sink: returns that instance, which its owner may replace.
-        on_due: called from any thread when `until_due` has become shorter.
-        messages: the most jobs that run or wait for a slot. As many again may wait behind others of their lanes.
+        messages: the most jobs that run, or wait for a slot in one feed. As many again may wait behind others.
         size: the bytes in running calls from which a destination with rivals gets no further slot.
     """
 
-    def __init__(
-        self, sink: Callable[[], Concurrent], judge: Judge, on_due: Callable[[], None], messages: int, size: float
-    ) -> None:
+    def __init__(self, sink: Callable[[], Concurrent], judge: Judge, messages: int, size: float) -> None:
         self._sink = sink
         self._judge = judge
-        self._on_due = on_due
         self._most_messages = messages
         self._most_bytes = size
         self._lock = PollingLock()
@@ -98,74 +89,80 @@ class Scheduler:
         """The calls that have started and are not closed, oldest first, with their jobs."""
         self._stuck: set[ScheduledCall] = set()
         """Those of them that have released their slots."""
-        self._origins: set[Origin] = set()
-        self._slots = self._running = self._running_bytes = self._waiting = self._behind = 0
-        """The slots in use, the jobs and bytes in them, the jobs that need only a slot, and those behind another."""
+        self._slots = self._running = self._running_bytes = 0
+        """The slots in use, and the jobs and bytes in them."""
         self._pace = _Pace()
-        self._low_water = 0
-        """Half of the jobs that waited at the last collection, or were added since."""
-        self._ended: list[Job] = []
-        self._first_end = math.inf
-        """The earliest end of a call that has not been collected."""
-        self._collect_at = math.inf
-        self._announced = math.inf
-        """The time of the next collection, as the owner knows it."""
+        self._feeds: list[Feed] = []
+        self._latest: Feed | None = None
+        """The feed of the latest call."""
 
-    # For the owner.
+    def new_feed(self, on_due: Callable[[], None]) -> Feed:
+        """Return a further feed. `on_due` is called from any thread when its `until_due` has become shorter."""
+        self._feeds.append(feed := Feed(on_due))
+        return feed
 
-    def room(self, *, prefetch: bool = True, slow: Collection[str] = (), top_up: bool = False) -> int:
+    # For the owner of a feed.
+
+    def room(self, feed: Feed, *, prefetch: bool = True, slow: Collection[str] = (), top_up: bool = False) -> int:
         """Return the number of jobs to fetch now: for the free slots, and with `prefetch` to keep quick ones busy. The
         waiting jobs of `slow` destinations will not fill other slots.
 
         Jobs are fetched ahead once half of them have started. With `top_up` that is done at once, for a fetch that
-        costs no round trip of its own.
+        costs no round trip of its own. While all slots are in use, the feeds take turns.
         """
         capacity = self._sink().capacity()
         with self._lock:
             left = self._most_messages - self._running
-            waiting = self._waiting - sum(len(self._destinations[name].waiting) for name in slow)
+            waiting = feed.waiting - sum(len(self._destinations[name].waiting) for name in slow)
             if capacity.messages > 1 and capacity.has_rivals:
                 ahead = left  # Only a large fetch fills the calls of many destinations.
             else:
                 ahead = min(self._pace.count(time.monotonic()), left) if prefetch else 0
             wanted = (capacity.calls - self._slots) * capacity.messages
             wanted += ahead if top_up or waiting <= ahead // 2 else 0
-            return max(0, min(wanted - waiting, left - self._waiting))
+            room = max(int(self._has_turn(feed)), min(wanted - waiting, left - feed.waiting))
+            feed.wants_room = not room and len(self._feeds) > 1
+            return room
 
-    def space(self) -> int:
+    def slots(self) -> int:
+        return self._sink().capacity().calls
+
+    def space(self, feed: Feed) -> int:
         """Return the most jobs that may be added now, whether or not slots are free for them."""
-        return max(0, self._most_messages - self._running - self._waiting)
+        return max(0, self._most_messages - self._running - feed.waiting)
 
-    def add(self, lanes: Sequence[Job]) -> None:
+    def add(self, feed: Feed, lanes: Sequence[Job]) -> None:
         """Take the lanes of one origin, each by its first job, and start as many calls as there are free slots."""
         with self._lock:
             for job in lanes:
+                job.feed = feed
                 job.origin.unstarted += 1
                 if job.next is not None:
                     self._admit_followers(job)
                 self._enqueue(job)
-            self._origins.update(job.origin for job in lanes[:1])
-            self._low_water += len(lanes) // 2
+            feed.origins.update(job.origin for job in lanes[:1])
+            feed.low_water += len(lanes) // 2
             calls = self._next_calls(now := time.monotonic())
             self._note_congestion(now)
-        self._start(calls)
+            due = self._newly_due(besides=feed)
+        self._act(due, calls)
 
-    def until_due(self) -> float:
+    def until_due(self, feed: Feed) -> float:
         """Return the seconds after which `collect` should be called."""
         with self._lock:
-            self._announced = self._due_at()
-            due = min([self._announced, *(origin.start_by for origin in self._origins if origin.unstarted)])
+            feed.announced = feed.due_at()
+            due = min([feed.announced, *(origin.start_by for origin in feed.origins if origin.unstarted)])
             return max(0.0, due - time.monotonic())
 
-    def collect(self, *, early: bool = False) -> list[Job]:
-        """Return the jobs that have ended or may no longer start, those of a lane in their order. Unless `early`,
-        deliveries wait a little for others.
+    def collect(self, feed: Feed, *, early: bool = False) -> list[Job]:
+        """Return the feed's jobs that have ended or may no longer start, those of a lane in their order. Unless
+        `early`, deliveries wait a little for others.
         """
         with self._lock:
             now = time.monotonic()
-            self._origins = {origin for origin in self._origins if origin.unstarted}
-            overdue = {origin for origin in self._origins if _is_overdue(origin, now)}
-            for jobs in self._calls.values() if overdue and self._behind else ():
+            feed.origins = {origin for origin in feed.origins if origin.unstarted}
+            overdue = {origin for origin in feed.origins if _is_overdue(origin, now)}
+            for jobs in self._calls.values() if overdue and feed.behind else ():
                 for job in jobs:
                     if job.origin in overdue:
                         self._give_back_followers(job, None)
@@ -179,24 +176,51 @@ class Scheduler:
             calls = self._next_calls(now)
             self._note_congestion(now)
             ended: list[Job] = []
-            if early or now >= self._due_at():
-                ended, self._ended, self._first_end = self._ended, ended, math.inf
-                self._low_water = self._waiting // 2
+            if early or now >= feed.due_at():
+                ended, feed.ended, feed.first_end = feed.ended, ended, math.inf
+                feed.low_water = feed.waiting // 2
                 doubted = (one.doubted[0].ended for one in self._destinations.values() if one.doubted)
-                self._collect_at = min(doubted, default=math.inf) + RECENT_S
-        self._start(calls)
+                feed.collect_at = min(doubted, default=math.inf) + RECENT_S
+            due = self._newly_due(besides=feed)
+        self._act(due, calls)
         return ended
 
-    def oldest_call(self) -> ScheduledCall | None:
+    def withdraw(self, feed: Feed) -> None:
+        """Let none of the jobs start that the feed has added so far. `collect` gives them back."""
         with self._lock:
-            return next(iter(self._calls), None)
+            for origin in feed.origins:
+                origin.start_by = -math.inf
 
-    def stuck_jobs(self) -> list[Job]:
+    def transfer(self, job: Job, call: ScheduledCall, feed: Feed, origin: Origin, message: Message) -> None:
+        """Pass the job of a call to another feed, which knows it as `message` of `origin`. That feed collects it, also
+        if it has ended already. The rest of its lane is given back.
+        """
+        with self._lock:
+            self._give_back_followers(job, None)
+            if job in job.feed.ended:
+                job.feed.ended.remove(job)
+            job.feed, job.origin, job.message = feed, origin, message
+            call.origin, call.messages = origin, [message]
+            if call not in self._calls:
+                feed.return_now(job)
+        feed.on_due()
+
+    def oldest_call(self, feed: Feed) -> ScheduledCall | None:
+        with self._lock:
+            return next((call for call, jobs in self._calls.items() if jobs[0].feed is feed), None)
+
+    def old_calls(self, feed: Feed, started_before: float) -> dict[ScheduledCall, Job]:
+        """Return the feed's running calls that started before this `time.monotonic()`, each with its first job."""
+        with self._lock:
+            old = takewhile(lambda call: call.started < started_before, self._calls)
+            return {call: self._calls[call][0] for call in old if self._calls[call][0].feed is feed}
+
+    def stuck_jobs(self, feed: Feed) -> list[Job]:
         """Return the jobs that still run, although their calls have released their slots. Nothing may wait for them."""
         if not self._stuck:
             return []
         with self._lock:
-            return [job for call in self._stuck for job in self._calls[call]]
+            return [job for call in self._stuck for job in self._calls[call] if job.feed is feed]
 
     def slow_destinations(self, full_s: float, also: Collection[str]) -> dict[str, int]:
         """Return how many more jobs each slow destination has room for, and each of `also`.
@@ -226,30 +250,50 @@ class Scheduler:
         call.is_cancelled = True
         self._sink().stop(call)
 
-    def _due_at(self) -> float:
-        """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
-        gathered = self._first_end + (PREFETCH_S / 2 if self._waiting > self._low_water else GATHER_S)
-        return gathered if gathered < self._collect_at else self._collect_at
+    # The feeds.
+
+    def _has_turn(self, feed: Feed) -> bool:
+        """Return whether a feed may queue a job for the next slot, because another feed has had the last one."""
+        return not feed.waiting and self._latest is not feed and self._latest is not None
+
+    def _newly_due(self, *, besides: Feed | None = None, has_free_slot: bool = False) -> list[Feed]:
+        """Return the feeds whose owners have to be told that they should collect sooner."""
+        due = []
+        for feed in self._feeds:
+            if feed.wants_room and ((has_free_slot and not feed.ended) or self._has_turn(feed)):
+                feed.wants_room, feed.collect_at = False, 0.0
+            if feed is not besides and (due_at := feed.due_at()) < feed.announced:
+                feed.announced = due_at
+                due.append(feed)
+        return due
+
+    def _act(self, due: list[Feed], calls: list[ScheduledCall]) -> None:
+        """Do what a change has led to, once the lock is free."""
+        for feed in due:
+            feed.on_due()
+        if calls:
+            self._start(calls)
 
     # The way of a job: it waits, starts, and ends.
 
     def _admit_followers(self, job: Job) -> None:
+        feed = job.feed
         while (following := job.next) is not None:
-            if self._behind >= self._most_messages:
-                job.next, self._collect_at = None, 0.0
+            if feed.behind >= self._most_messages:
+                job.next = None
                 for surplus in following.lane():
                     surplus.next = surplus.outcome = None
-                    self._ended.append(surplus)
+                    feed.return_now(surplus)
                 return
-            self._behind += 1
+            feed.behind += 1
+            following.feed = feed
             job.origin.unstarted += 1
             job = following
 
     def _enqueue(self, job: Job | None) -> None:
         while job is not None and job.outcome is not None:
             job.origin.unstarted -= 1
-            self._ended.append(job)
-            self._collect_at = 0.0
+            job.feed.return_now(job)
             job = self._follower(job, goes_on=job.outcome == DELIVERED)
         if job is not None:
             one = self._destinations.get(job.destination) or self._destination(job.destination)
@@ -257,7 +301,7 @@ class Scheduler:
                 one.waiting.appendleft(job)
             else:
                 one.waiting.append(job)
-            self._waiting += 1
+            job.feed.waiting += 1
             self._startable[one] = None
 
     def _next_calls(self, now: float) -> list[ScheduledCall]:
@@ -272,14 +316,15 @@ class Scheduler:
             elif one.capacity.keeps_order and one.running and one.waiting[0].origin is not one.origin:
                 del self._startable[one]
             elif _is_overdue(one.waiting[0].origin, now):
-                one.is_halted, self._collect_at = True, 0.0
+                self._halt(one, one.cause)
             else:
                 calls.append(self._begin(one, now))
         return calls
 
     def _begin(self, one: _Destination, now: float) -> ScheduledCall:
         job = one.waiting.popleft()
-        self._waiting -= 1
+        job.feed.waiting -= 1
+        self._latest = job.feed
         jobs, messages, origin, size = [job], [job.message], job.origin, len(job.message.data)
         if one.capacity.messages > 1:
             size = self._fill(jobs, one, size)
@@ -305,8 +350,9 @@ class Scheduler:
             one = self._destinations[call.destination]
             self._stuck.add(call)
             self._count_slot(call, one, -1)
-            self._startable[one], self._collect_at = None, 0.0
-        self._on_due()
+            self._startable[one], self._calls[call][0].feed.collect_at = None, 0.0
+            due = self._newly_due(has_free_slot=True)
+        self._act(due, [])
 
     def _fill(self, jobs: list[Job], one: _Destination, size: int) -> int:
         """Add further jobs to the first of a call, as far as they fit. Return the bytes of all."""
@@ -320,7 +366,7 @@ class Scheduler:
                 break
             if follower is None:
                 one.waiting.popleft()
-                self._waiting -= 1
+                job.feed.waiting -= 1
             else:
                 self._follower(jobs[-1], goes_on=True)
             jobs.append(job)
@@ -357,22 +403,20 @@ class Scheduler:
             if not is_accepted and any(isinstance(result, Doubt) and result.outage for result in results):
                 one.record.failures += 1
                 one.doubted.append(call)
-                self._collect_at = min(self._collect_at, now + RECENT_S)
+                owner = self._calls[call][0].feed
+                owner.collect_at = min(owner.collect_at, now + RECENT_S)
             else:
                 self._close(call, one)
             if one.doubted and (is_accepted or len(one.doubted) == one.running):
                 self._close_doubted(one)
-            calls = self._next_calls(now) if self._waiting else []
-            if self._ended and now < self._first_end:
-                self._first_end = now
-            if self._ended and not calls:
-                self._collect_at = min(self._collect_at, now + GATHER_S if self._calls else 0.0)
-            if is_sooner := (due_at := self._due_at()) < self._announced:
-                self._announced = due_at
-        if is_sooner:
-            self._on_due()
-        if calls:
-            self._start(calls)
+            calls = self._next_calls(now)
+            for feed in self._feeds:
+                if feed.ended and now < feed.first_end:
+                    feed.first_end = now
+                if feed.ended and not calls:
+                    feed.collect_at = min(feed.collect_at, now + GATHER_S if self._calls else 0.0)
+            due = self._newly_due(has_free_slot=not calls)
+        self._act(due, calls)
 
     def _close(self, call: ScheduledCall, one: _Destination) -> None:
         """Free a call's slot, give its jobs their outcomes, and let their lanes go on."""
@@ -388,8 +432,9 @@ class Scheduler:
                 job.call, job.cause = None, CANCELLED
             else:
                 job.outcome = self._judge.outcome(result, job.message.id, one.name, call.started)
+                job.feed.collect_at = 0.0
                 self._note_failure(one, job.outcome)
-            self._ended.append(job)
+            job.feed.ended.append(job)
             if job.next is not None:
                 self._enqueue(self._follower(job, goes_on=job.outcome == DELIVERED or one.capacity.keeps_order))
         call.results = ()
@@ -405,24 +450,29 @@ class Scheduler:
             self._close(one.doubted.pop(0), one)
 
     def _note_failure(self, one: _Destination, outcome: Outcome) -> None:
-        self._collect_at = 0.0
         if isinstance(outcome, Defer) and outcome.destination in (None, one.name):
             one.record.accepted_end = -math.inf
             for refused in [one] if outcome.destination else self._destinations.values():
-                refused.is_halted, refused.cause = True, outcome
+                self._halt(refused, outcome)
+
+    def _halt(self, one: _Destination, cause: Defer | None) -> None:
+        one.is_halted, one.cause = True, cause
+        for feed in self._feeds:  # Any of the owners may be busy.
+            feed.collect_at = 0.0
 
     def _follower(self, job: Job, *, goes_on: bool) -> Job | None:
         """Take the next job off a job's lane, or give back the rest of the lane unless it `goes_on`."""
         if not goes_on:
             self._give_back_followers(job, AFTER_FAILURE)
         following, job.next = job.next, None
-        self._behind -= following is not None
+        job.feed.behind -= following is not None
         return following
 
     def _give_back_waiting(self, one: _Destination) -> None:
-        self._waiting -= len(one.waiting)
         while one.waiting:
-            self._give_back(job := one.waiting.popleft(), one.cause)
+            job = one.waiting.popleft()
+            job.feed.waiting -= 1
+            self._give_back(job, one.cause)
             self._give_back_followers(job, one.cause)
         for call, jobs in self._calls.items() if one.capacity.keeps_order else ():
             for job in jobs if call.destination == one.name else ():
@@ -432,15 +482,14 @@ class Scheduler:
     def _give_back_followers(self, job: Job, cause: Outcome | None) -> None:
         following, job.next = job.next, None
         for follower in following.lane() if following else ():
-            self._behind -= 1
+            job.feed.behind -= 1
             follower.next = None
             self._give_back(follower, cause)
 
     def _give_back(self, job: Job, cause: Outcome | None) -> None:
         job.outcome, job.cause = None, cause
         job.origin.unstarted -= 1
-        self._ended.append(job)
-        self._collect_at = 0.0
+        job.feed.return_now(job)
 
     # The limits of destinations.
 

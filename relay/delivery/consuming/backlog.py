@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable
-from itertools import count
+import math
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import count, takewhile
 from operator import attrgetter
 from typing import Final
 
@@ -17,26 +18,38 @@ MOST_TOGETHER: Final = 100
 class Fetched(Job):
     """A record on its way. It gets an origin when it is scheduled."""
 
-    __slots__ = ("key", "number", "record")
+    __slots__ = ("held_since", "is_set_aside", "key", "number", "record")
 
     def __init__(self, record: Record, number: int, key: str | None) -> None:
         self.message, self.record, self.number = record.message, record, number
         self.key = key
         """The key whose order it keeps; None in an unordered sink."""
+        self.held_since = math.inf
+        """The `time.monotonic()` at which it was first held, as the first job of a lane."""
+        self.is_set_aside = False
+        """True if it is to be stored in the outbox."""
         self.destination = self.next = self.outcome = self.cause = self.call = None
 
 
 class Backlog:
-    """A job is ready, taken, or behind taken jobs of its key. Those that are taken are running, or being stored."""
+    """A job is ready, taken, held, or behind such jobs of its key. One that is taken is with the scheduler, or with
+    the thread that uses the database.
+    """
 
     def __init__(self, *, ordered: bool) -> None:
         self._ordered = ordered
         self._numbers = count()
         self.messages = self.size = 0
         """The number of all jobs, and the bytes of their data."""
+        self.of_key: dict[str, dict[Fetched, None]] = {}
+        """All jobs of each key, in their order."""
         self.taken: set[Fetched] = set()
+        self.held_until = math.inf
+        """The `time.monotonic()` at which the held jobs should become ready."""
+        self._held: list[Fetched] = []
         self._ready: list[Fetched] = []
-        self._taken_of_key: dict[str, int] = {}
+        self._ahead_of_key: dict[str, int] = {}
+        """The number of each key's jobs that are taken or held."""
         self._behind: dict[str, list[Fetched]] = {}
 
     @property
@@ -48,6 +61,9 @@ class Backlog:
         self._ready += jobs
         self.messages += len(jobs)
         self.size += sum([len(job.message.data) for job in jobs])
+        for job in jobs if self._ordered else ():
+            if job.key is not None:
+                self.of_key.setdefault(job.key, {})[job] = None
 
     def take(self, way_of: Callable[[Fetched], Hashable]) -> list[list[Fetched]]:
         """Take the ready jobs, in lanes. A lane has one job without a key, or the first jobs of one key, as far as
@@ -58,12 +74,12 @@ class Backlog:
         for job in ready:
             if (key := job.key) is None:
                 lanes.append([job])
-            elif key not in self._taken_of_key:
+            elif key not in self._ahead_of_key:
                 lanes.append(of_key.setdefault(key, [job]))
-                self._taken_of_key[key] = 1
+                self._ahead_of_key[key] = 1
             elif (lane := of_key.get(key)) and len(lane) < MOST_TOGETHER and way_of(job) == way_of(lane[0]):
                 lane.append(job)
-                self._taken_of_key[key] += 1
+                self._ahead_of_key[key] += 1
             else:
                 of_key.pop(key, None)
                 self._behind.setdefault(key, []).append(job)
@@ -71,23 +87,43 @@ class Backlog:
             self.taken.add(job)
         return lanes
 
-    def put_back(self, job: Fetched) -> None:
-        """Make a taken job wait again, in its place in the order."""
-        job.outcome = job.cause = job.call = None
-        (self._ready if job.key is None else self._behind.setdefault(job.key, [])).append(job)
-        self._untake(job)
+    def put_back(self, jobs: Iterable[Fetched]) -> None:
+        """Make taken jobs wait again, in their places in the order."""
+        for job in jobs:
+            job.outcome = job.cause = job.call = None
+            (self._ready if job.key is None else self._behind.setdefault(job.key, [])).append(job)
+            self._untake(job)
+
+    def hold(self, lane: Sequence[Fetched], until: float) -> None:
+        """Keep a taken lane, and the rest of its key, from being taken until `end_holds`."""
+        self.taken.difference_update(lane)
+        self._held += lane
+        self.held_until = min(self.held_until, until)
+
+    def end_holds(self) -> None:
+        held, self._held, self.held_until = self._held, [], math.inf
+        self.taken.update(held)
+        self.put_back(held)
+
+    def not_set_aside(self, key: str) -> list[Fetched]:
+        """Return a key's jobs after the last that is set aside, in their order."""
+        return list(takewhile(lambda job: not job.is_set_aside, reversed(self.of_key[key])))[::-1]
 
     def remove(self, jobs: Iterable[Fetched]) -> None:
         """Forget taken jobs."""
         for job in jobs:
             self.messages -= 1
-            self.size -= len(job.message.data)
+            self.size -= len(job.record.message.data)
             self._untake(job)
+            if (key := job.key) is not None:
+                del self.of_key[key][job]
+                if not self.of_key[key]:
+                    del self.of_key[key]
 
     def _untake(self, job: Fetched) -> None:
         self.taken.remove(job)
         if (key := job.key) is not None:
-            self._taken_of_key[key] -= 1
-            if not self._taken_of_key[key]:
-                del self._taken_of_key[key]
+            self._ahead_of_key[key] -= 1
+            if not self._ahead_of_key[key]:
+                del self._ahead_of_key[key]
                 self._ready += self._behind.pop(key, ())

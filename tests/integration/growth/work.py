@@ -106,7 +106,16 @@ BY_HAND = [
     *("adopt/cutover/gates/sink", "doctor/common/first_in_line", "doctor/common/estimate_due"),
     *("adopt/cutover/verify/undelivered", "apply/history", "erase/owners", "replay/undelivered", "replay/count_copies"),
     *("dead/not_requeued", "dead/requeued_in_history", "dead/requeued_sink", "settle/postpone_keys"),
-    *("settle/write_ledger", "consuming/keys", "consuming/waiting", "running/lock_message", "history/prune"),
+    *(
+        "settle/write_ledger",
+        "consuming/keys",
+        "consuming/waiting",
+        "consuming/stored",
+        "consuming/claim",
+        "consuming/delete",
+        "running/lock_message",
+        "history/prune",
+    ),
     *("dashboard/blockers", "dashboard/sample_dead_groups"),
 ]
 """Statements whose callers need a broker, a framework or a rare event. They get `VALUES`, and else null."""
@@ -134,6 +143,8 @@ VALUES = {
     "until": "infinity",
     "rows": 100,
     "keys": ["hot"],
+    "digests": ["none"],
+    "group": "none",
     "places": ["(0,1)"],
 }
 

@@ -12,9 +12,9 @@ import pytest
 from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
 from sinks.concurrency import Capacity, Concurrent, Doubt, Origin
 from sinks.scheduling import judge
-from sinks.scheduling.jobs import CANCELLED, jobs_of, link_lanes
+from sinks.scheduling.jobs import CANCELLED, PREFETCH_S, jobs_of, link_lanes
 from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
-from sinks.scheduling.scheduler import PREFETCH_S, Scheduler
+from sinks.scheduling.scheduler import Scheduler
 from sinks.testing import message
 from tests.harness.clock import replace_clock
 
@@ -28,7 +28,8 @@ class ByHand(Sink, Concurrent):
     def __init__(self, capacity, *, ordered=False, most=1000):
         super().__init__(SinkConfig("main", SinkOptions(), ordered=ordered))
         self.limits, self.running = capacity, []
-        self.scheduler = Scheduler(lambda: self, Judge(), lambda: None, most, math.inf)
+        self.scheduler = Scheduler(lambda: self, Judge(), most, math.inf)
+        self.feed = self.scheduler.new_feed(lambda: None)
 
     def send(self, batch):
         raise NotImplementedError
@@ -45,9 +46,9 @@ class ByHand(Sink, Concurrent):
     def start(self, call):
         self.running.append(call)
 
-    def add(self, messages):
+    def add(self, messages, feed=None):
         jobs = jobs_of(self, messages, origin := Origin(0, None, NEVER, Context(), math.inf))
-        self.scheduler.add(link_lanes(self, jobs, ordered=self.config.ordered))
+        self.scheduler.add(feed or self.feed, link_lanes(self, jobs, ordered=self.config.ordered))
         return origin
 
     def end(self, result=DELIVERED, at=0):
@@ -56,7 +57,7 @@ class ByHand(Sink, Concurrent):
         return call
 
     def outcomes(self):
-        return [job.outcome for job in self.scheduler.collect(early=True)]
+        return [job.outcome for job in self.scheduler.collect(self.feed, early=True)]
 
 
 def some(count):
@@ -80,7 +81,7 @@ def test_each_job_ends_once_within_the_limits_and_in_the_order_of_its_lane(seed)
         if added < 300 and chance.random() < 0.2:
             # A source fetches no key again that is still in an ordered sink's scheduler.
             keys = [f"{len(origins) if mode == 'ordered' else ''} {key}" for key in range(4)]
-            count = min(chance.randint(1, 30), sink.scheduler.space())
+            count = min(chance.randint(1, 30), sink.scheduler.space(sink.feed))
             origins.append(
                 sink.add([message(added + n, kind=chance.choice("abc"), key=chance.choice(keys)) for n in range(count)])
             )
@@ -93,12 +94,16 @@ def test_each_job_ends_once_within_the_limits_and_in_the_order_of_its_lane(seed)
         else:
             if origins and chance.random() < 0.1:
                 chance.choice(origins).start_by = 0.0
-            ended += sink.scheduler.collect(early=chance.random() < 0.5)
+            ended += sink.scheduler.collect(sink.feed, early=chance.random() < 0.5)
         assert len(sink.running) <= 5
         assert max(Counter(call.destination for call in sink.running).values(), default=0) <= 3
     assert sorted(job.message.id for job in ended) == list(range(added))
     assert sorted(one.id for one in started) == sorted(job.message.id for job in ended if job.outcome is not None)
-    assert (sink.scheduler.space(), sink.scheduler.oldest_call(), {one.unstarted for one in origins}) == (40, None, {0})
+    assert (
+        sink.scheduler.space(sink.feed),
+        sink.scheduler.oldest_call(sink.feed),
+        {one.unstarted for one in origins},
+    ) == (40, None, {0})
     lanes = defaultdict(list)
     for one in started if mode != "unordered" else ():
         lanes[one.key if mode == "ordered" else (one.kind, one.key)].append(one.id)
@@ -120,11 +125,11 @@ def test_calls_that_end_within_their_start_do_not_nest():
 def test_only_quick_jobs_are_fetched_ahead(skip, seconds, room):
     sink = ByHand(Capacity(16, 16))
     sink.add(some(16))
-    assert sink.scheduler.room() == 0
+    assert sink.scheduler.room(sink.feed) == 0
     skip(seconds)
     while sink.running:
         sink.end()
-    assert (sink.scheduler.room(), sink.scheduler.room(prefetch=False)) == (room, 16)
+    assert (sink.scheduler.room(sink.feed), sink.scheduler.room(sink.feed, prefetch=False)) == (room, 16)
 
 
 def test_a_backlog_needs_one_collection_for_each_half_of_the_jobs_that_are_fetched_ahead(skip):
@@ -133,9 +138,9 @@ def test_a_backlog_needs_one_collection_for_each_half_of_the_jobs_that_are_fetch
     for _ in range(2000):
         skip(0.001)
         sink.end()
-        if not sink.scheduler.until_due():
-            collections.append(len(sink.scheduler.collect()))
-            room = sink.scheduler.room(top_up=True)
+        if not sink.scheduler.until_due(sink.feed):
+            collections.append(len(sink.scheduler.collect(sink.feed)))
+            room = sink.scheduler.room(sink.feed, top_up=True)
             skip(0.001)
             sink.end()  # While the owner fetches.
             sink.add(some(room))
@@ -148,9 +153,9 @@ def test_the_rest_of_a_backlog_needs_few_collections(skip):
     while sink.running:
         skip(0.0002)
         sink.end()
-        if not sink.scheduler.until_due():
-            collections += bool(sink.scheduler.collect())
-            sink.scheduler.room(top_up=True)
+        if not sink.scheduler.until_due(sink.feed):
+            collections += bool(sink.scheduler.collect(sink.feed))
+            sink.scheduler.room(sink.feed, top_up=True)
     assert collections <= 8
 
 
@@ -159,7 +164,7 @@ def test_a_delivery_is_collected_although_many_jobs_wait(skip):
     sink.add(some(100))
     sink.end()
     skip(PREFETCH_S / 2)
-    assert len(sink.scheduler.collect()) == 1
+    assert len(sink.scheduler.collect(sink.feed)) == 1
 
 
 def test_a_failure_waits_for_the_calls_beside_it(skip):
@@ -175,7 +180,7 @@ def test_a_failure_does_not_wait_long_for_a_call_that_hangs(skip):
     sink = ByHand(Capacity(2, 2))
     sink.add(some(2))
     sink.end(DOUBT)
-    skip(sink.scheduler.until_due())
+    skip(sink.scheduler.until_due(sink.feed))
     assert sink.outcomes() == [DOWN]
 
 
@@ -225,5 +230,57 @@ def test_a_cancelled_call_keeps_its_lane_until_it_ends_and_is_no_failure(skip, r
     sink.scheduler.cancel(call)
     assert (sink.stopped, len(sink.running), sink.outcomes()) == (call, 2, [])
     sink.end(result)
-    job = next(job for job in sink.scheduler.collect(early=True) if job.message.id == 1)
+    job = next(job for job in sink.scheduler.collect(sink.feed, early=True) if job.message.id == 1)
     assert (job.outcome, job.cause) == ((DELIVERED, None) if result is DELIVERED else (None, CANCELLED))
+
+
+def test_two_feeds_share_the_slots_and_take_turns_while_all_are_in_use(skip):
+    sink, woken = ByHand(Capacity(2, 2), most=2), []
+    feeds = {"outbox": sink.feed, "broker": sink.scheduler.new_feed(lambda: woken.append(True))}
+    started = []
+    for _ in range(10):
+        for name, feed in feeds.items():
+            sink.scheduler.collect(feed, early=True)
+            sink.add([message(0, kind="a", key=name)] * sink.scheduler.room(feed, prefetch=False), feed)
+            sink.scheduler.until_due(feed)
+        assert len(sink.running) == 2
+        started.append(sink.end().messages[0].key)
+    assert started == ["outbox", "outbox", *["broker", "outbox"] * 4]
+    assert woken
+
+
+def test_a_feed_without_room_is_told_when_the_other_leaves_a_slot_free(skip):
+    sink, woken = ByHand(Capacity(2, 2)), []
+    other = sink.scheduler.new_feed(lambda: woken.append(True))
+    sink.add(some(1))
+    sink.add(some(1), other)
+    assert (sink.scheduler.room(other), sink.scheduler.until_due(other)) == (0, math.inf)
+    sink.end()
+    assert (woken, sink.scheduler.room(other, prefetch=False)) == ([True], 1)
+
+
+def test_an_owner_that_is_busy_does_not_stop_the_other_feed(skip):
+    sink = ByHand(Capacity(1, 1))
+    other = sink.scheduler.new_feed(lambda: None)
+    sink.add(some(2)).start_by = time.monotonic() + 1
+    skip(2)
+    sink.end()
+    sink.scheduler.collect(other)
+    sink.add(some(1), other)
+    assert (len(sink.running), sink.outcomes()) == (1, [DELIVERED, None])
+
+
+@pytest.mark.parametrize("ends_first", [False, True])
+def test_a_job_that_is_transferred_is_collected_by_its_new_feed_alone(ends_first):
+    sink = ByHand(Capacity(1, 1), ordered=True)
+    other, origin = sink.scheduler.new_feed(lambda: None), Origin(0, None, NEVER, Context(), math.inf)
+    sink.add([message(number, kind="a", key="k") for number in range(3)])
+    ((call, job),) = sink.scheduler.old_calls(sink.feed, math.inf).items()
+    sink.scheduler.withdraw(sink.feed)
+    if ends_first:
+        sink.end()
+    sink.scheduler.transfer(job, call, other, origin, message(7))
+    if not ends_first:
+        sink.end()
+    assert [(one.message.id, one.outcome) for one in sink.scheduler.collect(other, early=True)] == [(7, DELIVERED)]
+    assert (sink.outcomes(), sink.running, call.origin) == ([None, None], [], origin)

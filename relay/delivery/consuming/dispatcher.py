@@ -1,0 +1,319 @@
+"""The way of a fetched job: to the scheduler or to the outbox, and from there to its acknowledgement.
+
+A success is acknowledged. A failure is acknowledged once it is stored, and so is a job that is set aside or taken over.
+A record whose lease is lost is dropped, because the broker gives it out again.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+from collections.abc import Callable, Sequence
+from contextvars import Context, copy_context
+from enum import Enum, auto
+from itertools import pairwise
+from typing import Final, cast
+from uuid import uuid4
+
+from relay.claims.claim import Claim
+from relay.delivery.active import LONGEST_WAIT_S
+from relay.delivery.consuming.backlog import Backlog, Fetched
+from relay.delivery.consuming.holding import LONG_CALL_S, LONGEST_HOLD_S, Holding
+from relay.delivery.consuming.link import ConsumerLink
+from relay.delivery.consuming.rows import SUSPECT_CRASHES
+from relay.delivery.consuming.store import Answer, KeyState, Lane, Store
+from relay.delivery.consuming.takeovers import Takeover
+from relay.log import log
+from relay.shutdown import Shutdown
+from relay.telemetry.metrics import Metrics
+from sinks.base import DELIVERED, Cancellation, Defer, Reject, Retry, SinkUnavailable
+from sinks.concurrency import Failed, Origin
+from sinks.scheduling.jobs import CANCELLED, Feed
+from sinks.sources import Lease, Source
+
+TAKEOVER_S: Final = 5.0
+"""The seconds after which the outbox takes a running job over, unless a third of the lease is less."""
+HURRIED_TAKEOVER_S: Final = 0.25
+"""The same for a job that holds up a rebalance, a stop, or a key that is set aside."""
+SHORTEST_HOLD_S: Final = 0.05
+"""The seconds after which a key that has just begun to wait is asked about again. This grows to `LONGEST_WAIT_S`."""
+
+
+class Way(Enum):
+    """The next step of a job."""
+
+    RUN = auto()
+    STORE = auto()
+    ASK = auto()
+    """Its key may wait, or the outbox may have the job already."""
+    HOLD = auto()
+    """Its kind has an outage."""
+    DROP = auto()
+
+
+class Dispatcher:
+    """The jobs of one consumer, in its thread. `source` returns the current source, and `feed` is the consumer's."""
+
+    def __init__(
+        self,
+        link: ConsumerLink,
+        feed: Feed,
+        store: Store,
+        source: Callable[[], Source],
+        *,
+        shutdown: Shutdown,
+        metrics: Metrics,
+    ) -> None:
+        self._link, self._scheduler, self._feed, self._store = link, link.scheduler, feed, store
+        self._source, self._shutdown, self._metrics = source, shutdown, metrics
+        self._settings = settings = link.shared.settings
+        self.backlog = Backlog(ordered=settings.ordered)
+        self.start_at = 0.0
+        """The `time.monotonic()` before which the sink cannot start jobs."""
+        self.is_full = False
+        """True if the consumer would fetch more, were it not for its memory."""
+        self._holding = Holding(settings.name)
+        link.on_delivered = self._holding.note_kinds
+        self._free_keys: dict[str | None, Lease] = {}
+        """The keys that the database has just found not to wait, each with the lease for which it was asked."""
+        self._takeovers: dict[Fetched, Takeover] = {}
+        """The takeovers that are under way, or that the outbox has refused."""
+        self._take_over_at = 0.0
+
+    def forget(self) -> None:
+        """Forget all jobs, because the source has given them back."""
+        self.backlog, self.is_full = Backlog(ordered=self._settings.ordered), False
+        self._free_keys.clear()
+
+    # Start.
+
+    def dispatch(self) -> int:
+        """Send each job that is ready on its way. Return the number of lanes that the scheduler got."""
+        backlog, scheduled = self.backlog, 0
+        if self.is_full and self._holding.allowance:
+            self._make_room()
+        if time.monotonic() >= backlog.held_until:
+            backlog.end_holds()
+        while backlog.has_ready:
+            runs: dict[Lease, list[Lane]] = {}
+            failing: dict[str, list[Lane]] = {}
+            for lane in backlog.take(self._way_of):
+                way, lease = self._way_of(lane[0])
+                if way is Way.RUN:
+                    runs.setdefault(lease, []).append(lane)
+                elif way is Way.ASK:
+                    self._store.ask(lane)
+                elif way is Way.HOLD:
+                    failing.setdefault(lane[0].message.kind, []).append(lane)
+                elif way is Way.STORE:
+                    for job in lane:
+                        job.outcome = Reject(job.record.problem) if job.record.problem else None
+                    self._store.store(lane)
+                else:
+                    self._source().release([job.record for job in lane if not lease.is_lost()])
+                    backlog.remove(lane)
+            self._free_keys.clear()
+            for lease, lanes in runs.items():
+                self._schedule(lease, lanes)
+                scheduled += len(lanes)
+            for kind, lanes in failing.items():
+                self._probe_or_hold(kind, lanes)
+        return scheduled
+
+    def _way_of(self, job: Fetched) -> tuple[Way, Lease]:
+        record, key = job.record, job.key
+        lease = record.lease
+        if lease.is_ending or lease.is_lost() or self._shutdown.is_set():
+            return Way.DROP, lease
+        if job.is_set_aside or record.problem or record.crashes >= SUSPECT_CRASHES:
+            return Way.STORE, lease
+        may_wait = key is not None and self._free_keys.get(key) is not lease and self._store.may_wait(key, lease)
+        if may_wait or record.may_be_repeated:
+            return Way.ASK, lease
+        return Way.HOLD if job.message.kind in self._holding.outages else Way.RUN, lease
+
+    def _schedule(self, lease: Lease, lanes: Sequence[Lane]) -> None:
+        jobs, now, is_stopping = [job for lane in lanes for job in lane], time.monotonic(), self._shutdown.is_set
+        cancellation = Cancellation(lease.is_lost, lambda: lease.is_ending or is_stopping())
+        origin = Origin(time.time_ns() // 1000, None, cancellation, self._span(jobs), now + LONGEST_WAIT_S)
+        origin.max_attempts = self._settings.max_attempts
+        origin.own_max_attempts = {job.message.id: job.record.max_attempts for job in jobs if job.record.max_attempts}
+        for job in jobs:
+            job.origin = origin
+        for lane in lanes:
+            for job, following in pairwise(lane) if len(lane) > 1 else ():
+                job.next = following
+        self._scheduler.add(self._feed, [lane[0] for lane in lanes])
+
+    def _span(self, jobs: Sequence[Fetched]) -> Context:
+        """Return a context with a trace span for these jobs, which links to their writers."""
+        claim = Claim(uuid4(), self._settings.name, [], [job.message for job in jobs], 0)
+        with self._metrics.traces.batch(claim, time.monotonic()):
+            return copy_context()
+
+    # Hold, and set aside.
+
+    def _probe_or_hold(self, kind: str, lanes: list[Lane]) -> None:
+        now = time.monotonic()
+        if self._holding.take_probe(kind, now):
+            # Not the oldest, because what looks like an outage may be a run of bad messages.
+            probe, *rest = lanes.pop(random.randrange(len(lanes)))
+            self.backlog.put_back(rest)
+            self._schedule(probe.record.lease, [[probe]])
+        for lane in lanes:
+            self._hold(lane, self._holding.outages.get(kind, now), is_urgent=self.is_full)
+
+    def _hold(self, lane: Lane, until: float, *, is_urgent: bool, is_blocked: bool = False) -> None:
+        """Hold a lane until this `time.monotonic()`, or set it aside with the rest of its key."""
+        first, now = lane[0], time.monotonic()
+        first.held_since = min(first.held_since, now)
+        if is_blocked or is_urgent or now >= first.held_since + LONGEST_HOLD_S:
+            self._set_aside(lane if first.key is None else self.backlog.not_set_aside(first.key), is_free=is_blocked)
+        if first.is_set_aside:
+            self.backlog.put_back(lane)
+        else:
+            self.backlog.hold(lane, until)
+
+    def _set_aside(self, jobs: Lane, *, is_free: bool = False) -> bool:
+        """Mark as many of these jobs as the allowance permits, or all if that `is_free`. Return False for none."""
+        count = 0 if self._store.is_failing else len(jobs) if is_free else self._holding.spend(len(jobs))
+        for job in jobs[:count]:
+            job.is_set_aside = True
+        return count > 0
+
+    def _make_room(self) -> None:
+        """Set aside the jobs of kinds with an outage, and slow keys if there are too few keys for the slots."""
+        backlog = self.backlog
+        if self._holding.outages:
+            backlog.held_until = min(backlog.held_until, time.monotonic() + SHORTEST_HOLD_S)
+        for key in self._holding.slow_keys(backlog.of_key) if len(backlog.of_key) < self._scheduler.slots() else ():
+            is_large = len(backlog.of_key[key]) * len(backlog.of_key) >= backlog.messages // 2
+            if is_large and self._set_aside(backlog.not_set_aside(key)):
+                self._scheduler.withdraw(self._feed)
+                backlog.held_until = 0.0
+
+    # Take over.
+
+    def take_over_long_jobs(self) -> None:
+        now, longest_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
+        for call, job in self._scheduler.old_calls(self._feed, now - HURRIED_TAKEOVER_S).items():
+            if not isinstance(job, Fetched) or job not in self.backlog.taken or job in self._takeovers:
+                continue
+            if job.key is not None and now >= call.started + LONG_CALL_S:
+                self._holding.note_call(job.key, now - call.started)
+            is_due = now >= call.started + longest_s or job.is_set_aside or job.origin.cancellation.stopping()
+            if is_due and now >= self._take_over_at and not (call.is_cancelled or self._store.is_failing):
+                job.origin.start_by = -math.inf  # The rest of its lane has to wait for the outbox.
+                self._takeovers[job] = takeover = Takeover(job, call)
+                self._store.take_over(takeover)
+
+    def _end_takeover(self, takeover: Takeover) -> None:
+        job, takeover.is_answered = takeover.job, True
+        if takeover.claim is not None:
+            del self._takeovers[job]
+            self._link.take_over(job, takeover.call, takeover.claim, takeover.asked_at)
+            self._acknowledge([job] if job in self.backlog.taken else [], are_stored=True)
+            return
+        if takeover.may_try_again:
+            self._take_over_at = time.monotonic() + LONGEST_WAIT_S
+        if takeover.may_try_again or takeover.has_ended:
+            del self._takeovers[job]
+        if takeover.has_ended:
+            self._end([job])
+
+    def _without_takeovers(self, ended: Sequence[Fetched]) -> list[Fetched]:
+        """Return the jobs that are still the broker's. The others have to wait for the answer to their takeover."""
+        own = []
+        for job in ended:
+            if (takeover := self._takeovers.get(job)) is not None and not takeover.is_answered:
+                takeover.has_ended = True
+            else:
+                self._takeovers.pop(job, None)
+                own.append(job)
+        return own
+
+    # End.
+
+    def collect(self, *, early: bool = False) -> None:
+        """Deal with the jobs that have ended, and with the answers of the database."""
+        jobs = cast("list[Fetched]", self._scheduler.collect(self._feed, early=early))
+        self._end(self._without_takeovers(jobs) if self._takeovers else jobs)
+        while self._store.answers:
+            if isinstance(answer := self._store.answers.popleft(), Takeover):
+                self._end_takeover(answer)
+            elif answer.lane[0] in self.backlog.taken:
+                self._take_answer(answer)
+
+    def _end(self, jobs: Sequence[Fetched]) -> None:
+        if calls := [job.call for job in jobs if job.call is not None]:
+            self._metrics.took_calls(self._settings.name, calls)
+        delivered, taken = [], self.backlog.taken
+        for job in jobs:
+            if job not in taken:  # It is from before a restart of this thread.
+                continue
+            if job.outcome is DELIVERED:
+                delivered.append(job)
+            else:
+                self._not_delivered(job)
+        if delivered:
+            self._learn_from(delivered)
+            self._acknowledge(delivered)
+            self._report(delivered)
+
+    def _not_delivered(self, job: Fetched) -> None:
+        outcome = job.outcome
+        if isinstance(outcome, Failed) and not isinstance(outcome.error, SinkUnavailable):
+            outcome = job.outcome = Retry(outcome.reason)
+        if job.cause is CANCELLED:
+            self._acknowledge([job])
+        elif outcome is None:
+            self.backlog.put_back([job])
+        elif isinstance(outcome, Defer) and outcome.destination is None:
+            # The whole sink cannot run jobs now, so the outbox would be no better place.
+            self.start_at = time.monotonic() + LONGEST_WAIT_S
+            self.backlog.put_back([job])
+        else:
+            if self._holding.note_failure(job.message.kind, outcome):
+                self._scheduler.withdraw(self._feed)
+            self._store.store([job])
+
+    def _learn_from(self, delivered: Sequence[Fetched]) -> None:
+        holding, backlog, successes = self._holding, self.backlog, len(delivered)
+        holding.note_kinds(job.message.kind for job in delivered)
+        # A key that fills more than its share of the memory must not earn its own way into the outbox.
+        share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
+        for job in delivered if backlog.of_key else ():
+            if job.key is not None and job.call is not None:
+                holding.note_call(job.key, job.call.ended - job.call.started)
+                successes -= len(backlog.of_key[job.key]) > share
+        holding.earn(successes)
+
+    def _take_answer(self, answer: Answer) -> None:
+        self._acknowledge([job for job in answer.lane if job in answer.stored], are_stored=True)
+        if not (lane := [job for job in answer.lane if job not in answer.stored]):
+            return
+        for job in lane if answer.key is not None else ():
+            job.record.may_be_repeated = False
+        if answer.key in (None, KeyState.FREE):
+            if answer.key is not None:
+                self._free_keys[lane[0].key] = lane[0].record.lease
+            self.backlog.put_back(lane)
+        else:
+            now = time.monotonic()
+            until = now + min(max((now - lane[0].held_since) / 10, SHORTEST_HOLD_S), LONGEST_WAIT_S)
+            self._hold(lane, until, is_urgent=answer.key is KeyState.STUCK, is_blocked=answer.key is KeyState.BLOCKED)
+
+    def _acknowledge(self, jobs: Sequence[Fetched], *, are_stored: bool = False) -> None:
+        now = time.monotonic()
+        self._source().acknowledge([job.record for job in jobs if now < job.record.lease.until], are_stored=are_stored)
+        self.backlog.remove(jobs)
+
+    def _report(self, delivered: Sequence[Fetched]) -> None:
+        name, began_us = self._settings.name, [job.message.created_us for job in delivered]
+        self._metrics.count(name, {"delivered": len(delivered)}, began_us, time.time_ns() // 1000)
+        self._link.note_delivery()
+        if log.is_debug:
+            for job in delivered:
+                identity = {"message_id": str(job.message.message_id), "kind": job.message.kind}
+                log.debug("message delivered", code="message_delivered", sink=name, **identity, attempts=1)

@@ -1,0 +1,110 @@
+"""Decides which jobs a consumer holds back in the broker, and which of those it sets aside in the outbox.
+
+A job is *held* while its key waits for the outbox, or its kind has an outage. It then stays unacknowledged, in the
+consumer's memory. Once that is full, nothing behind it is read. So held jobs are *set aside*: they are stored in the
+outbox, where they hold up nobody.
+
+A consumer cannot know whether jobs that would run lie further on. So setting aside draws on an allowance, which
+successes raise and failures cut. In an outage it soon is 0, and the backlog stays in the broker.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from relay.log import log
+from sinks.base import Defer, Outcome, Retry
+from sinks.sources import NO_HANDLER
+
+LONGEST_HOLD_S: Final = 5.0
+"""The seconds after which a held job is set aside. Most first retries have ended by then."""
+MOST_ALLOWANCE: Final = 100_000
+"""The most jobs that are set aside in a row. Each failure halves the allowance."""
+EARNED: Final = 100
+"""The jobs that each success adds to the allowance."""
+OUTAGE_FAILURES: Final = 50
+"""The failures in a row from which a kind has an outage."""
+DEFER_FAILURES: Final = 5
+"""The failures that one `Defer` counts as."""
+PROBE_INTERVAL_S: Final = 0.2
+"""The seconds between two probes of an outage, for each failure that the last one counted as."""
+SLOW_CALL_S: Final = 0.02
+SLOW_CALLS: Final = 3
+"""A key is slow after this many calls in a row that took `SLOW_CALL_S`, or during one of `LONG_CALL_S`."""
+LONG_CALL_S: Final = 1.0
+REMEMBERED: Final = 10_000
+"""The most kinds with failures, and the most slow keys, that are remembered."""
+
+
+class Holding:
+    """What one consumer has learnt from its jobs. Only `note_kinds` may be called from another thread."""
+
+    def __init__(self, sink: str) -> None:
+        self._sink = sink
+        self.allowance = MOST_ALLOWANCE
+        self.outages: dict[str, float] = {}
+        """The `time.monotonic()` of the next probe, for each kind that has an outage."""
+        self._failures: dict[str, int] = {}
+        self._slow_calls: dict[str, int] = {}
+
+    def note_failure(self, kind: str, outcome: Outcome) -> bool:
+        """Note a job that has not succeeded. Return True if an outage begins with it."""
+        if not (count := _failures_in(outcome)):
+            return False
+        if len(self._failures) >= REMEMBERED:
+            self._failures.clear()
+        self._failures[kind] = failures = self._failures.get(kind, 0) + count
+        if is_new := kind not in self.outages:
+            self.allowance >>= count
+            if failures < OUTAGE_FAILURES:
+                return False
+            text = "all jobs of a kind fail, so they stay in the broker until a probe succeeds"
+            log.warning(text, code="jobs_held_back", sink=self._sink, kind=kind)
+        self.outages[kind] = time.monotonic() + count * PROBE_INTERVAL_S
+        return is_new
+
+    def note_kinds(self, succeeded: Iterable[str]) -> None:
+        """Note the kinds of jobs that have succeeded, from the broker or from the outbox."""
+        for kind in succeeded if self._failures or self.outages else ():
+            self._failures.pop(kind, None)
+            if self.outages.pop(kind, None) is not None:
+                log.info("jobs of a kind succeed again", code="jobs_run_again", sink=self._sink, kind=kind)
+
+    def earn(self, successes: int) -> None:
+        self.allowance = min(self.allowance + EARNED * successes, MOST_ALLOWANCE)
+
+    def spend(self, jobs: int) -> int:
+        """Return how many of these jobs may be set aside."""
+        allowed = min(jobs, self.allowance)
+        self.allowance -= allowed
+        return allowed
+
+    def take_probe(self, kind: str, now: float) -> bool:
+        """Return whether a job of this kind may start."""
+        if now < (probe_at := self.outages.get(kind, -math.inf)):
+            return False
+        if probe_at > -math.inf:
+            self.outages[kind] = now + DEFER_FAILURES * PROBE_INTERVAL_S
+        return True
+
+    def note_call(self, key: str, seconds: float) -> None:
+        """Note a key's call that has taken so long, or has run for `LONG_CALL_S`."""
+        if seconds < SLOW_CALL_S:
+            self._slow_calls.pop(key, None)
+            return
+        if len(self._slow_calls) >= REMEMBERED:
+            self._slow_calls.clear()
+        self._slow_calls[key] = SLOW_CALLS if seconds >= LONG_CALL_S else self._slow_calls.get(key, 0) + 1
+
+    def slow_keys(self, among: Collection[str]) -> list[str]:
+        return [key for key in among if self._slow_calls.get(key, 0) >= SLOW_CALLS]
+
+
+def _failures_in(outcome: Outcome) -> int:
+    """Return the failures that an outcome counts as. A `Reject`, a `Snooze` or a missing handler shows no outage."""
+    if isinstance(outcome, Defer):
+        return 0 if outcome.reason == NO_HANDLER else DEFER_FAILURES
+    return int(isinstance(outcome, Retry) and outcome.counted)

@@ -1,0 +1,83 @@
+"""A broker's jobs as rows of the outbox: the parameters with which `sql/consuming.sql` stores and finds them."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from hashlib import sha256
+from typing import Any, Final
+
+import psycopg
+
+from relay.claims.outcomes import sanitize, validate
+from relay.claims.settlement import UNCOUNTED_RETRY_S
+from relay.config.settings import SinkSettings
+from relay.database.failures import is_row_error
+from relay.delivery.consuming.backlog import Fetched
+from relay.errors import RelayError
+from sinks.base import Defer, Message, Outcome, Reject, Retry
+from sinks.wire import digits_kept
+
+SUSPECT_CRASHES: Final = 2
+"""The crashes after which a message goes to the outbox untried. Workers find out there whether it is the cause."""
+
+
+class StoredRows:
+    """The rows of one sink that consumes a broker."""
+
+    def __init__(self, settings: SinkSettings) -> None:
+        assert settings.source is not None  # noqa: S101 - only such a sink has a consumer
+        self._settings = settings
+        self._names = {"sink": settings.name, "source": settings.source.name, "group": settings.subscription.group}
+
+    def row_of(self, job: Fetched, outcome: Outcome | None) -> dict[str, Any]:
+        """Return the row of a job. `outcome` is None if the job has not ended."""
+        message, record = job.message, job.record
+        (outcome,) = [None] if outcome is None else validate([outcome])
+        after_s, max_attempts = 0.0, record.max_attempts
+        if isinstance(outcome, Retry):
+            least_s = random.random() * self._settings.backoff.base if outcome.counted else UNCOUNTED_RETRY_S
+            after_s, max_attempts = max(outcome.after, least_s), max_attempts or outcome.max_attempts
+        return {
+            "message_id": message.message_id,
+            "kind": message.kind,
+            "key": message.key,
+            "payload": message.payload,
+            "body": message.body,
+            "headers": digits_kept(message.headers).encode() if message.headers else None,
+            "created_us": message.created_us,
+            "error": sanitize(outcome.reason) if isinstance(outcome, Retry | Reject | Defer) else None,
+            "after": float(after_s),
+            "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
+            "rejected": isinstance(outcome, Reject),
+            # If the count may be harmless, the outbox counts afresh, and still finds a message that kills its process.
+            "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
+            "max_attempts": max_attempts,
+        }
+
+    def store_params(self, rows: Sequence[dict[str, Any]]) -> dict[str, Any]:
+        """Return the parameters of the statement `store`, for these results of `row_of`."""
+        columns = {name: [row[name] for row in rows] for name in rows[0]}
+        return {**self._names, "blocks": self._settings.after_dead == "block", **columns}
+
+    def find_params(self, jobs: Sequence[Fetched]) -> dict[str, Any]:
+        """Return the parameters of the statement `find`."""
+        messages = [job.message for job in jobs]
+        keys = [one.key if one.key is None or is_storable(one.key) else None for one in messages]
+        return {**self._names, "keys": keys, "digests": [_digest_of(one) for one in messages]}
+
+
+def is_storable(key: str) -> bool:
+    """Return False for a key that PostgreSQL refuses, and that no stored message can have."""
+    return "\0" not in key and (key.isascii() or key.encode(errors="replace").decode() == key)
+
+
+def is_refused(error: Exception) -> bool:
+    """Return whether an error is about a message's content, so that a further try would fail too."""
+    cause = error.__cause__ if isinstance(error, RelayError) else error
+    return is_row_error(cause) or isinstance(cause, psycopg.DataError | ValueError | RecursionError)
+
+
+def _digest_of(message: Message) -> str:
+    """Return the end of the `dedupe_key` that `relay.store_failure` gives a message."""
+    return sha256(message.message_id.bytes + message.kind.encode(errors="replace") + message.data).hexdigest()[:32]

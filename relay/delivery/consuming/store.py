@@ -1,0 +1,256 @@
+"""A consumer's only use of the database, in a thread of its own: it stores jobs, and knows the keys that wait.
+
+A key *waits* while the outbox has one of its stored messages, or a dead one blocks it. Its next messages must not run
+from the broker meanwhile. The consumer reads the waiting keys when it gets a new lease, and adds those that it stores
+itself. So it asks the database only about keys that have waited.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+from relay.config.settings import SinkSettings
+from relay.database.connection import Database
+from relay.delivery.consuming.backlog import Fetched
+from relay.delivery.consuming.holding import LONGEST_HOLD_S
+from relay.delivery.consuming.rows import StoredRows, is_refused, is_storable
+from relay.delivery.consuming.takeovers import Takeover, Takeovers
+from relay.errors import RelayError
+from relay.liveness import expect_progress_within
+from relay.log import log
+from relay.outage_retries import Backoff
+from relay.statements import statement
+from relay.telemetry.logs import log_failed
+from relay.telemetry.metrics import Metrics
+from sinks.base import Reject
+from sinks.sources import UNREADABLE, Lease
+
+MOST_STORED: Final = 100
+"""The jobs from which on a statement takes no further lane. Each job needs a place in the server's table of locks."""
+MOST_KEYS: Final = 10_000
+"""The most waiting keys in memory. With more, the consumer asks about the keys of each fetch."""
+KEYS_INTERVAL_S: Final = 1.0
+"""The fewest seconds between two reads of the waiting keys."""
+OVERFLOW_INTERVAL_S: Final = 10.0
+"""The same, while there are too many."""
+
+Lane = Sequence[Fetched]
+
+
+class KeyState(StrEnum):
+    """What the outbox says about a key."""
+
+    FREE = "free"
+    WAITING = "waiting"
+    STUCK = "stuck"
+    """It waits, and its next try is more than `LONGEST_HOLD_S` away."""
+    BLOCKED = "blocked"
+    """It waits for an operator."""
+
+
+class Answer(NamedTuple):
+    """What became of a lane."""
+
+    lane: Lane
+    stored: Collection[Fetched]
+    """Those of its jobs that are in the outbox."""
+    key: KeyState | None = None
+    """None unless that was the question."""
+
+
+class Store:
+    """The consumer's thread makes the requests, and takes the `answers`.
+
+    Args:
+        worker: the name of the worker that gets the takeovers.
+        on_answer: called when `answers` has grown.
+    """
+
+    def __init__(
+        self, database: Database, settings: SinkSettings, worker: str, metrics: Metrics, on_answer: Callable[[], None]
+    ) -> None:
+        self._database, self._settings, self._metrics, self._on_answer = database, settings, metrics, on_answer
+        self._rows, self._claims = StoredRows(settings), Takeovers(database, settings, worker)
+        self._wake = threading.Event()
+        self._takeovers: deque[Takeover] = deque()
+        self._questions: deque[Lane] = deque()
+        self._lanes: deque[Lane] = deque()
+        self.answers: deque[Answer | Takeover] = deque()
+        self.is_failing = False
+        """True while a request cannot be answered."""
+        self._backoff = Backoff(0.1, 2.0)
+        self._keys: set[str] | None = set()
+        """The keys that may wait; None if there are too many."""
+        self._keys_at = -math.inf
+        """The `time.monotonic()` before they were read."""
+        self._wants_keys = False
+
+    def store(self, lane: Lane) -> None:
+        """Store a lane, each job with its `outcome`, unless its lease is lost."""
+        self._lanes.append(lane)
+        self._wake.set()
+
+    def ask(self, lane: Lane) -> None:
+        """Find out whether a lane's key waits, and which of its repeated records are in the outbox."""
+        self._questions.append(lane)
+        self._wake.set()
+
+    def take_over(self, takeover: Takeover) -> None:
+        self._takeovers.append(takeover)
+        self._wake.set()
+
+    def wake(self) -> None:
+        self._wake.set()
+
+    def may_wait(self, key: str, lease: Lease) -> bool:
+        """Return False if a key is known not to wait."""
+        # In this order: the other thread sets the time last.
+        keys_at, keys = self._keys_at, self._keys
+        return keys_at < lease.keys_since or keys is None or key in keys
+
+    def note_lease(self, lease: Lease) -> None:
+        """Have the waiting keys read again, if they are too old for this lease, or soon will be for such leases."""
+        is_too_many = self._keys is None or len(self._keys) > MOST_KEYS
+        if (is_too_many or lease.keys_since > self._keys_at - KEYS_INTERVAL_S) and not self._wants_keys:
+            interval_s = OVERFLOW_INTERVAL_S if is_too_many else KEYS_INTERVAL_S
+            if time.monotonic() >= self._keys_at + interval_s:
+                self._wants_keys = True
+                self._wake.set()
+
+    def run(self, wait_for_end: Callable[[float], bool]) -> None:
+        """Work until `wait_for_end`, which waits up to so many seconds, returns True."""
+        pause_s = 0.0
+        while not wait_for_end(pause_s):
+            expect_progress_within(2.0)
+            try:
+                self._round()
+            except RelayError as error:
+                if not self.is_failing:
+                    text = "failures cannot be stored, and stay unacknowledged"
+                    log.warning(text, code="failures_not_stored", sink=self._settings.name, reason=str(error))
+                self.is_failing, pause_s = True, self._backoff.next()
+            else:
+                self._backoff.reset()
+                self.is_failing, pause_s = False, 0.0
+        self._database.close()
+
+    def _round(self) -> None:
+        """Answer some requests. One stays in its queue until it has its answer, so an error only delays it."""
+        self._wake.clear()
+        if not (self._takeovers or self._questions or self._lanes or self._wants_keys):
+            self._wake.wait(1.0)
+        has_failed = False
+        while self._takeovers:
+            takeover = self._takeovers[0]
+            if has_failed:  # Each would wait for its own time-out, and keep its job's key waiting.
+                takeover.may_try_again = True
+            else:
+                self._claims.claim(takeover)
+            has_failed = takeover.may_try_again
+            self._note_keys([takeover.job] if takeover.claim else ())
+            self._answer(self._takeovers, [takeover])
+        if self._wants_keys:
+            self._read_keys()
+        if self._questions:
+            self._answer(self._questions, self._look_up(list(self._questions.copy())))
+        if self._lanes:
+            self._answer(self._lanes, self._store_next())
+
+    def _answer(self, requests: deque[Any], answers: Sequence[Answer | Takeover]) -> None:
+        for _ in answers:
+            requests.popleft()
+        self.answers += answers
+        self._on_answer()
+
+    # Keys.
+
+    def _read_keys(self) -> None:
+        started = time.monotonic()
+        rows = self._database.query(statement("consuming/keys"), {"sink": self._settings.name, "rows": MOST_KEYS})
+        self._keys = {key for (key,) in rows} if len(rows) < MOST_KEYS else None
+        self._keys_at, self._wants_keys = started, False
+
+    def _note_keys(self, stored: Lane) -> None:
+        if self._keys is not None:
+            self._keys |= {job.key for job in stored if job.key is not None}
+
+    def _look_up(self, lanes: Sequence[Lane]) -> list[Answer]:
+        repeated = [job for lane in lanes for job in lane if job.record.may_be_repeated]
+        rows = self._database.query(statement("consuming/stored"), self._rows.find_params(repeated)) if repeated else ()
+        stored = {repeated[nth - 1] for (nth,) in rows}
+        keys = {key for lane in lanes if (key := lane[0].key) is not None}
+        states: dict[str | None, KeyState] = {}
+        if asked := [key for key in keys if is_storable(key)]:
+            params = {"sink": self._settings.name, "keys": asked, "seconds": LONGEST_HOLD_S}
+            rows = self._database.query(statement("consuming/waiting"), params)
+            states = {asked[nth - 1]: KeyState(state) for nth, state in rows}
+        if self._keys is not None:
+            self._keys -= keys - states.keys()
+            self._keys |= keys & states.keys()
+        return [Answer(lane, stored.intersection(lane), states.get(lane[0].key, KeyState.FREE)) for lane in lanes]
+
+    # Storing.
+
+    def _store_next(self) -> list[Answer]:
+        answers: list[Answer] = []
+        jobs: list[Fetched] = []
+        size = 0
+        while len(answers) < len(self._lanes) and len(jobs) < MOST_STORED and size < self._settings.batch_bytes:
+            lane = self._lanes[len(answers)]
+            live = () if lane[0].record.lease.is_lost() else lane
+            answers.append(Answer(lane, set(live)))
+            jobs += live
+            size += sum(len(job.message.data) for job in live)
+        self._store(jobs)
+        self._note_keys(jobs)
+        return answers
+
+    def _store(self, jobs: Lane) -> None:
+        """Store jobs in their order. One whose content the database refuses is dead, with its data as its body."""
+        try:
+            self._write(jobs)
+        except (RelayError, ValueError, RecursionError) as error:
+            if not is_refused(error):
+                raise
+            if len(jobs) > 1:
+                for job in jobs:
+                    self._store([job])
+                return
+            message = jobs[0].message
+            bare = message._replace(kind=UNREADABLE, key=None, payload=None, body=message.data, headers={})
+            stand_in = Fetched(replace(jobs[0].record, message=bare), 0, None)
+            cause = error.__cause__ if isinstance(error, RelayError) else error
+            reason = f"the database refuses its kind, key, headers or payload ({type(cause).__name__})"
+            stand_in.outcome = Reject(jobs[0].record.problem or reason)
+            self._write([stand_in])
+
+    def _write(self, jobs: Lane) -> None:
+        if not jobs:
+            return
+        started, rows = time.monotonic(), [self._rows.row_of(job, job.outcome) for job in jobs]
+        results = self._database.query(statement("consuming/store"), self._rows.store_params(rows))
+        self._metrics.took("settle", self._settings.name, started)
+        self._report(rows, [result for (result,) in results])
+
+    def _report(self, rows: Sequence[dict[str, Any]], results: Sequence[str]) -> None:
+        name, counts = self._settings.name, Counter[str]()
+        for row, result in zip(rows, results, strict=True):
+            if result == "dead":
+                identity = {"message_id": str(row["message_id"]), "kind": row["kind"]}
+                log.warning("message is dead", code="message_dead", sink=name, **identity, reason=row["error"])
+                counts["dead"] += 1
+            elif result == "stored":
+                counts["retried" if row["counted"] else "held"] += 1
+        retried = (row for row, result in zip(rows, results, strict=True) if result == "stored" and row["counted"])
+        log_failed(name, [(None, row["kind"], row["error"]) for row in retried])
+        if suspects := sum(row["suspect"] for row in rows):
+            text = "messages go to the outbox, because two consumers have died or stalled with them"
+            log.warning(text, code="suspects_stored", sink=name, count=suspects)
+        self._metrics.count(name, counts, [], 0)
