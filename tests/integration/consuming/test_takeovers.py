@@ -1,0 +1,112 @@
+"""A broker's long job goes on under a claim of the outbox. Redis stands for all brokers."""
+
+import json
+from contextlib import closing, contextmanager
+
+import pytest
+
+from relay.config.consume import open_source
+from relay.config.load import load
+from relay.database.connection import Database
+from relay.delivery.consuming.backlog import Fetched
+from relay.delivery.consuming.takeovers import Takeover, Takeovers
+from relay.errors import DatabaseUnavailable
+from tests.harness.consuming import Shop, new_broker, numbered
+from tests.security.test_foreign_schema import role
+from tests.servers.base import wait_until
+
+QUICK_TAKEOVER = {"lease": "3s", "send_timeout": "1s"}
+
+
+@pytest.fixture
+def shop(request, outbox):
+    return lambda **keys: Shop(outbox, new_broker(request, "redis"), **QUICK_TAKEOVER | keys)
+
+
+def wait_for_takeover(shop):
+    shop.wait_for(1, "begun")
+    wait_until(lambda: shop.outbox.count("sink = 'billing'", table="claims"), what="the takeover")
+
+
+@pytest.mark.parametrize("keys", [{"ordered": True}, {"executor": "process", "concurrency": 1}], ids=str)
+@pytest.mark.one_case
+def test_a_job_that_fails_after_its_takeover_is_retried_before_the_rest_of_its_key(shop, outbox, keys):
+    shop = shop(history="1d", **keys)
+    shop.write({"n": 0, "until": "go", "fails": 1}, *numbered(2, 1), key="k")
+    with role(outbox.url, options="login in role relay_worker") as url, outbox.relay(url=url):
+        wait_for_takeover(shop)
+        wait_until(lambda: shop.lag() < 3, what="its acknowledgement")
+        shop.touch("go")
+        shop.wait_until_finished()
+    assert [note["attempts"] for note in shop.notes("begun") if json.loads(note["data"])["n"] == 0] == [1, 2]
+    assert shop.numbers() == [0, 1, 2] if "ordered" in keys else sorted(shop.numbers()) == [0, 1, 2]
+
+
+def test_a_cancel_that_still_names_the_broker_s_job_stops_it_for_good(shop, outbox):
+    shop = shop()
+    shop.write({"n": 0, "until": "never"})
+    with outbox.relay():
+        wait_for_takeover(shop)
+        wait_until(lambda: outbox.count("id is not null", table="running_jobs"))
+        # This is all that a cancel does to a job without a row.
+        outbox.sql("update relay.running_jobs set cancelled_at = now()")
+        shop.wait_until_finished()
+    assert (shop.numbers("begun"), outbox.count(table="dead")) == ([0], 0)
+
+
+def test_a_job_stays_the_broker_s_while_the_database_refuses_its_takeover(shop, outbox):
+    shop = shop(ordered=True)
+    outbox.sql("alter function relay.store_failure rename to away")
+    shop.write({"n": 0, "sleeps": 2}, {"n": 1}, key="k")
+    with outbox.relay():
+        shop.wait_until_finished()
+    assert shop.numbers("begun") == shop.numbers() == [0, 1]
+
+
+@contextmanager
+def fetched(shop):
+    """Yield the settings of `billing`, and its first record. The broker never learns what has become of that."""
+    shop.send()
+    settings = load(None, shop.outbox.environment).sinks["billing"]
+    with closing(open_source(settings)) as source:
+        records = []
+        wait_until(lambda: records.extend(source.fetch(1, 0.1)) or records)
+        yield settings, Fetched(records[0], 0, records[0].message.key)
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+@pytest.mark.one_case
+def test_a_repeated_record_is_not_run_beside_its_takeover(shop, outbox, ordered):
+    shop = shop(ordered=ordered)
+    shop.write({"n": 0, "text": "é"}, key="ké y", kind="order.ünï")
+    with fetched(shop) as (settings, job), closing(Database(outbox.url)) as database:
+        Takeovers(database, settings, "cut off").claim(takeover := Takeover(job, None))
+        outbox.sql("update relay.claims set locked_until = now() + interval '1 hour'")
+        with outbox.relay():
+            shop.wait_until_acknowledged()
+    assert (shop.notes("begun"), takeover.claim.messages[0].data) == ([], job.message.data)
+
+
+def test_a_takeover_whose_commit_has_no_answer_is_undone(shop, outbox, monkeypatch):
+    shop = shop()
+    shop.write({"n": 0})
+    with fetched(shop) as (settings, job), closing(Database(outbox.url)) as database:
+        takeovers, takeover, transaction = (
+            Takeovers(database, settings, "worker"),
+            Takeover(job, None),
+            database.transaction,
+        )
+
+        @contextmanager
+        def unanswered():
+            with transaction() as conn:
+                yield conn
+            monkeypatch.undo()
+            raise DatabaseUnavailable("the connection was lost")
+
+        monkeypatch.setattr(database, "transaction", unanswered)
+        with pytest.raises(DatabaseUnavailable):
+            takeovers.claim(takeover)
+        assert (outbox.count(), outbox.count(table="claims")) == (1, 1)
+        takeovers.claim(takeover)
+    assert (takeover.claim, takeover.may_try_again, outbox.count(), outbox.count(table="claims")) == (None, True, 0, 0)
