@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
+from functools import partial
 from queue import SimpleQueue
 from typing import Generic, TypeVar
 
@@ -18,6 +19,7 @@ T = TypeVar("T")
 
 Work = Callable[[], Callable[[], None]]
 """A function for a pool. It returns the function that reports its end."""
+_Task = tuple[Work, Callable[[BaseException], None]]
 
 
 class ThreadPool:
@@ -33,17 +35,17 @@ class ThreadPool:
     def __init__(self, name: str, on_exit: Callable[[], None] = lambda: None) -> None:
         self._name = name
         self._on_exit = on_exit
-        self._idle: list[tuple[SimpleQueue[Work | None], threading.Thread]] = []
+        self._idle: list[tuple[SimpleQueue[_Task | None], threading.Thread]] = []
         self._generation = 0
 
-    def run(self, work: Work) -> None:
-        """Raises `RuntimeError` if no thread can be started."""
+    def run(self, work: Work, on_error: Callable[[BaseException], None]) -> None:
+        """If `work` raises, `on_error` reports its end. Raises `RuntimeError` if no thread can be started."""
         try:
             inbox, _ = self._idle.pop()
         except IndexError:
             inbox = SimpleQueue()
             threading.Thread(target=self._serve, args=(inbox, self._generation), name=self._name, daemon=True).start()
-        inbox.put(work)
+        inbox.put((work, on_error))
 
     def close(self, wait_s: float = 0.0) -> None:
         """End the idle threads, and wait so long for each. The others end after their work. The pool stays usable."""
@@ -60,15 +62,19 @@ class ThreadPool:
             if thread is not threading.current_thread():
                 thread.join(wait_s)
 
-    def _serve(self, inbox: SimpleQueue[Work | None], generation: int) -> None:
+    def _serve(self, inbox: SimpleQueue[_Task | None], generation: int) -> None:
         this = (inbox, threading.current_thread())
         try:
-            while (work := inbox.get()) is not None:
-                report = work()
+            while (task := inbox.get()) is not None:
+                work, on_error = task
+                try:
+                    report = work()
+                except BaseException as error:  # noqa: BLE001 - without a report, its claim would be renewed for ever
+                    report = partial(on_error, error)
                 if is_kept := generation == self._generation:
                     self._idle.append(this)
                 report()
-                del work, report  # An idle thread must not keep a payload alive.
+                del task, work, on_error, report  # An idle thread must not keep a payload alive.
                 if not is_kept:
                     return
         finally:

@@ -66,6 +66,8 @@ class Sender:
         self._secrets_timer = Interval(sink.secrets_interval_s or math.inf)
         self._secrets_timer.restart()
         self._secrets_failed = False
+        self._replaced: Sink | None = None
+        """The sink before the last change of secrets. A call that started during the change has opened it again."""
 
     @property
     def is_open(self) -> bool:
@@ -211,8 +213,22 @@ class Sender:
 
     def close(self) -> None:
         self._open = False
+        self._close_replaced()
+        self._close(self.sink)
+
+    def _close_replaced(self) -> None:
+        if self._replaced is not None:
+            self._close(self._replaced)
+        self._replaced = None
+
+    def _renew_sink(self) -> None:
+        if (renewed := self._renew(self.sink)) is not self.sink:
+            self._close_replaced()
+            self._replaced, self.sink, self._open = self.sink, renewed, False
+
+    def _close(self, sink: Sink) -> None:
         try:
-            self.sink.close()
+            sink.close()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
             log.warning(
                 "sink did not close",
@@ -224,8 +240,9 @@ class Sender:
 
     def _check_secrets(self) -> None:
         """Replace the open sink by a closed one if its secrets have changed. If the new ones are invalid, keep it."""
+        self._close_replaced()
         try:
-            current, self.sink = self.sink, self._renew(self.sink)
+            self._renew_sink()
         except Exception as error:  # noqa: BLE001 - a sink may raise anything
             if not self._secrets_failed:
                 text = "sink keeps its secrets: the new ones are missing or invalid; run `relay config check`"
@@ -233,11 +250,10 @@ class Sender:
             self._secrets_failed = True
         else:
             self._secrets_failed = False
-            self._open = self.sink is current
 
     def _opened(self) -> bool:
         try:
-            self.sink = self._renew(self.sink)
+            self._renew_sink()
             self.sink.open()
         except BaseException as error:  # noqa: BLE001 - a sink may raise anything
             self.close()

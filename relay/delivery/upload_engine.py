@@ -34,14 +34,11 @@ class _Uploads(Concurrent):
         return UPLOADS
 
     def start(self, call: Call) -> None:
-        self.threads.run(partial(self._upload, call))
+        self.threads.run(partial(self._upload, call), call.fail)
 
     def _upload(self, call: Call) -> Callable[[], None]:
         number = call.messages[0].id
-        try:
-            self.done[number] = call.origin.context.copy().run(self.planned[number])
-        except BaseException as error:  # noqa: BLE001 - no message may stop the relay
-            return partial(call.fail, error)
+        self.done[number] = call.origin.context.copy().run(self.planned[number])
         return partial(call.end, [DELIVERED])
 
 

@@ -107,22 +107,19 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
 
     def start(self, call: Call) -> None:
         # With the claim's context, a tracer that instruments botocore finds the span of the batch.
-        self._threads.run(partial(call.origin.context.copy().run, self._send, call))
+        self._threads.run(partial(call.origin.context.copy().run, self._send, call), call.fail)
 
     def close(self) -> None:
         self._threads.close()
         self._discard(self._client)
 
     def _send(self, call: Call) -> Callable[[], None]:
+        sender = CallSender(call, self._maker, self._open(), self.config.send_timeout)
+        self._watchdog.watch(sender)
         try:
-            sender = CallSender(call, self._maker, self._open(), self.config.send_timeout)
-            self._watchdog.watch(sender)
-            try:
-                results = sender.run()
-            finally:
-                is_in_time = self._watchdog.release(sender)
-        except BaseException as error:  # noqa: BLE001 - no message may stop the relay
-            return partial(call.fail, error)
+            results = sender.run()
+        finally:
+            is_in_time = self._watchdog.release(sender)
         if sender.has_bad_credentials:
             self._discard(sender.client)  # A fresh session reads fresh credentials.
         elif sender.client is not self._client:

@@ -120,7 +120,7 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
 
     def start(self, call: Call) -> None:
         if any(map(self.is_large, call.messages)):
-            self._threads.run(partial(call.origin.context.copy().run, self._prepare_call, call))
+            self._threads.run(partial(call.origin.context.copy().run, self._prepare_call, call), call.fail)
         else:
             self._prepare_call(call)()
 

@@ -33,7 +33,7 @@ class InChild(Run):
         self._last_stop: Stop | None = None
 
     def start(self) -> None:
-        self._runner.threads.run(self._run)
+        self._runner.threads.run(self._run, self.fail)
 
     def _run(self) -> Report:
         child = self._child_of_thread()

@@ -78,7 +78,7 @@ class InThread(InRelay):
 
     def start(self) -> None:
         # A new context, or the job would see the variables of the thread's last job.
-        self._runner.threads.run(partial(Context().run, self._run))
+        self._runner.threads.run(partial(Context().run, self._run), self.fail)
 
     def _run(self) -> Report:
         execution = self._new_execution()
@@ -129,7 +129,8 @@ class InTask(InRelay):
             execution.programs.signal(signal.SIGTERM)
         if execution.must_stop or failures.hooks:
             with suppress(RuntimeError):  # Without a thread, the hooks are left out.
-                self._runner.threads.run(partial(copy_context().run, self._conclude, execution, error, failures))
+                conclude = partial(copy_context().run, self._conclude, execution, error, failures)
+                self._runner.threads.run(conclude, self.fail)
                 return
         self._conclude(execution, error, failures._replace(hooks={}))()
 

@@ -26,6 +26,7 @@ from sinks.local.definition import Limits
 from sinks.local.endings import DONE, Ending, Failures
 from sinks.local.message import Message
 from sinks.local.options import LocalOptions
+from sinks.local.tracebacks import describe_error, format_error
 from sinks.scheduling.jobs import CANCELLED
 
 log = Events("sinks.local")
@@ -134,6 +135,10 @@ class Run(Watched):
                 log.warning("job failed", code="handler_failed", **fields, exception=ending.traceback)
         runner.stuck.pop(self, None)
         self.call.end([outcome])
+
+    def fail(self, error: BaseException) -> None:
+        """End the run after an error outside the handler."""
+        self.end(Ending(base.Retry(describe_error(error)), format_error(error, with_text=False)))
 
     def _log_fields(self) -> dict[str, Any]:
         row = self.call.messages[0]

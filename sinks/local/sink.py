@@ -83,7 +83,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         WATCHER.start(runner.options.cleanup_timeout)
         if runner.options.executor == "process":
             prepared: Future[object] = Future()
-            runner.threads.run(partial(self._prepare_child, prepared))
+            runner.threads.run(partial(self._prepare_child, prepared), prepared.set_exception)
             prepared.result()
             # A shutdown may not wait for the worker, and the idle children must still call `on_stop`.
             WATCHER.at_exit[self] = self.close
@@ -142,10 +142,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         return child
 
     def _prepare_child(self, prepared: Future[object]) -> Callable[[], None]:
-        try:
-            self._child().prepare()
-        except Exception as error:  # noqa: BLE001 - passed on through the future
-            return partial(prepared.set_exception, error)
+        self._child().prepare()
         return partial(prepared.set_result, None)
 
     def _end_child(self) -> None:

@@ -143,8 +143,8 @@ VALUES = {
     "until": "infinity",
     "rows": 100,
     "keys": ["hot"],
-    "digests": ["none"],
-    "group": "none",
+    "digests": ["0"],
+    "group": "0",
     "places": ["(0,1)"],
 }
 

@@ -256,7 +256,8 @@ def test_secrets_are_read_again_while_a_sink_is_open_if_it_asks(settings: SinkSe
 
     one = Sender(SharedState(settings), first, Shutdown(), renew)
     with capture_logs() as logs:
-        assert all(one.allowance() for _ in range(6))
+        assert all(one.allowance() for _ in range(7))
     assert one.sink is (second if interval else first)
-    assert (first.did, second.did) == (["open"], ["open"] if interval else [])
+    # `renew` closes the old sink, but a call that starts just then would open it again.
+    assert (first.did, second.did) == ((["open", "close"], ["open"]) if interval else (["open"], []))
     assert [line["code"] for line in logs] == (["secrets_rejected"] if interval else [])

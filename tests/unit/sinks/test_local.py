@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import socket
@@ -121,6 +122,30 @@ def test_a_task_that_is_cancelled_before_its_first_step_fails_its_message() -> N
         first, second = sent.result(60)
     sink.close()
     assert (first, type(second), "CancelledError" in second.reason) == (base.DELIVERED, base.Retry, True)
+
+
+def return_work_that_never_starts(_: Message) -> Coroutine[Any, Any, None]:
+    loop, has_returned = shared_loop().loop, threading.Event()
+
+    def cancel_new_tasks() -> None:
+        has_returned.set()
+        if not [task.cancel() for task in asyncio.all_tasks() - earlier]:
+            loop.call_soon(cancel_new_tasks)
+
+    earlier = asyncio.all_tasks(loop)
+    loop.call_soon_threadsafe(cancel_new_tasks)
+    has_returned.wait()
+    return asyncio.sleep(0)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+def test_an_error_in_a_job_s_thread_outside_its_handler_fails_its_message() -> None:
+    sink = LocalSink(SinkConfig("jobs", LocalOptions(handlers={"*": f"{__name__}:return_work_that_never_starts"})))
+    sink.open()
+    (outcome,) = sink.send(batch([message(1)]))
+    sink.close()
+    gc.collect()  # The warning about the coroutine must not reach a later test.
+    assert (type(outcome), "CancelledError" in outcome.reason) == (base.Retry, True)
 
 
 def test_stopping_begins_nothing_more() -> None:
