@@ -40,6 +40,7 @@ nav:
       - Events to Kafka: start/events-to-kafka.md
       - From the table to Kafka: start/table-to-kafka.md
       - Guarantees: start/guarantees.md
+      - What a job is promised: start/job-promises.md
       - Alternatives: start/alternatives.md
   - Writing messages:
       - SQL: writing/sql.md
