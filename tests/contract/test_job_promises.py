@@ -1,6 +1,6 @@
 """What a job is promised, through whole relays: from the table, and from each broker.
 
-Each test names its rows in the manual's table of promises.
+Each test names its rows in the table of docs/start/job-promises.md.
 """
 
 import json
@@ -10,6 +10,7 @@ from base64 import b64encode
 from collections import Counter, defaultdict
 from contextlib import ExitStack, contextmanager
 from itertools import count
+from pathlib import Path
 from random import Random
 from unittest.mock import patch
 
@@ -26,13 +27,17 @@ SHORT_LEASE = {"lease": "3s", "send_timeout": "1s"}
 """For tests that wait for the end of a lease. Kafka's lasts 6 seconds all the same."""
 
 TESTED = defaultdict(set)
-"""The ways on which each promise has a test."""
+"""The ways on which CI tests each promise."""
+
+
+def broker_of(way):
+    return way.partition("-")[0]
 
 
 def promise(*names, ways=WAYS, ci=None):
     """Run a test of these promises on these ways. With `ci`, the other ways are repeats, for the long tier."""
     for name in names:
-        TESTED[name].update(ways)
+        TESTED[name].update(broker_of(way) for way in (ways if ci is None else ci))
     cases = [pytest.param(way, marks=[] if ci is None or way in ci else pytest.mark.long) for way in ways]
     return pytest.mark.parametrize("way", cases)
 
@@ -40,7 +45,7 @@ def promise(*names, ways=WAYS, ci=None):
 @pytest.fixture
 def shop(request, outbox, way):
     def make(*, ordered=False, partitions=1, **keys):
-        broker = new_broker(request, way.partition("-")[0], ordered=ordered, partitions=partitions)
+        broker = new_broker(request, broker_of(way), ordered=ordered, partitions=partitions)
         if way == NEWER_KAFKA:
             broker.sink["client"] |= {"group.protocol": "consumer"}
         if way == REDRIVEN_SQS:
@@ -87,6 +92,13 @@ def distant_worker(request, shop):
         stack.callback(source.resume)
         stack.callback(database.resume)
         yield source, database
+
+
+def test_each_row_of_the_manual_s_table_has_tests_on_all_ways_in_ci():
+    page = (Path(__file__).parents[2] / "docs/start/job-promises.md").read_text()
+    head, _, *rows = (line.strip("| ").split(" | ") for line in page.splitlines() if line.startswith("|"))
+    assert {len(row) for row in (head, *rows)} == {2 + len(WAYS)}
+    assert {row[0]: set(WAYS) for row in rows} == TESTED
 
 
 # Order and retries.
@@ -178,23 +190,34 @@ def test_while_all_jobs_fail_the_backlog_stays_in_the_broker(shop, outbox):
 
 
 @promise("`Defer`")
-def test_a_deferred_kind_gets_a_few_probes_and_its_backlog_stays_where_it_is(shop, outbox, way):
+def test_a_deferred_backlog_stays_where_it_is_and_gets_a_few_probes(shop, outbox, way):
     shop = shop(batch_messages=20, max_attempts=1)
-    few, backlog = numbered(15, defers=True), numbered(500, 100, defers=True)
-    shop.write_all(few, kind="mail")
+    jobs = numbered(500, defers=True)
+    shop.write_all(jobs)
+    shop.send()
     began = time.monotonic()
     with outbox.relay():
-        shop.wait_for(1, "failed")
-        run(shop, numbered(10, 20))
-        shop.write_all(backlog, kind="mail")
-        wait_until(lambda: not outbox.count("sink = 'orders'"), what="all being sent")
+        shop.wait_for(10, "failed")
         time.sleep(2)
         calls, stored, seconds = len(shop.notes("failed")), outbox.count(), time.monotonic() - began
-        assert calls < 100 + 10 * seconds
+        # From the table, each job is tried once.
+        assert calls < (len(jobs) if way == "table" else 0) + 100 + 10 * seconds
         assert way == "table" or stored < 50 + 2 * seconds
         shop.touch("mended")
         shop.wait_until_finished()
-    assert Counter(note["attempts"] for note in shop.notes()) == {1: len(few) + 10 + len(backlog)}
+    assert Counter(note["attempts"] for note in shop.notes()) == {1: len(jobs)}
+
+
+@promise("`Defer`", ci=("table",))
+def test_other_kinds_go_on_between_the_jobs_of_a_deferred_one(shop, outbox):
+    shop = shop(batch_messages=20)
+    with outbox.relay():
+        for step in range(5):
+            shop.write_all(numbered(20, 100, defers=True), kind="mail")
+            run(shop, numbered(1, step))
+        shop.touch("mended")
+        shop.wait_until_finished()
+    assert len(shop.notes()) == 5 + 5 * 20
 
 
 # Progress.
@@ -248,8 +271,11 @@ def followers_of(long_jobs):
 
 
 @promise("Long jobs", "One running copy", ways=(*WAYS, NEWER_KAFKA), ci=WAYS)
-def test_long_jobs_go_on_while_a_second_relay_joins_and_replaces_the_first(shop, outbox, way):
-    shop = shop(ordered=True, partitions=4, concurrency=10)
+@pytest.mark.parametrize(
+    "keys", [{}, pytest.param({"workers": 2}, marks=pytest.mark.long)], ids=["one worker", "two workers"]
+)
+def test_long_jobs_go_on_while_a_second_relay_joins_and_replaces_the_first(shop, outbox, way, keys):
+    shop = shop(ordered=True, partitions=4, concurrency=10, **keys)
     long_jobs, starts = own_keys(6, gate="gate"), count(100, 10)
 
     def quick_jobs_reach(relay):
@@ -387,7 +413,7 @@ def test_a_job_goes_on_through_a_network_fault_that_is_shorter_than_the_lease(re
         shop.wait_for(1, "begun")
         source.refuse()
         source.cut()
-        time.sleep(1)
+        time.sleep(2)  # SQS would give the next job to a long poll that was cut.
         source.resume()
         shop.write({"n": 2}, key="other")
         shop.send()
@@ -445,7 +471,7 @@ def test_a_relay_without_a_free_slot_does_not_read_its_backlog(request, shop, ou
         shop.wait_for(2, "begun")
         time.sleep(3)
         assert source.forwarded(Direction.TO_CLIENT) - before < jobs * size / 2
-        assert way == "table" or outbox.count() <= 2
+        assert way == "table" or outbox.count("sink = 'billing'") <= 2
 
 
 @promise("Visibility")
