@@ -27,8 +27,8 @@ select m.nth, o.*
 select found.nth from ({consuming/find}) found
 
 -- name: claim
--- Claim a message that this transaction has stored. Other workers see the row and its claim together, so no lock is needed. In an
--- ordered sink the claim is narrowed to its key, as claims/narrow_to_keys does, because another worker may have the shard.
+-- Claim messages that this transaction has stored. Other workers see the rows and their claim together, so no lock is needed. In an
+-- ordered sink the claim is narrowed to its keys, as claims/narrow_to_keys does, because other workers may have the shards.
 with found as materialized (
   select found.* from ({consuming/find}) found
    where found.run_at is null
@@ -36,24 +36,32 @@ with found as materialized (
 ), claim as (
   insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids, shards, counts)
   select %(token)s::uuid, %(sink)s, %(worker)s::text || case when %(ordered)s then ' (keys only)' else '' end, clock_timestamp(),
-         clock_timestamp() + make_interval(secs => %(lease)s::float8), array[found.id],
-         case when %(ordered)s then array[found.shard] end, case when %(ordered)s then array[1] end
-    from found
+         clock_timestamp() + make_interval(secs => %(lease)s::float8), array(select f.id from found f order by f.shard, f.id),
+         array_agg(s.shard order by s.shard) filter (where %(ordered)s), array_agg(s.messages order by s.shard) filter (where %(ordered)s)
+    from (select f.shard, count(*)::integer as messages from found f group by f.shard) s
+  having count(*) > 0
 )
-select m.* from found cross join lateral relay.read_claimed(%(sink)s, array[found.place], null, %(ordered)s) m
+select m.*
+  from (select array(select f.place from found f) as places offset 0) taken
+ cross join lateral relay.read_claimed(%(sink)s, taken.places, null, %(ordered)s) m
 
 -- name: delete
--- Delete the message of such a claim.
+-- Delete a message of such a claim.
 delete from relay.outbox
  where ctid = (select o.ctid from relay.outbox o
                 where o.sink = %(sink)s and o.shard = %(shard)s and o.run_at is null and o.id = %(id)s
                 limit 1)
 
 -- name: waiting
--- The positions of those of these keys that wait, each with its `KeyState`.
+-- The positions of those of these keys that wait, each with its `KeyState`. While a key's retry is ready or runs, its retry_at is
+-- far away too: see settle/unpark_waiting.
 select k.nth,
        coalesce((select case when s.retry_at is null or s.hold is not null then 'blocked'
-                             when s.retry_at > now() + make_interval(secs => %(seconds)s::float8) then 'stuck' end
+                             when s.retry_at > now() + make_interval(secs => %(seconds)s::float8) and not exists (
+                                    select from relay.outbox o
+                                     where o.sink = s.sink and o.run_at is null and o.id = s.upto and o.key = s.key
+                                       and o.shard = relay.shard_of(s.key, null, (select n.shards from relay.sinks n where n.name = s.sink)))
+                             then 'stuck' end
                    from relay.stuck_keys s
                   where s.sink = %(sink)s and s.key_hash = relay.hash_of(k.key, null) and s.key = k.key), 'waiting')
   from unnest(%(keys)s::text[]) with ordinality as k (key, nth)

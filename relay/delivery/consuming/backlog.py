@@ -18,7 +18,7 @@ MOST_TOGETHER: Final = 100
 class Fetched(Job):
     """A record on its way. It gets an origin when it is scheduled."""
 
-    __slots__ = ("held_since", "is_set_aside", "key", "number", "record")
+    __slots__ = ("held_since", "is_set_aside", "key", "number", "record", "refusals")
 
     def __init__(self, record: Record, number: int, key: str | None) -> None:
         self.message, self.record, self.number = record.message, record, number
@@ -28,6 +28,8 @@ class Fetched(Job):
         """The `time.monotonic()` at which it was first held, as the first job of a lane."""
         self.is_set_aside = False
         """True if it is to be stored in the outbox."""
+        self.refusals = 0
+        """The number of its takeovers that the outbox has refused."""
         self.destination = self.next = self.outcome = self.cause = self.call = None
 
 

@@ -22,14 +22,14 @@ from relay.delivery.consuming.backlog import Backlog, Fetched
 from relay.delivery.consuming.holding import LONG_CALL_S, LONGEST_HOLD_S, Holding
 from relay.delivery.consuming.link import ConsumerLink
 from relay.delivery.consuming.rows import SUSPECT_CRASHES
-from relay.delivery.consuming.store import Answer, KeyState, Lane, Store
+from relay.delivery.consuming.store import MOST_STORED, Answer, KeyState, Lane, Store
 from relay.delivery.consuming.takeovers import Takeover
 from relay.log import log
 from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED, Cancellation, Defer, Reject, Retry, SinkUnavailable
 from sinks.concurrency import Failed, Origin
-from sinks.scheduling.jobs import CANCELLED, Feed
+from sinks.scheduling.jobs import CANCELLED, Feed, ScheduledCall
 from sinks.sources import Lease, Source
 
 TAKEOVER_S: Final = 5.0
@@ -77,8 +77,8 @@ class Dispatcher:
         link.on_delivered = self._holding.note_kinds
         self._free_keys: dict[str | None, Lease] = {}
         """The keys that the database has just found not to wait, each with the lease for which it was asked."""
-        self._takeovers: dict[Fetched, Takeover] = {}
-        """The takeovers that are under way, or that the outbox has refused."""
+        self._takeover: Takeover | None = None
+        """The takeover that is under way."""
         self._take_over_at = 0.0
 
     def forget(self) -> None:
@@ -158,7 +158,7 @@ class Dispatcher:
         now = time.monotonic()
         if self._holding.take_probe(kind, now):
             # Not the oldest, because what looks like an outage may be a run of bad messages.
-            probe, *rest = lanes.pop(random.randrange(len(lanes)))
+            probe, *rest = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
             self.backlog.put_back(rest)
             self._schedule(probe.record.lease, [[probe]])
         for lane in lanes:
@@ -171,6 +171,8 @@ class Dispatcher:
         if is_blocked or is_urgent or now >= first.held_since + LONGEST_HOLD_S:
             self._set_aside(lane if first.key is None else self.backlog.not_set_aside(first.key), is_free=is_blocked)
         if first.is_set_aside:
+            if first.key is not None and not is_urgent:  # Its next jobs should not have to wait as long.
+                self._holding.note_call(first.key, now - first.held_since)
             self.backlog.put_back(lane)
         else:
             self.backlog.hold(lane, until)
@@ -187,7 +189,8 @@ class Dispatcher:
         backlog = self.backlog
         if self._holding.outages:
             backlog.held_until = min(backlog.held_until, time.monotonic() + SHORTEST_HOLD_S)
-        for key in self._holding.slow_keys(backlog.of_key) if len(backlog.of_key) < self._scheduler.slots() else ():
+        has_few_keys = len(backlog.of_key) < max(self._scheduler.slots(), 2)
+        for key in self._holding.slow_keys(backlog.of_key) if has_few_keys else ():
             is_large = len(backlog.of_key[key]) * len(backlog.of_key) >= backlog.messages // 2
             if is_large and self._set_aside(backlog.not_set_aside(key)):
                 self._scheduler.withdraw(self._feed)
@@ -196,49 +199,45 @@ class Dispatcher:
     # Take over.
 
     def take_over_long_jobs(self) -> None:
+        """Ask the outbox to take over the jobs that are due for it, unless it has yet to answer."""
         now, longest_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
+        if self._takeover is not None or now < self._take_over_at:
+            return
+        self._take_over_at = now + SHORTEST_HOLD_S
+        due: dict[Fetched, ScheduledCall] = {}
         for call, job in self._scheduler.old_calls(self._feed, now - HURRIED_TAKEOVER_S).items():
-            if not isinstance(job, Fetched) or job not in self.backlog.taken or job in self._takeovers:
+            if not isinstance(job, Fetched) or job not in self.backlog.taken or call.is_cancelled or job.refusals > 1:
                 continue
             if job.key is not None and now >= call.started + LONG_CALL_S:
                 self._holding.note_call(job.key, now - call.started)
-            is_due = now >= call.started + longest_s or job.is_set_aside or job.origin.cancellation.stopping()
-            if is_due and now >= self._take_over_at and not (call.is_cancelled or self._store.is_failing):
+            if now >= call.started + longest_s or job.is_set_aside or job.origin.cancellation.stopping():
+                due[job] = call
+        if due and not self._store.is_failing:
+            # Jobs that were refused together are tried alone, because one of them may be the cause.
+            jobs = [job for job in due if job.refusals][:1] or list(due)[:MOST_STORED]
+            for job in jobs:
                 job.origin.start_by = -math.inf  # The rest of its lane has to wait for the outbox.
-                self._takeovers[job] = takeover = Takeover(job, call)
-                self._store.take_over(takeover)
+            self._takeover = Takeover({job: due[job] for job in jobs})
+            self._store.take_over(self._takeover)
 
     def _end_takeover(self, takeover: Takeover) -> None:
-        job, takeover.is_answered = takeover.job, True
+        self._takeover, self._take_over_at = None, time.monotonic() + (LONGEST_WAIT_S if takeover.has_failed else 0.0)
         if takeover.claim is not None:
-            del self._takeovers[job]
-            self._link.take_over(job, takeover.call, takeover.claim, takeover.asked_at)
-            self._acknowledge([job] if job in self.backlog.taken else [], are_stored=True)
-            return
-        if takeover.may_try_again:
-            self._take_over_at = time.monotonic() + LONGEST_WAIT_S
-        if takeover.may_try_again or takeover.has_ended:
-            del self._takeovers[job]
-        if takeover.has_ended:
-            self._end([job])
-
-    def _without_takeovers(self, ended: Sequence[Fetched]) -> list[Fetched]:
-        """Return the jobs that are still the broker's. The others have to wait for the answer to their takeover."""
-        own = []
-        for job in ended:
-            if (takeover := self._takeovers.get(job)) is not None and not takeover.is_answered:
-                takeover.has_ended = True
-            else:
-                self._takeovers.pop(job, None)
-                own.append(job)
-        return own
+            self._link.take_over(takeover, takeover.claim)
+            self._acknowledge([job for job in takeover.taken if job in self.backlog.taken], are_stored=True)
+        for job in () if takeover.has_failed else takeover.calls:
+            job.refusals += 1
+        self._end([job for job in takeover.ended if job not in takeover.taken])
 
     # End.
 
     def collect(self, *, early: bool = False) -> None:
         """Deal with the jobs that have ended, and with the answers of the database."""
         jobs = cast("list[Fetched]", self._scheduler.collect(self._feed, early=early))
-        self._end(self._without_takeovers(jobs) if self._takeovers else jobs)
+        if (takeover := self._takeover) is not None:  # Its answer decides whose jobs these are.
+            takeover.ended += [job for job in jobs if job in takeover.calls]
+            jobs = [job for job in jobs if job not in takeover.calls]
+        self._end(jobs)
         while self._store.answers:
             if isinstance(answer := self._store.answers.popleft(), Takeover):
                 self._end_takeover(answer)

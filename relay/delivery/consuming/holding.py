@@ -91,7 +91,7 @@ class Holding:
         return True
 
     def note_call(self, key: str, seconds: float) -> None:
-        """Note a key's call that has taken so long, or has run for `LONG_CALL_S`."""
+        """Note a key's call that has taken so long, or a longer wait than `LONG_CALL_S` for one."""
         if seconds < SLOW_CALL_S:
             self._slow_calls.pop(key, None)
             return

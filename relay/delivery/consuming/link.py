@@ -13,12 +13,13 @@ from relay.claims.claim import Claim, LostClaim
 from relay.claims.queue import Queue
 from relay.delivery.active import USUAL, ActiveClaim, ClaimOrigin, origin_of
 from relay.delivery.claimer import Claimer
-from relay.delivery.consuming.takeovers import delete_message
+from relay.delivery.consuming.takeovers import Takeover
 from relay.delivery.database_calls import DatabaseCalls
 from relay.delivery.sender import Sender
 from relay.shutdown import Shutdown
+from relay.statements import statement
 from sinks.base import DELIVERED
-from sinks.scheduling.jobs import CANCELLED, Feed, Job, ScheduledCall
+from sinks.scheduling.jobs import CANCELLED, Feed, Job
 from sinks.scheduling.scheduler import Scheduler
 
 
@@ -56,14 +57,16 @@ class ConsumerLink:
         """Close the sink's circuit, which the outbox may have no message to probe with."""
         self._sender.worked()
 
-    def take_over(self, job: Job, call: ScheduledCall, claim: Claim, asked_at: float) -> None:
-        """Make a job the worker's, under a claim that was requested at `asked_at`, a `time.monotonic()`."""
-        active = self._claimer.hold(claim, USUAL, asked_at)
+    def take_over(self, takeover: Takeover, claim: Claim) -> None:
+        """Make the jobs of a takeover's claim the worker's."""
+        active = self._claimer.hold(claim, USUAL, takeover.asked_at)
         active.is_scheduled = True
-        # In this order: the worker must find the claim as soon as it can collect the job.
-        self._arrived.append(active)
         origin = origin_of(active, self.shared.settings.max_attempts, self._shutdown.is_set)
-        self.scheduler.transfer(job, call, self._feed, origin, claim.messages[0])
+        jobs = list(zip(takeover.taken, claim.messages, strict=True))
+        # In this order: the worker must find the claim as soon as it can collect a job, and then changes the claim.
+        self._arrived.append(active)
+        for job, message in jobs:
+            self.scheduler.transfer(job, takeover.calls[job], self._feed, origin, message)
 
     def end(self) -> None:
         self.ended.set()
@@ -87,5 +90,9 @@ class ConsumerLink:
             claim = cast(ClaimOrigin, job.origin).active.claim
             # If the operator still saw it as the broker's job, nobody has deleted its message.
             if job.cause is CANCELLED and claim.token in self._taken_over:
-                self._calls.retry(partial(delete_message, self._queue.database, claim), lost=LostClaim)
+                self._calls.retry(partial(self._delete, claim, job.message.id), lost=LostClaim)
         self.on_delivered({job.message.kind for job in ended if job.outcome is DELIVERED})
+
+    def _delete(self, claim: Claim, number: int) -> None:
+        shard = next(row.shard or 0 for row in claim.rows if row.id == number)
+        self._queue.database.run(statement("consuming/delete"), {"sink": claim.sink, "shard": shard, "id": number})

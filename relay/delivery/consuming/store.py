@@ -146,15 +146,9 @@ class Store:
         self._wake.clear()
         if not (self._takeovers or self._questions or self._lanes or self._wants_keys):
             self._wake.wait(1.0)
-        has_failed = False
-        while self._takeovers:
-            takeover = self._takeovers[0]
-            if has_failed:  # Each would wait for its own time-out, and keep its job's key waiting.
-                takeover.may_try_again = True
-            else:
-                self._claims.claim(takeover)
-            has_failed = takeover.may_try_again
-            self._note_keys([takeover.job] if takeover.claim else ())
+        if self._takeovers:
+            self._claims.claim(takeover := self._takeovers[0])
+            self._note_keys(takeover.taken)
             self._answer(self._takeovers, [takeover])
         if self._wants_keys:
             self._read_keys()

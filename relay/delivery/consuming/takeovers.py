@@ -1,14 +1,18 @@
-"""Takeovers: a running job of a broker gets a row and a claim in the outbox, and is then acknowledged.
+"""Takeovers: running jobs of a broker get rows and a claim in the outbox, and are then acknowledged.
 
-From there on it has the promises of any other claim. It no longer holds up a rebalance, a reload or the group's
-position, and a fault of the broker does not stop it.
+From there on they have the promises of any other claim. They no longer hold up a rebalance, a reload or the group's
+position, and a fault of the broker does not stop them.
+
+A takeover that has committed is never undone. Another consumer may have found its rows, and acknowledged their records.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any
 from uuid import uuid4
 
@@ -19,6 +23,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.delivery.consuming.backlog import Fetched
 from relay.delivery.consuming.rows import StoredRows, is_refused
+from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
 from relay.statements import statement
 from sinks.scheduling.jobs import ScheduledCall
@@ -26,18 +31,18 @@ from sinks.scheduling.jobs import ScheduledCall
 
 @dataclass(slots=True, eq=False)
 class Takeover:
-    """A job that the outbox is asked to take over. Without a `claim` afterwards, it stays the broker's."""
+    """Jobs that the outbox is asked to take over. Those that are not `taken` afterwards stay the broker's."""
 
-    job: Fetched
-    call: ScheduledCall
+    calls: Mapping[Fetched, ScheduledCall]
     claim: Claim | None = None
+    taken: Sequence[Fetched] = ()
+    """The job of each of the claim's messages."""
     asked_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
-    may_try_again: bool = False
-    """True if only a fault of the database has prevented it."""
-    is_answered: bool = False
-    has_ended: bool = False
-    """True if the consumer has collected the job before the answer."""
+    has_failed: bool = False
+    """True if a fault of the database has prevented it."""
+    ended: list[Fetched] = field(default_factory=list)
+    """The jobs that the consumer has collected before the answer."""
 
 
 class _Unclaimable(Exception):
@@ -55,49 +60,37 @@ class Takeovers:
         """Set the `claim` of a takeover, if it can be had.
 
         Raises:
-            RelayError: it is unknown whether the claim exists. Call this again, which removes it.
+            RelayError: it is unknown whether the claim exists. Call this again to find out.
         """
-        if takeover.claim is not None:
-            self._remove(takeover.claim)
-            takeover.claim, takeover.may_try_again = None, True
-            return
         takeover.asked_at = time.monotonic()
+        if takeover.claim is not None:
+            if not extend_claims(self._database, [takeover.claim.token], self._settings.lease):
+                takeover.claim, takeover.taken, takeover.has_failed = None, (), True
+            return
         try:
             with suppress(_Unclaimable), self._database.transaction() as conn:
-                takeover.claim = self._store_and_claim(conn, takeover.job)
+                jobs = self._store(conn, [job for job in takeover.calls if not job.record.lease.is_lost()])
+                takeover.claim, takeover.taken = self._claim(conn, jobs), jobs
         except (RelayError, ValueError, RecursionError) as error:
             if takeover.claim is not None:  # Only the commit has failed.
                 raise
-            takeover.may_try_again = not is_refused(error)
+            takeover.has_failed = not is_refused(error)
 
-    def _store_and_claim(self, conn: psycopg.Connection[Any], job: Fetched) -> Claim:
+    def _store(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> list[Fetched]:
+        """Store jobs, and return those that the outbox did not have yet."""
+        rows = [self._rows.row_of(job, None) for job in jobs]
+        results = conn.execute(statement("consuming/store"), self._rows.store_params(rows)).fetchall() if rows else []
+        return [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
+
+    def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> Claim:
         settings, token = self._settings, uuid4()
-        if job.record.lease.is_lost():
-            raise _Unclaimable
-        stored = self._rows.store_params([self._rows.row_of(job, None)])
-        if conn.execute(statement("consuming/store"), stored).fetchone() != ("stored",):
-            raise _Unclaimable
         claimed = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
-        found = conn.execute(statement("consuming/claim"), self._rows.find_params([job]) | claimed, binary=True)
-        # The job has started, so a hold no longer applies to it.
-        rows = [Row(*row)._replace(hold=None) for row in found]
-        if not rows or rows[0].send_limit is not None:
+        found = conn.execute(statement("consuming/claim"), self._rows.find_params(jobs) | claimed, binary=True)
+        # The jobs have started, so a hold no longer applies to them.
+        rows = sorted((Row(*row)._replace(hold=None) for row in found), key=attrgetter("id"))
+        if not rows or len(rows) != len(jobs) or any(row.send_limit is not None for row in rows):
             raise _Unclaimable
         claim = Claim(token, settings.name, rows, messages_of(rows, {}), time.time_ns() // 1000, payload_bytes(rows))
         if settings.ordered:
-            claim.ordered, claim.is_narrowed, claim.shards = True, True, (rows[0].shard or 0,)
+            claim.ordered, claim.is_narrowed, claim.shards = True, True, tuple({row.shard or 0 for row in rows})
         return claim
-
-    def _remove(self, claim: Claim) -> None:
-        with self._database.transaction() as conn:
-            if conn.execute(statement("settle/end_claim"), {"token": claim.token}).rowcount:
-                conn.execute(statement("consuming/delete"), _place_of(claim))
-
-
-def delete_message(database: Database, claim: Claim) -> None:
-    """Delete the message of a takeover's claim, if it still exists."""
-    database.run(statement("consuming/delete"), _place_of(claim))
-
-
-def _place_of(claim: Claim) -> dict[str, Any]:
-    return {"sink": claim.sink, "shard": claim.rows[0].shard or 0, "id": claim.rows[0].id}

@@ -2,6 +2,7 @@
 
 import json
 from contextlib import closing, contextmanager
+from uuid import uuid4
 
 import pytest
 
@@ -80,20 +81,20 @@ def test_a_repeated_record_is_not_run_beside_its_takeover(shop, outbox, ordered)
     shop = shop(ordered=ordered)
     shop.write({"n": 0, "text": "é"}, key="ké y", kind="order.ünï")
     with fetched(shop) as (settings, job), closing(Database(outbox.url)) as database:
-        Takeovers(database, settings, "cut off").claim(takeover := Takeover(job, None))
+        Takeovers(database, settings, "cut off").claim(takeover := Takeover({job: None}))
         outbox.sql("update relay.claims set locked_until = now() + interval '1 hour'")
         with outbox.relay():
             shop.wait_until_acknowledged()
     assert (shop.notes("begun"), takeover.claim.messages[0].data) == ([], job.message.data)
 
 
-def test_a_takeover_whose_commit_has_no_answer_is_undone(shop, outbox, monkeypatch):
+def test_a_takeover_whose_commit_has_no_answer_goes_on(shop, outbox, monkeypatch):
     shop = shop()
     shop.write({"n": 0})
     with fetched(shop) as (settings, job), closing(Database(outbox.url)) as database:
         takeovers, takeover, transaction = (
             Takeovers(database, settings, "worker"),
-            Takeover(job, None),
+            Takeover({job: None}),
             database.transaction,
         )
 
@@ -107,6 +108,19 @@ def test_a_takeover_whose_commit_has_no_answer_is_undone(shop, outbox, monkeypat
         monkeypatch.setattr(database, "transaction", unanswered)
         with pytest.raises(DatabaseUnavailable):
             takeovers.claim(takeover)
-        assert (outbox.count(), outbox.count(table="claims")) == (1, 1)
         takeovers.claim(takeover)
-    assert (takeover.claim, takeover.may_try_again, outbox.count(), outbox.count(table="claims")) == (None, True, 0, 0)
+    assert (takeover.taken, outbox.sql("select token from relay.claims")) == ([job], [(takeover.claim.token,)])
+
+
+def test_a_job_that_the_database_refuses_keeps_no_other_from_its_takeover(shop, outbox, redis_client):
+    shop = shop(ordered=True)
+    shop.write_all([job | {"key": f"k{job['n']}"} for job in numbered(6, until="go")])
+    shop.send()
+    fields = redis_client.xrange("orders")[0][1]
+    redis_client.xadd("orders", fields | {b"key": b"a\0b", b"message_id": str(uuid4())})
+    with outbox.relay():
+        shop.wait_for(7, "begun")
+        wait_until(lambda: shop.lag() == 1, what="six takeovers")
+        shop.touch("go")
+        shop.wait_until_finished()
+    assert len(shop.notes("begun")) == len(shop.notes()) == 7
