@@ -1,4 +1,5 @@
--- What a local sink that reads a broker asks of the database. Run by store.py and takeovers.py in relay/delivery/consuming/.
+-- What a local sink that reads a broker asks of the database. Run by store.py and takeovers.py in relay/delivery/consuming/, and by
+-- what shows its backlog.
 
 -- name: store
 -- The function is called in the order of the arrays, so the ids of a key's messages keep that order.
@@ -75,9 +76,20 @@ select o.key from relay.outbox o
 select k.key from relay.stuck_keys k where k.sink = %(sink)s and k.retry_at is null
  limit %(rows)s
 
--- name: groups
--- For `relay status`: the sinks that running relays read from a broker, each with the broker's sink and the group.
-select distinct s.name, s.said #>> '{consumes,0}', s.said #>> '{consumes,1}'
+-- name: report
+-- What the relay `r` has registered for the sink `s`: the broker's sink and the group, if it consumes one; its measurement; and the age
+-- that the message has by now which it received last.
+s.name, s.said #>> '{consumes,0}', s.said #>> '{consumes,1}', s.said ->> 'lag',
+(s.said ->> 'received_seconds')::float8 + extract(epoch from clock_timestamp() - r.seen_at)::float8
+
+-- name: reports
+-- The reports on the sinks that running relays serve, from the oldest relay on. `stats/reports` is the form for relays.
+select {consuming/report}
   from relay.live_relays r
  cross join jsonb_each(r.sinks) as s (name, said)
- where jsonb_typeof(s.said -> 'consumes') = 'array'
+ where s.said ->> 'waits' is null
+ order by r.started_at
+
+-- name: pauses
+-- For the doctor: each sink, with the seconds for which it has been paused.
+select name, extract(epoch from clock_timestamp() - paused_at)::float8 from relay.sinks

@@ -27,8 +27,9 @@ select s.name, (s.said ->> 'since')::float8
 
 -- name: other_relays
 -- The destinations of the other relays' sinks. A relay may outlive its session, so only the age of its row shows that it is
--- gone.
-select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8, s.said ->> 'waits'
+-- gone. The last column is true if that relay measures the sink's lag.
+select s.name, r.worker, s.said ->> 'destination', (s.said ->> 'since')::float8, s.said ->> 'waits',
+       case when s.said #>> '{lag,lag}' is null then false else {process/is_live} end
   from relay.relays r
  cross join lateral jsonb_each(r.sinks) as s (name, said)
  where r.worker <> %(worker)s

@@ -8,6 +8,29 @@ select %(worker)s, t.*
   from set_config('synchronous_commit', 'local', true),
        jsonb_to_recordset(%(tallies)s::jsonb) as t (sink text, delivered bigint, failed bigint, latencies bigint[])
 
+-- name: add_losses
+-- Store the messages that a broker has deleted before this relay's consumers ran them. The row must outlast the relay, so it is a point
+-- of the sink 'lost:NAME', with the number as `due`. The commit waits for no standby.
+insert into relay.figures_minutes as m (minute, sink, due, waiting, dead, oldest_due_seconds, delivered, failed)
+select date_trunc('minute', now(), 'UTC'), 'lost:' || l.sink, l.messages, 0, 0, 0, 0, 0
+  from set_config('synchronous_commit', 'local', true), unnest(%(sinks)s::text[], %(messages)s::bigint[]) as l (sink, messages)
+    on conflict (minute, sink) do update set due = m.due + excluded.due
+
+-- name: losses
+-- The sum of `add_losses` for each of these sinks over the last seconds, through the primary key.
+select substr(sink, length('lost:') + 1), sum(due)::bigint
+  from relay.figures_minutes
+ where minute > now() - make_interval(secs => %(seconds)s) and sink = any(array(select 'lost:' || unnest(%(sinks)s::text[])))
+ group by sink
+
+-- name: reports
+-- As `consuming/reports`, without the view.
+select {consuming/report}
+  from relay.relays r
+ cross join jsonb_each(r.sinks) as s (name, said)
+ where {process/is_live} and s.said ->> 'waits' is null
+ order by r.started_at
+
 -- name: elect
 -- True if this process is the collector. The author of the newest snapshot stays it. If that relay is gone, the oldest relay takes over; if
 -- the snapshot is stale, anybody. A relay that serves /metrics takes over from one that does not. If two begin at once, the one that stores

@@ -1,13 +1,13 @@
-"""Asks the brokers how far the groups of the consuming sinks are behind."""
+"""Finds how far the groups of the consuming sinks are behind: from the brokers, or else from the relays' reports."""
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing
-from typing import NamedTuple
 
+from relay.admin.status import Status
 from relay.claims.outcomes import describe_error
 from relay.config.consume import open_source, source_name
 from relay.config.load import reload_sink
@@ -15,41 +15,70 @@ from relay.config.settings import BaseSettings, SinkSettings
 from relay.database.connection import Database
 from relay.errors import ConfigError
 from relay.statements import statement
+from relay.telemetry.source_stats import SourceStats, add_losses, fields_of, from_reports
+from relay.telemetry.stats import read_stats
 
 TIMEOUT_S = 3.0
 """Seconds that all brokers together have to answer."""
 
 
-class Lag(NamedTuple):
-    """The backlog of one sink's group in its broker."""
-
-    source: str
-    """The name of the broker's sink."""
-    group: str | None
-    """None if the sink's configuration is invalid."""
-    lag: int | None = None
-    """About how many messages the group has not acknowledged. None if that is unknown."""
-    reason: str | None = None
-    """Why the lag is unknown."""
-
-
-def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]) -> dict[str, Lag]:
-    """Return the lag of each of `sinks` that consumes a broker, according to `settings` or to a running relay."""
-    lags = {
-        name: Lag(source, group, reason="this command's configuration lacks the sink: name the relays' with --config")
-        for name, source, group in database.query(statement("consuming/groups"))
-        if name in sinks
+def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
+    """Return the backlog of each of `sinks` that consumes a broker, according to `settings` or to the relays."""
+    stored = read_stats(database)
+    # This command's configuration is newer than the stats of relays that have ended.
+    configured = settings.sources.at("sinks") or ()
+    earlier = {
+        name: one for name, one in (stored.snapshot.sources() if stored else {}).items() if name not in configured
     }
-    threads = []
+    reported = from_reports(database.query(statement("consuming/reports")), earlier)
+    lags = {name: one for name, one in reported.items() if name in sinks}
+    for one in lags.values():
+        one.reason = one.reason and f"{one.reason}; to ask the broker, name the relays' configuration with --config"
+    for name, own in _ask_brokers(settings, sinks).items():
+        theirs = lags.get(name)
+        if theirs is None or theirs.lag is None or own.lag is not None:
+            lags[name] = own
+        if theirs is not None and own.oldest_seconds is None:
+            own.oldest_seconds = theirs.oldest_seconds
+    add_losses(database, lags)
+    return dict(sorted(lags.items()))
+
+
+def lag_problems(status: Status, lags: Mapping[str, SourceStats], *, max_age: float) -> Iterator[str]:
+    """Yield a line for each problem of these backlogs that needs an operator. `max_age` is in seconds."""
+    for sink in status.sinks:
+        if (one := lags.get(sink.name)) is None:
+            continue
+        name, broker = f'sink "{sink.name}"', f'the broker of sink "{one.source}"'
+        if one.lost:
+            remedy = "relay docs operations/troubleshooting.md#relaysourcelostmessages"
+            yield f"{name}, messages that {broker} has deleted before they ran: {one.lost:,}: {remedy}"
+        if warning := one.retention_warning(sink.paused_seconds):
+            yield f"{name}: {warning}"
+        if sink.paused is not None:
+            continue
+        if one.lag is None:
+            yield f"{name} has an unknown lag: {one.reason}"
+        elif one.lag and not status.relays:
+            yield f"{name}: no relay runs; messages in {broker}: {one.lag:,}; start one: relay run"
+        if (one.oldest_seconds or 0.0) > max_age:
+            about = "about " * one.is_age_estimated
+            yield f"{name} has a message that waits in {broker} for {about}{one.oldest_seconds:,.0f} seconds"
+
+
+def _ask_brokers(settings: BaseSettings, sinks: Collection[str]) -> dict[str, SourceStats]:
+    lags, threads = {}, []
     for name in sinks:
         if (source := source_name(settings.sources, name)) is None:
             continue
         try:
             sink = reload_sink(settings, name)
         except ConfigError as error:
-            lags[name] = Lag(source, None, reason=f"this command cannot load the sink: {error.problems[0]}")
+            reason = f"this command cannot load the sink: {error.problems[0]}"
+            lags[name] = SourceStats(source=source, group=None, reason=reason)
             continue
-        lags[name] = Lag(source, sink.subscription.group, reason=f"the broker did not answer within {TIMEOUT_S:g} s")
+        reason = f"the broker did not answer within {TIMEOUT_S:g} s"
+        lags[name] = SourceStats(source=source, group=sink.subscription.group, reason=reason)
         # A client library may wait much longer, and must not keep the command from ending.
         threads.append(threading.Thread(target=_ask, args=(sink, lags), name=f"lag of {name}", daemon=True))
     deadline = time.monotonic() + TIMEOUT_S
@@ -57,12 +86,12 @@ def read_lags(database: Database, settings: BaseSettings, sinks: Collection[str]
         thread.start()
     for thread in threads:
         thread.join(deadline - time.monotonic())
-    return dict(sorted(lags.items()))
+    return dict(lags)
 
 
-def _ask(sink: SinkSettings, lags: dict[str, Lag]) -> None:
+def _ask(sink: SinkSettings, lags: dict[str, SourceStats]) -> None:
     try:
         with closing(open_source(sink)) as source:
-            lags[sink.name] = lags[sink.name]._replace(lag=source.lag(), reason=None)
+            lags[sink.name] = lags[sink.name].model_copy(update={**fields_of(source.measure()), "reason": None})
     except Exception as error:  # noqa: BLE001 - a sink may raise anything
-        lags[sink.name] = lags[sink.name]._replace(reason=describe_error(error))
+        lags[sink.name] = lags[sink.name].model_copy(update={"reason": describe_error(error)})

@@ -62,6 +62,8 @@ class SharedState:
     def __init__(self, settings: SinkSettings) -> None:
         self.settings = settings
         self.circuit = Circuit()
+        self.could_open: bool | None = None
+        """Whether the last try to open the sink has succeeded; None before the first."""
         self.destinations = Destinations()
         self.judge = Judge()
         self.start_hint = StartHint()

@@ -25,11 +25,11 @@ from relay.timers import Interval
 if TYPE_CHECKING:
     from rich.console import Group
 
-    from relay.admin.lags import Lag
     from relay.admin.schedules import ScheduleStatus
     from relay.admin.status import RelayStatus, SinkStatus, Status, Traffic
     from relay.config.settings import BaseSettings
     from relay.database.connection import Database
+    from relay.telemetry.source_stats import SourceStats
 
 TITLES: Final = (
     *("SINK", "DUE", "LATER", "RETRYING", "HELD", "KEYS", "CLAIMED", "DEAD", "OLDEST DUE", "PAUSED", "CIRCUIT"),
@@ -69,8 +69,11 @@ def status(
     written; cut-overs that a migration has broken, and stranded jobs; publications, row security or a restore that stop
     or slow delivery. The backlog of a paused sink is not a problem. With --sink, neither are messages without a route
     and the problems of other sinks.
+
+    In a broker that a sink consumes, messages count as due. There --check also finds an unknown lag, messages that were
+    deleted before they ran, and a backlog or a pause that has used up half of the retention.
     """
-    from relay.admin.lags import read_lags
+    from relay.admin.lags import lag_problems, read_lags
     from relay.admin.status import find_problems
 
     if watch and (as_json or check):
@@ -96,6 +99,7 @@ def status(
         _print(now, lags)
     checked = replace(now, unrouted=0) if sinks else now
     problems = [*checked.problems(max_age=max_age, max_dead=max_dead), *found] if check else []
+    problems += lag_problems(now, lags, max_age=max_age) if check else ()
     if problems:
         raise CheckFailed("\n".join(" ".join(problem.splitlines()) for problem in problems))
 
@@ -133,7 +137,7 @@ def _warn_if_ignored(option: str, *, needs: str, given: bool) -> None:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
 
-def _print(now: Status, lags: Mapping[str, Lag]) -> None:
+def _print(now: Status, lags: Mapping[str, SourceStats]) -> None:
     if sys.stdout.isatty():
         print_table(*_narrow_table(now.sinks))
         _print_lines(*_reason_lines(now.sinks))
@@ -176,10 +180,14 @@ def _print(now: Status, lags: Mapping[str, Lag]) -> None:
     click.echo(f"{counted(now.relays, 'relay')}, {counted(now.unrouted, 'message')} without a route")
 
 
-def _lag_lines(lags: Mapping[str, Lag]) -> Iterator[str]:
+def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
     for name, one in lags.items():
         group = f'group "{one.group}"' if one.group else "its group"
         lag = f"an unknown lag: {one.reason}" if one.lag is None else f"a lag of {counted(one.lag, 'message')}"
+        if one.lag and one.oldest_seconds is not None:
+            lag += f", the oldest {'about ' * one.is_age_estimated}{age(one.oldest_seconds)} old"
+        if one.lost:
+            lag += f"; the broker has deleted {counted(one.lost, 'message')} unread"
         yield one_line(f'{name}: {group} of sink "{one.source}" has {lag}')
 
 
@@ -205,13 +213,13 @@ def _print_lines(*lines: str) -> None:
         click.echo(one_line(line))
 
 
-def _document(now: Status, lags: Mapping[str, Lag]) -> dict[str, Any]:
+def _document(now: Status, lags: Mapping[str, SourceStats]) -> dict[str, Any]:
     sinks: dict[str, dict[str, Any]] = {}
     for sink in now.sinks:
         unknown = {} if sink.known else {"unknown": True}
         sinks[sink.name] = {**_json_fields(sink, "name", "known", "served"), "circuit": sink.circuit, **unknown}
     for name, lag in lags.items():
-        sinks[name]["consume"] = lag._asdict()
+        sinks[name]["consume"] = lag.model_dump()
     for one in now.unavailable:
         facts = {"reason": one.reason, "seconds": round(one.seconds, 3), "waiting": one.waiting}
         sinks[one.sink].setdefault("unavailable", {})[one.name] = facts
@@ -287,7 +295,7 @@ class WatchSample(NamedTuple):
     summary: str
     growth: dict[str, str]
     """The change in due messages per second, formatted, by sink name."""
-    lags: Mapping[str, Lag] = {}
+    lags: Mapping[str, SourceStats] = {}
 
 
 def _watch(database: Database, settings: BaseSettings, interval: float, sinks: Sequence[str]) -> None:

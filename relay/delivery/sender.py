@@ -24,6 +24,7 @@ from relay.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from relay.timers import Interval
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
+from sinks.concurrency import Concurrent
 
 
 class SendResult(NamedTuple):
@@ -55,6 +56,7 @@ class Sender:
         self.limiter = limiter
         self.sink = sink
         self._renew = renew
+        self._shared = shared
         self._settings = shared.settings
         self._circuit = shared.circuit
         self._shutdown = shutdown
@@ -262,6 +264,9 @@ class Sender:
                 if isinstance(error, SinkUnavailable)
                 else f"{describe_error(error)} ({error_location(error)})"
             )
+            self._shared.could_open = False
             return False
-        self._open = True
+        if self._shared.could_open is False and isinstance(self.sink, Concurrent) and not self.sink.has_broker:
+            self.worked()  # Its jobs are imported at last, and there is no broker whose answer would show that.
+        self._open = self._shared.could_open = True
         return True

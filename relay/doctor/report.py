@@ -13,7 +13,7 @@ from typing import Any
 
 from relay.config.settings import Settings
 from relay.database.connection import Database
-from relay.doctor import configuration, connection
+from relay.doctor import configuration, connection, sources
 from relay.doctor.brokers import examine_brokers
 from relay.doctor.checks import examine_database
 from relay.doctor.vacuum import Limits
@@ -50,5 +50,6 @@ def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits
             examination.run("the names of kinds", partial(configuration.names, database, settings))
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))
+            examination.run("consumed brokers", partial(sources.retention, database, settings))
         brokers = examine_brokers(examination, settings.sinks.values(), timeout)
     return [*examination.findings, *configuration.invalid(settings), *brokers]

@@ -54,8 +54,9 @@ class Health:
         return HealthResult(not stuck and not ended, {"stuck": stuck, "thread_ended": ended})
 
     def ready(self) -> HealthResult:
-        """Pass if the relay has started and is not stopping, the schema fits every worker, and at least one sink is
-        working, paused, or waiting for another relay. Every child must pass too; the first that fails gives the result.
+        """Pass if the relay has started and is not stopping, the schema fits every worker, all jobs are imported, and
+        at least one sink is working, paused, or waiting for another relay. Every child must pass too; the first that
+        fails gives the result.
         """
         own = self._own_readiness()
         starting = HealthResult(False, {**own.detail, "state": "starting"})
@@ -67,6 +68,7 @@ class Health:
 
     def _own_readiness(self) -> HealthResult:
         sinks = {sink.name: self._sink_health(sink) for sink in self._supervisor.sinks}
+        imports = [self._could_open(sink) for sink in self._supervisor.sinks if sink.runs_jobs and not sink.unfit]
         if self._context.shutdown.is_set():
             state = "stopping"
         elif not self._supervisor.began:
@@ -74,24 +76,36 @@ class Health:
         elif not all(worker.engine.schema_fits for worker in self._supervisor.workers):
             # Unlike a broker's outage, this is mended by replacing the relay.
             state = "schema does not fit"
+        elif not any(one.state in READY_STATES for one in sinks.values()):
+            state = "no sink can deliver"
+        elif False in imports:
+            # So is this, and a rolling update must not go on.
+            state = "jobs cannot be imported"
         else:
-            state = "ready" if any(one.state in READY_STATES for one in sinks.values()) else "no sink can deliver"
+            state = "starting" if None in imports else "ready"
         return HealthResult(
             state == "ready", {"state": state, "sinks": {name: one._asdict() for name, one in sinks.items()}}
         )
+
+    def _could_open(self, sink: SinkState) -> bool | None:
+        """Return whether the last try to open a sink has succeeded; None before the first."""
+        tried = sink.import_trial if sink.group is None else self._context.sinks[sink.name]
+        return tried.could_open if tried else None
 
     def _sink_health(self, sink: SinkState) -> SinkHealth:
         group = sink.group
         if group is None:
             if outage := self.outage():
                 return SinkHealth("database", outage)
+            if (trial := sink.import_trial) and trial.reason:
+                return SinkHealth("unavailable", trial.reason)
             return SinkHealth("not served", sink.unfit) if sink.unfit else SinkHealth("waiting", sink.waits or STARTING)
         errors = [worker.engine.database_error for worker in group.workers]
         if all(errors):
             return SinkHealth("database", errors[0])
         if group.are_stuck(self._after):
             return SinkHealth("stuck")
-        if sink.paused is not None:
+        if sink.paused is not None and not (sink.runs_jobs and self._could_open(sink) is False):
             return SinkHealth("paused", sink.paused)
         reason = self._context.sinks[sink.name].unavailable
         if reason is not None and self._supervisor.names_by_key(sink.name):

@@ -41,6 +41,10 @@ class SinkRegistration(NamedTuple):
     watch: Watch = Watch.POLLS
     consumes: tuple[str, str] | None = None
     """If the sink reads a broker, the name of that broker's sink, and the group."""
+    lag: Mapping[str, Any] | None = None
+    """If this relay measures that broker's backlog, the result of `LagWatch.report`."""
+    received_seconds: float | None = None
+    """If the broker does not tell the backlog's age, the age of the message that this relay received last."""
 
 
 class Registration(NamedTuple):
@@ -68,6 +72,8 @@ class OtherRelay(NamedTuple):
     since: float
     """The time at which that relay first registered this destination, in seconds since 1970."""
     waits: str | None
+    has_lag: bool = False
+    """True if that relay measures the backlog in the sink's broker."""
 
 
 def register(database: Database, registration: Registration) -> dict[str, float]:
@@ -137,7 +143,9 @@ class Registrar(Job):
         watches = self._watches()
         sinks = {name: one._replace(watch=watches.get(name, Watch.POLLS)) for name, one in self._sinks().items()}
         idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
-        state = (circuits, sinks, self._adoptions.waits(), self.database.connections)
+        # Every consumer's age changes all the time, so it waits for the renewal.
+        steady = {name: one._replace(received_seconds=None) for name, one in sinks.items()}
+        state = (circuits, steady, self._adoptions.waits(), self.database.connections)
         if state != self._written or self._renew_timer.is_due():
             relay = (self._context.relay_name, socket.gethostname(), version("outbox-relay"))
             registration = Registration(

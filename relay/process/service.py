@@ -244,7 +244,11 @@ class Service:
             self._thread("listener", self._listener.run)
         database = context.database("figures", TIMEOUT_S)
         collector = StatsCollector(
-            database, context.relay_name, exported=self._http is not None, counters=context.metrics.counters.totals
+            database,
+            context.relay_name,
+            exported=self._http is not None,
+            counters=context.metrics.counters.totals,
+            losses=lambda: {name: one.lost for name, one in context.metrics.observers.copy().items()},
         )
         context.metrics.registry.register(Gauges(collector.current, supervisor.names_by_key))
         self._stats_thread = self._thread(

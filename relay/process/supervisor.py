@@ -8,8 +8,10 @@ The configuration is reloaded on SIGHUP, and when the sinks in the database have
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
@@ -23,11 +25,14 @@ from relay.delivery.consuming.consumer import Consumer
 from relay.errors import ConfigError, UsageError
 from relay.log import log
 from relay.process.context import Context
+from relay.process.import_trial import ImportTrial
+from relay.process.lag_watch import LagWatch
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
 from relay.process.worker import Worker
 from relay.process.worker_group import WorkerGroup, new_worker_group
 from relay.statements import statement
 from relay.timers import Interval
+from sinks.concurrency import Concurrent
 
 RETRY_INTERVAL_S = 5.0
 """Seconds between attempts to load a sink whose configuration is broken: a missing file may have appeared."""
@@ -76,6 +81,16 @@ class SinkState:
         self.outdated = False
         """True while its workers still run with earlier settings."""
         self.group: WorkerGroup | None = None
+        self.lag_watch: LagWatch | None = None
+        """Set while this relay measures the backlog in the broker that the sink consumes."""
+        self.import_trial: ImportTrial | None = None
+        """Set while a sink that `runs_jobs` waits for another relay."""
+
+    @property
+    def runs_jobs(self) -> bool:
+        """True if the sink calls the application's code, so that it fails to open only if that cannot be loaded."""
+        sink_class = self.settings.sink_class if self.settings else None
+        return sink_class is not None and issubclass(sink_class, Concurrent) and not sink_class.has_broker
 
     def use(self, settings: SinkSettings) -> None:
         """Store these settings and the sink's fingerprint (`destination`), and clear `broken`. If the sink's class
@@ -92,12 +107,17 @@ class SinkState:
         """Drop the settings, and set `broken` to this error of the sink's class, with passwords masked."""
         self.settings, self.broken = None, mask_url(f"{type(error).__name__}: {error}")
 
-    def registration(self) -> SinkRegistration:
+    def registration(self, sent_at: float | None = None) -> SinkRegistration:
+        """Return the sink's entry. `sent_at` is that of its `SourceObserver`."""
         if self.group is not None:
             sink = self.settings
             consumes = (sink.source.name, sink.subscription.group) if sink and sink.source else None
             waits = self.waits or (RESTARTING if self.outdated else None)
-            return SinkRegistration(self.group.destination, waits, consumes=consumes)
+            lag = self.lag_watch.report() if self.lag_watch else None
+            received_s = None if sent_at is None else max(time.time() - sent_at, 0.0)
+            return SinkRegistration(
+                self.group.destination, waits, consumes=consumes, lag=lag, received_seconds=received_s
+            )
         # An unfit sink registers no destination, so that it keeps no other relay waiting.
         return SinkRegistration(None if self.unfit else self.destination, self.waits or STARTING)
 
@@ -128,6 +148,8 @@ class Supervisor:
         self._finishing: list[WorkerGroup] = []
         """Workers that were replaced, and only wait for their running calls."""
         self._overlaps = count(1)
+        self._lag_watchers: list[OtherRelay] = []
+        """The sinks whose lag other relays measured at the last look."""
         self._known_shards: dict[str, int] | None = None
         self._retry_timer = Interval(RETRY_INTERVAL_S)
         self._retry_timer.restart()
@@ -169,7 +191,8 @@ class Supervisor:
         return min([*leases, *(group.lease for group in self._groups())], default=30.0)
 
     def registrations(self) -> dict[str, SinkRegistration]:
-        return {sink.name: sink.registration() for sink in self.sinks}
+        sent_at = {name: one.sent_at for name, one in self._context.metrics.observers.copy().items()}
+        return {sink.name: sink.registration(sent_at.get(sink.name)) for sink in self.sinks}
 
     def claims(self) -> int:
         """Return the number of claims that the running workers have made."""
@@ -241,6 +264,8 @@ class Supervisor:
             self._set_reason(sink, reason)
             ended = self._stop(sink) or ended
             self._start(sink, known.get(sink.name))
+            self._watch_lag(sink, since.get(sink.name))
+            self._try_imports(sink)
         return ended
 
     def _other_relays(self) -> list[OtherRelay]:
@@ -250,7 +275,30 @@ class Supervisor:
         if all(sink.group is not None for sink in self._sinks.values()) and not self._conflict_timer.is_due():
             return []
         self._conflict_timer.restart()
-        return other_relays(self._database, self._context.relay_name)
+        others = other_relays(self._database, self._context.relay_name)
+        self._lag_watchers = [other for other in others if other.has_lag]
+        return others
+
+    def _watch_lag(self, sink: SinkState, since: float | None) -> None:
+        """Measure the backlog of a served sink that consumes a broker, unless an older relay does."""
+        own = (since or time.time(), self._context.relay_name)
+        is_measured = any(one.sink == sink.name and (one.since, one.worker) < own for one in self._lag_watchers)
+        if sink.group is None or sink.settings is None or sink.settings.source is None or is_measured:
+            if sink.lag_watch is not None:
+                sink.lag_watch.stop()
+            sink.lag_watch = None
+        elif sink.lag_watch is None:
+            reload, context = partial(reload_sink, self._settings, sink.name), self._context
+            sink.lag_watch = LagWatch(sink.settings, reload, context.metrics.observer(sink.name), context.shutdown)
+
+    def _try_imports(self, sink: SinkState) -> None:
+        waits = sink.group is None and not sink.unfit and sink.waits not in (None, STARTING)
+        wanted = sink.settings if waits and sink.runs_jobs else None
+        if sink.import_trial is not None and sink.import_trial.settings is not wanted:
+            sink.import_trial.stop()
+            sink.import_trial = None
+        if wanted is not None and sink.import_trial is None:
+            sink.import_trial = ImportTrial(wanted, self._context.shutdown)
 
     def _groups(self) -> list[WorkerGroup]:
         return [*(sink.group for sink in self.sinks if sink.group is not None), *self._finishing]

@@ -15,6 +15,7 @@ from pydantic import BaseModel, ValidationError
 from relay.claims.outages.parking import Unavailable
 from relay.database.connection import Database
 from relay.statements import statement
+from relay.telemetry.source_stats import SourceStats
 
 ALL: Final = "*"
 """The sink name of the total over all sinks."""
@@ -70,6 +71,8 @@ class SinkStats(BaseModel):
     """The median seconds from a message's insert (or its `run_at`) to the broker's acknowledgement, over all relays in
     the last minute; None if nothing was delivered."""
     latency_p99: float | None = None
+    consume: SourceStats | None = None
+    """The backlog in the broker that the sink consumes. It is part of `due` and `oldest_due_seconds`."""
 
     @property
     def waiting(self) -> int:
@@ -170,9 +173,14 @@ class Snapshot(BaseModel):
     server: ServerStats | None = None
     problems: dict[str, str] = {}
     """Parts that could not be read, with the reason: `counts`, `oldest` (estimates stand in for these),
-    `estimates`, `tallies`, `destinations`, `holds`, `rewinds`, `ramps`, `tables`, `wal`, `server`."""
+    `estimates`, `reports`, `losses`, `tallies`, `destinations`, `holds`, `rewinds`, `ramps`, `tables`, `wal`,
+    `server`."""
     seconds: float = 0.0
     """The duration of the collection."""
+
+    def sources(self) -> dict[str, SourceStats]:
+        """Return the backlog in the broker, by the name of each sink that consumes one."""
+        return {sink.name: sink.consume for sink in self.sinks if sink.consume}
 
 
 class StoredStats(NamedTuple):

@@ -25,6 +25,7 @@ from relay.database.horizon import read_horizon
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 from relay.log import log
 from relay.statements import statement
+from relay.telemetry.source_stats import add_losses, from_reports
 from relay.telemetry.stats import (
     ALL,
     STALE_S,
@@ -84,6 +85,7 @@ class StatsCollector:
         worker: the name of this process.
         exported: True if this process serves `/metrics`; such a process is preferred in the election.
         counters: returns this process's counters since its start, by sink.
+        losses: returns the same for the messages that its consumers found deleted from their brokers.
     """
 
     def __init__(
@@ -93,12 +95,15 @@ class StatsCollector:
         *,
         exported: bool = False,
         counters: Callable[[], Mapping[str, Counters]] = dict,
+        losses: Callable[[], Mapping[str, int]] = dict,
     ) -> None:
         self._database = database
         self._worker = worker
         self._exported = exported
         self._counters = counters
         self._stored_counters: Mapping[str, Counters] = {}
+        self._losses = losses
+        self._stored_losses: Counter[str] = Counter()
         self._own: StoredStats | None = None
         self._collected_at = self._due_at = 0.0
         self._logged_problems: set[str] = set()
@@ -171,6 +176,9 @@ class StatsCollector:
         self._stored_counters = now
         if rows := [{"sink": sink, **new.to_row()} for sink, new in increases.items() if new.delivered or new.failed]:
             self._database.run(statement("stats/add_counters"), {"worker": self._worker, "tallies": json.dumps(rows)})
+        if lost := Counter(self._losses()) - self._stored_losses:
+            self._database.run(statement("stats/add_losses"), {"sinks": [*lost], "messages": [*lost.values()]})
+            self._stored_losses += lost
 
     def _log_problems(self, problems: Mapping[str, str]) -> None:
         for part in sorted(problems.keys() - self._logged_problems):
@@ -188,6 +196,7 @@ class SnapshotBuilder:
     def __init__(self, database: Database, before: StoredStats | None) -> None:
         self._database = database
         self._previous = None if before is None or before.is_stale else before
+        self._earlier_sources = before.snapshot.sources() if before else {}
         self._problems: dict[str, str] = {}
         self._sinks: dict[str, SinkStats] = {}
         self._numbers: defaultdict[str, Counter[str]] = defaultdict(Counter)
@@ -203,6 +212,7 @@ class SnapshotBuilder:
         started = time.monotonic()
         self._list_sinks()
         self._count()
+        self._add_sources()
         unrouted = self._sinks.pop(UNROUTED)
         if not any(getattr(self._sinks[UNKNOWN], name) for name in _NUMBERS):
             del self._sinks[UNKNOWN]
@@ -326,6 +336,21 @@ class SnapshotBuilder:
             if state == "due" and "oldest_due_seconds" in self._inexact[name] and name not in (UNROUTED, UNKNOWN):
                 self._sinks[name].oldest_due_seconds = max(self._sinks[name].oldest_due_seconds, seconds)
         return rows is not None
+
+    def _add_sources(self) -> None:
+        """Add the backlog in each consumed broker to its sink's due messages, for every alert, plot and autoscaler."""
+        reported = from_reports(self._rows("reports") or (), self._earlier_sources)
+        sources = {name: one for name, one in reported.items() if name in self._sinks}
+        self._part("losses", lambda: add_losses(self._database, sources))
+        for name, one in sources.items():
+            sink = self._sinks[name]
+            sink.consume = one
+            sink.due += one.lag or 0
+            sink.oldest_due_seconds = max(sink.oldest_due_seconds, one.oldest_seconds or 0.0)
+            unknown = {"due", "oldest_due_seconds"} if one.lag is None else set()
+            sink.inexact = sorted({*sink.inexact, *unknown, *["oldest_due_seconds"] * one.is_age_estimated})
+            sink.estimated = bool(sink.inexact)
+            sink.uncounted = sorted(field for field in {*sink.uncounted, *unknown} if not getattr(sink, field))
 
     def _total(self, unrouted: SinkStats) -> SinkStats:
         sinks = self._sinks.values()

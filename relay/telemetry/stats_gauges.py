@@ -19,7 +19,8 @@ Sample = tuple[str, tuple[str, ...], float | None]
 METRICS: Final = {
     "relay_backlog_messages": (
         "Messages by state: `due`, `later`, `retrying`, `held`, `keys`, `claimed`, `dead` or `expired`. Messages that "
-        "wait for a route have the sink and the state `unrouted`.",
+        "wait for a route have the sink and the state `unrouted`. `due` includes the sink's "
+        "`relay_source_lag_messages`.",
         "sink",
         "state",
     ),
@@ -32,7 +33,19 @@ METRICS: Final = {
     "relay_backlog_estimated_state": ("Present while this number of the backlog comes from a sample.", "sink", "state"),
     "relay_backlog_oldest_due_seconds": (
         "The delivery lag: the time since the oldest due message became due, or 0. Claimed messages do not count, nor "
-        "do those that wait for a retry, a hold, their key or an unavailable destination.",
+        "do those that wait for a retry, a hold, their key or an unavailable destination. It is at least the sink's "
+        "`relay_source_oldest_seconds`.",
+        "sink",
+    ),
+    "relay_source_lag_messages": ("Messages in a consumed broker that the sink has not acknowledged.", "sink"),
+    "relay_source_oldest_seconds": ("Age of the oldest of those messages, or 0. For SQS it is an estimate.", "sink"),
+    "relay_source_lag_unknown": ("1 while no relay can measure the broker that the sink consumes.", "sink"),
+    "relay_source_recently_lost_messages": (
+        "Messages that a consumed broker deleted before they ran. Each counts until an hour after the sink skipped it.",
+        "sink",
+    ),
+    "relay_source_retention_used_ratio": (
+        "Part of a consumed broker's retention that the oldest message, or the pause of a Kafka group, has used up.",
         "sink",
     ),
     "relay_sink_paused": ("1 while the sink is paused.", "sink"),
@@ -179,6 +192,12 @@ def _sink_samples(sink: SinkStats, now: float) -> Iterator[Sample]:
     yield "relay_sink_circuit_open", name, sink.circuit is not None
     yield "relay_sink_circuit_open_seconds", name, now - (sink.circuit_since or now)
     yield "relay_sink_relays", name, sink.relays
+    if source := sink.consume:
+        yield "relay_source_lag_messages", name, source.lag
+        yield "relay_source_oldest_seconds", name, source.oldest_seconds
+        yield "relay_source_lag_unknown", name, source.lag is None
+        yield "relay_source_recently_lost_messages", name, source.lost
+        yield "relay_source_retention_used_ratio", name, source.retention_used(sink.paused_seconds)
 
 
 def _server_samples(server: ServerStats) -> Iterator[Sample]:

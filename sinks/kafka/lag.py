@@ -21,6 +21,8 @@ READING_S: Final = 1.5
 """The most seconds for reading the oldest records, and as many for the settings of the retention."""
 RETENTION_INTERVAL_S: Final = 600.0
 """The seconds between two requests for the settings of the retention."""
+DEFAULT_GROUP_RETENTION_S: Final = 7 * 86_400.0
+"""The default of the broker's `offsets.retention.minutes`."""
 
 _ONE_RECORD: Final = {"enable.partition.eof": True, "max.partition.fetch.bytes": 1024, "queued.min.messages": 1}
 """A broker sends a partition's first batch even if it exceeds the limit."""
@@ -118,16 +120,16 @@ class GroupLag:
             self._consumer.unassign()
         return times
 
-    def _read_retention(self, topics: set[str]) -> tuple[float | None, float | None]:
-        """Return the seconds for which Kafka keeps records, and the offsets of a group without members. Each is None if
-        there is no limit, or if the user lacks the right `DescribeConfigs`.
+    def _read_retention(self, topics: set[str]) -> tuple[float | None, float]:
+        """Return the seconds for which Kafka keeps records, and the offsets of a group without members. Without the
+        right `DescribeConfigs`, the first is None, and the second is Kafka's default.
         """
         admin = AdminClient({**self._options, "log_level": 2}, logger=library_log)
         admin.poll(0)
         brokers = list(self._consumer.list_topics(min(topics), self._timeout).brokers)[:1]
         asked = [ConfigResource(ResourceType.TOPIC, topic) for topic in topics]
         asked += [ConfigResource(ResourceType.BROKER, str(broker)) for broker in brokers]
-        records, offsets = [], None
+        records, offsets = [], DEFAULT_GROUP_RETENTION_S
         for answer in admin.describe_configs(asked, request_timeout=READING_S).values():
             with suppress(KafkaException):
                 found = {name: str(entry.value) for name, entry in answer.result().items()}

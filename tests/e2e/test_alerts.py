@@ -19,6 +19,7 @@ import psycopg
 import pytest
 
 from relay.telemetry.stats_gauges import METRICS
+from tests.harness import counted_broker
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.harness.scripted import ScriptedBroker
 from tests.servers.base import free_port, wait_until
@@ -45,6 +46,7 @@ SCRIPTS: dict[str, dict[str, Any]] = {
     "forgotten": {},
     "hung": {"hang": True},
 }
+NAMES = (*SCRIPTS, "blind", "unmeasured", "overrun", "expiring")
 RAMP = "insert into relay.cutover_log (adoption, step, share, details) values (%s, 'ramp', 1, %s)"
 REFUSE = """
 create function public.refuse() returns trigger language plpgsql as $$ begin raise 'not today'; end $$;
@@ -83,7 +85,7 @@ class Scene:
 
 
 @pytest.fixture
-def scene(tmp_path: Path) -> Iterator[Scene]:
+def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
     with ExitStack() as stack:
         pair = stack.enter_context(
             new_pair(max_connections=CONNECTIONS, max_notify_queue_pages=64, autovacuum_naptime=3)
@@ -102,17 +104,41 @@ def scene(tmp_path: Path) -> Iterator[Scene]:
         sinks["hung"] |= {"lease": "2s"}
         window = {"depth": 100, "open_after": "1s"}
         sinks["blind"] = {"type": "redis-stream", "url": redis.url, "stream": "events", "window": window}
-        outbox.configure(sinks, routes=[{"kind": name, "sink": name} for name in sinks], lease=LONG_LEASE)
+        variables = counted_broker.install(tmp_path, monkeypatch)
+        outbox.configure(
+            sinks | _consumers(stack, redis.url),
+            routes=[{"kind": name, "sink": name} for name in sinks],
+            lease=LONG_LEASE,
+        )
+        outbox.environment |= variables
         ports = [free_port(), free_port()]
         prometheus = stack.enter_context(run_prometheus(SCALED, ports, every="1s"))
         yield Scene(pair, outbox, prometheus, ports, stack, set())
+
+
+def _consumers(stack: ExitStack, blind_url: str) -> dict[str, dict[str, Any]]:
+    """Sinks that consume a stream which cannot be measured, one that has lost an entry, and a queue that is too old."""
+    redis = stack.enter_context(run_redis("redis:7.0"))
+    with redis.client() as client:
+        client.xadd("trimmed", {"payload": "{}"})
+        client.xtrim("trimmed", 0, approximate=False)
+    local = {"type": "local", "handlers": {"*": "builtins:repr"}}
+    queue = {"type": "counted", "messages": 1, "retention_seconds": 1}
+    return {
+        "hidden": {"type": "redis-stream", "url": blind_url},
+        "trimmed": {"type": "redis-stream", "url": redis.url},
+        "queue": queue,
+        "unmeasured": {**local, "consume": {"sink": "hidden"}},
+        "overrun": {**local, "consume": {"sink": "trimmed"}},
+        "expiring": {**local, "consume": {"sink": "queue"}},
+    }
 
 
 @pytest.mark.long
 def test_every_alert_fires_when_its_cause_is_made(scene: Scene) -> None:
     scene.fires(("RelayNoFigures", {}))
     assert scene.fired() == {"RelayNoFigures"}
-    served = [part for name in (*SCRIPTS, "blind") if name not in ("forgotten", "hung") for part in ("--sink", name)]
+    served = [part for name in NAMES if name not in ("forgotten", "hung") for part in ("--sink", name)]
     with scene.outbox.relay(*served, port=scene.ports[0]) as relay:
         # Prometheus has to see a counter before it rises.
         wait_until(lambda: scene.prometheus.query('relay_reaped_total{sink="hung"}'), timeout=180, interval=0.5)
@@ -165,6 +191,9 @@ def _trouble_the_sinks(outbox: Outbox) -> list[tuple[str, dict[str, str]]]:
         "RelaySinkNotServed": "forgotten",
         "RelayDeliveryLate": "forgotten",
         "RelayWindowBlind": "blind",
+        "RelaySourceLagUnknown": "unmeasured",
+        "RelaySourceLostMessages": "overrun",
+        "RelaySourceRetention": "expiring",
     }
     without = [("RelayMessagesWithoutSink", {"sink": sink}) for sink in ("unrouted", "(unknown)")]
     return [*((name, {"sink": sink}) for name, sink in by_sink.items()), *without, *ramps, ("RelayHoldOld", {})]

@@ -33,13 +33,14 @@ def test_the_lag_falls_as_the_group_works(request, outbox, broker):
     shop = Shop(outbox, new_broker(request, broker))
     shop.write({}, {}, {})
     shop.send()
-    wait_until(lambda: consume(outbox) == {"source": "orders", "group": shop.group, "lag": 3, "reason": None})
+    expected = {"source": "orders", "group": shop.group, "lag": 3, "reason": None}
+    wait_until(lambda: consume(outbox).items() >= expected.items())
     wait_until(lambda: outbox.run_relay("status").stdout == Facts(f'billing ... "{shop.group}" ... 3 messages'))
     assert shop.group not in outbox.run_relay("status", "--sink", "orders").stdout
     with outbox.relay():
         wait_until(lambda: consume(outbox)["lag"] == 0, timeout=60)
-        unaware = consume(outbox, RELAY_SINKS="{}", RELAY_ROUTES="[]")
-        assert (unaware["group"], unaware["lag"], "--config" in unaware["reason"]) == (shop.group, None, True)
+        expected["lag"] = 0
+        wait_until(lambda: consume(outbox, RELAY_SINKS="{}", RELAY_ROUTES="[]").items() >= expected.items(), timeout=60)
 
 
 def test_a_missing_secret_leaves_the_lag_unknown(request, outbox):

@@ -28,7 +28,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Relay {{ $labels.instance }} can deliver to none of its sinks."
+          summary: "Relay {{ $labels.instance }} can deliver to none of its sinks, or cannot import its jobs."
           runbook: relay docs operations/troubleshooting.md#relaynotready
 
       - alert: RelayCannotSettle
@@ -152,6 +152,30 @@ groups:
         annotations:
           summary: "The window of sink {{ $labels.sink }} has no signal and limits nothing."
           runbook: relay docs operations/troubleshooting.md#relaywindowblind
+
+      - alert: RelaySourceLostMessages
+        expr: max by (job, sink) (last_over_time(relay_source_recently_lost_messages[1m])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A broker has deleted {{ $value }} messages before sink {{ $labels.sink }} ran them."
+          runbook: relay docs operations/troubleshooting.md#relaysourcelostmessages
+
+      - alert: RelaySourceRetention
+        expr: max by (job, sink) (last_over_time(relay_source_retention_used_ratio[1m])) > 0.5
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Sink {{ $labels.sink }} has used up {{ $value | humanizePercentage }} of its broker's retention."
+          runbook: relay docs operations/troubleshooting.md#relaysourceretention
+
+      - alert: RelaySourceLagUnknown
+        expr: min by (job, sink) (last_over_time(relay_source_lag_unknown[1m])) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "No relay can measure the broker that sink {{ $labels.sink }} consumes."
+          runbook: relay docs operations/troubleshooting.md#relaysourcelagunknown
 
   - name: relay-cutovers
     rules:

@@ -1,0 +1,24 @@
+"""The checks of the brokers that local sinks consume: what they have deleted unread, or soon will."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from relay.admin.lags import read_lags
+from relay.config.settings import Settings
+from relay.database.connection import Database
+from relay.doctor.kinds import KINDS
+from relay.statements import statement
+from sinks.doctor import NOT_CHECKED, Finding
+
+
+def retention(database: Database, settings: Settings) -> Iterator[Finding]:
+    paused_s = dict(database.query(statement("consuming/pauses")))
+    for name, one in read_lags(database, settings, paused_s).items():
+        if one.lag is None:
+            yield NOT_CHECKED.found(f"the retention of its broker: {one.reason}")._replace(sink=name)
+        if warning := one.retention_warning(paused_s[name]):
+            yield KINDS["source_retention"].found(warning, "relay status")._replace(sink=name)
+        if one.lost:
+            what = f'messages that the broker of sink "{one.source}" has deleted before they ran: {one.lost:,}'
+            yield KINDS["source_lost_messages"].found(what, "relay status")._replace(sink=name)

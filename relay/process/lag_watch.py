@@ -1,0 +1,108 @@
+"""Measures the backlog of a sink that consumes a broker, for this relay's registration.
+
+It has its own thread and connections, so it goes on while every slot hangs or the sink is paused. The supervisor runs
+it only while no older relay has a measurement, so the broker's load does not grow with the number of relays.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from contextlib import closing
+from typing import Any, Final
+
+from relay.claims.outcomes import describe_error
+from relay.config.consume import open_source
+from relay.config.settings import SinkSettings
+from relay.log import log
+from relay.shutdown import Shutdown
+from relay.telemetry.source_observers import SourceObserver
+from relay.telemetry.source_stats import fields_of
+from relay.telemetry.stats import STALE_S
+from relay.telemetry.stats_collector import INTERVAL_PER_DURATION, INTERVAL_S, MAX_INTERVAL_S, MAX_TEXT_LENGTH
+from sinks.sources import Measurement
+
+SILENT: Final = f"the broker has not answered for {STALE_S:g} s"
+
+
+class AgeEstimate:
+    """The age of the oldest message in a broker that tells only their number. Times are seconds since 1970.
+
+    That message came after the broker was last empty. A broker hands out its oldest messages first, so it also came
+    after the one that was received last. Until one is received, the age is the time since the backlog last shrank.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._empty_at = -math.inf
+        self._shrank_at = now
+        self._messages = 0
+
+    def update(self, found: Measurement, sent_at: float | None, now: float) -> tuple[float, int]:
+        """Return the age in seconds, and the number of messages that the retention has deleted since the last call."""
+        age_s = max(now - (self._shrank_at if sent_at is None else max(sent_at, self._empty_at)), 0.0)
+        gone, self._messages = max(self._messages - found.messages, 0), found.messages
+        expired = gone if age_s >= (found.retention_seconds or math.inf) else 0
+        if not found.messages:
+            self._empty_at = self._shrank_at = now
+            return 0.0, expired
+        if gone and not expired:
+            self._shrank_at = now
+        return age_s, expired
+
+
+class LagWatch:
+    """Measures from its creation until `stop`, or until the relay stops.
+
+    Args:
+        reload: returns the sink's settings with its current secrets.
+    """
+
+    def __init__(
+        self, sink: SinkSettings, reload: Callable[[], SinkSettings], observer: SourceObserver, shutdown: Shutdown
+    ) -> None:
+        self._sink, self._reload, self._observer, self._shutdown = sink, reload, observer, shutdown.child()
+        self._estimate = AgeEstimate(time.time())
+        self._last: tuple[float, dict[str, Any] | None] = time.monotonic(), None
+        # Neither a stop nor `/livez` waits for a broker that does not answer.
+        threading.Thread(target=self._run, name=f"lag {sink.name}", daemon=True).start()
+
+    def stop(self) -> None:
+        self._shutdown.stop()
+
+    def report(self) -> dict[str, Any] | None:
+        """Return the last measurement as fields of `SourceStats`; None before the first."""
+        at, fields = self._last
+        return fields if time.monotonic() < at + STALE_S else {"reason": SILENT}
+
+    def _run(self) -> None:
+        has_failed = False
+        while True:
+            try:
+                self._measure_until_stop(self._reload() if has_failed else self._sink)
+            except Exception as error:  # noqa: BLE001 - a sink may raise anything
+                self._last = time.monotonic(), {"reason": describe_error(error)[:MAX_TEXT_LENGTH]}
+                has_failed = True
+            if self._shutdown.wait(INTERVAL_S):
+                return
+
+    def _measure_until_stop(self, sink: SinkSettings) -> None:
+        with closing(open_source(sink)) as source:
+            while True:
+                started = time.monotonic()
+                fields = self._fields_of(source.measure())
+                self._last = time.monotonic(), fields
+                pause_s = min((time.monotonic() - started) * INTERVAL_PER_DURATION, MAX_INTERVAL_S)
+                if self._shutdown.wait(max(pause_s, INTERVAL_S)):
+                    return
+
+    def _fields_of(self, found: Measurement) -> dict[str, Any]:
+        estimate_s, expired = self._estimate.update(found, self._observer.sent_at, time.time())
+        was_estimated = (self._last[1] or {}).get("is_age_estimated")
+        if expired and was_estimated:
+            text = "the broker's retention has deleted messages before they ran"
+            log.error(text, code="source_lost_messages", sink=self._sink.name, messages=expired)
+            self._observer.note_loss(expired)
+        fields = fields_of(found)
+        return fields | {"oldest_seconds": round(estimate_s, 3)} if found.oldest_seconds is None else fields

@@ -1,0 +1,111 @@
+"""The backlogs in the brokers that local sinks consume, as the relays have reported them to the database."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from pydantic import BaseModel
+
+from relay.database.connection import Database
+from relay.statements import statement
+from sinks.sources import Measurement
+
+LOSS_SHOWN_S: Final = 3600.0
+"""The seconds for which a loss that a consumer has reported needs attention."""
+RETENTION_LIMIT: Final = 0.5
+"""The part of a broker's retention from which a backlog needs attention, as for the alert `RelaySourceRetention`."""
+
+
+class SourceStats(BaseModel):
+    """The backlog of one sink's group in its broker. The names are those of stored stats and of `status --json`."""
+
+    source: str
+    """The name of the broker's sink."""
+    group: str | None
+    """None if the sink's configuration is invalid."""
+    lag: int | None = None
+    """About how many messages the group has not acknowledged. None if that is unknown."""
+    reason: str | None = None
+    """Why the lag is unknown."""
+    oldest_seconds: float | None = None
+    """The age of the oldest of those messages, or 0 without any. None if that is unknown."""
+    is_age_estimated: bool = False
+    """True if the broker does not tell that age."""
+    lost: int = 0
+    """The messages that the broker deleted before they ran: those that the group has yet to skip, and those that it has
+    skipped within `LOSS_SHOWN_S`."""
+    retention_seconds: float | None = None
+    group_retention_seconds: float | None = None
+    """This and the previous field are those of `sinks.sources.Measurement`."""
+
+    def retention_used(self, paused_seconds: float | None) -> float | None:
+        """Return how near the broker is to deleting a message or the group, from 0 to 1. None without a known limit."""
+        return max(self._parts_used(paused_seconds), default=(None,))[0]
+
+    def retention_warning(self, paused_seconds: float | None) -> str | None:
+        """Return what the broker is about to delete, if more than `RETENTION_LIMIT` of the time is used up."""
+        part, text = max(self._parts_used(paused_seconds), default=(0.0, ""))
+        return f"{text}, and {min(part, 1):.0%} of that time has passed" if part > RETENTION_LIMIT else None
+
+    def _parts_used(self, paused_seconds: float | None) -> Iterable[tuple[float, str]]:
+        broker = f'the broker of sink "{self.source}"'
+        if kept_s := self.retention_seconds:
+            age_s = self.oldest_seconds or 0.0
+            if self.lag and self.is_age_estimated:
+                # An estimate begins again with each relay, and the length of a pause does not.
+                age_s = max(age_s, paused_seconds or 0.0)
+            yield age_s / kept_s, f"{broker} deletes a message after {kept_s:,.0f} seconds"
+        if kept_s := self.group_retention_seconds:
+            yield (paused_seconds or 0.0) / kept_s, f"{broker} forgets a paused group after {kept_s:,.0f} seconds"
+
+
+def fields_of(found: Measurement) -> dict[str, Any]:
+    """Return a measurement as fields of `SourceStats`."""
+    age_s = found.oldest_seconds
+    return {
+        "lag": found.messages,
+        "oldest_seconds": age_s and round(age_s, 3),
+        "is_age_estimated": age_s is None,
+        "lost": found.lost,
+        "retention_seconds": found.retention_seconds,
+        "group_retention_seconds": found.group_retention_seconds,
+    }
+
+
+def from_reports(rows: Iterable[tuple[Any, ...]], earlier: Mapping[str, SourceStats]) -> dict[str, SourceStats]:
+    """Return the stats by sink, without the losses of `add_losses`. Of several measurements, the first good one counts.
+
+    Args:
+        rows: those of `consuming/reports`.
+        earlier: the stats that were stored last. A sink that no relay serves still has its backlog in the broker.
+    """
+    found = {
+        name: SourceStats(source=one.source, group=one.group, reason="no relay serves the sink")
+        for name, one in earlier.items()
+    }
+    reported: dict[str, SourceStats] = {}
+    received_s: dict[str, list[float]] = {}
+    for name, source, group, measured, seconds in rows:
+        if source is None:
+            found.pop(name, None)
+            continue
+        fields = json.loads(measured or "null") or {"reason": "no relay has measured it yet"}
+        best = reported.get(name)
+        if best is None or (best.lag is None and measured):
+            reported[name] = SourceStats(source=source, group=group, **fields)
+        received_s.setdefault(name, []).extend(() if seconds is None else (seconds,))
+    for name, one in reported.items():
+        if one.is_age_estimated and one.oldest_seconds:
+            # The measuring relay may hang while others go on.
+            one.oldest_seconds = round(min([one.oldest_seconds, *received_s[name]]), 3)
+    return found | reported
+
+
+def add_losses(database: Database, sources: Mapping[str, SourceStats]) -> None:
+    """Add the losses that consumers have reported lately. Raises as `Database.query` does."""
+    if sources:
+        asked = {"sinks": list(sources), "seconds": LOSS_SHOWN_S}
+        for name, messages in database.query(statement("stats/losses"), asked):
+            sources[name].lost += messages
