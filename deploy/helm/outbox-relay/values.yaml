@@ -21,7 +21,8 @@ gitops: none
 syncWave: 1
 
 # One Deployment for each entry. An entry may override config, env, envFrom, secrets, extraContainers, replicas,
-# resources, autoscaling and dashboard. Its maps are merged with the top-level ones; its lists and texts replace them.
+# resources, autoscaling, dashboard, sinks and workers. Its maps are merged with the top-level ones; its lists and texts
+# replace them.
 databases: []
 #  - name: shop
 #    connections:
@@ -47,6 +48,15 @@ extraContainers: []
 # Of the relays' Deployment, and of the headless Service for their metrics.
 deploymentAnnotations: {}
 service: { annotations: {} }
+
+# The sinks that the relays serve (`relay run --sink`). Empty means all. With workers, you must list them.
+sinks: []
+# Further Deployments of each database, which serve other sinks. An entry may override image, env, envFrom, secrets,
+# extraContainers, replicas, resources, autoscaling and graceSeconds, and may name an existing serviceAccountName.
+workers: []
+#  - name: jobs
+#    sinks: [billing]
+#    image: { repository: registry.example.com/shop, tag: "42" }
 
 # Ignored with autoscaling.
 replicas: 2
@@ -145,7 +155,8 @@ prometheusRule:
   commonAlerts: true
   labels: {}
 
-# Scales on the due messages that more relays would help with. Needs serviceMonitor; "hpa" also needs prometheusRule.
+# Scales on the due messages that more relays would help with, also those in a consumed broker.
+# Needs serviceMonitor; "hpa" also needs prometheusRule.
 autoscaling:
   # "none", "keda" or "hpa".
   mode: none
@@ -181,7 +192,7 @@ commonAnnotations: {}
 # The number of old ReplicaSets that each Deployment keeps.
 revisionHistoryLimit: 10
 
-# Everything below applies to all pods: relays, hooks and dashboards.
+# Everything below applies to all pods: relays, workers, hooks and dashboards.
 
 # The Pod Security Standard "restricted". On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
@@ -208,7 +219,7 @@ dnsConfig: {}
 hostAliases: []
 # The relay needs no token, but a sidecar may, such as Vault's agent.
 automountServiceAccountToken: false
-# Only for the relays. Without a labelSelector, a constraint gets that of its Deployment.
+# Only for the relays and workers. Without a labelSelector, a constraint gets that of its Deployment.
 topologySpreadConstraints:
   - { maxSkew: 1, topologyKey: kubernetes.io/hostname, whenUnsatisfiable: ScheduleAnyway }
 # With `restartPolicy: Always`, an init container is a sidecar, such as a database proxy. That needs Kubernetes 1.29.

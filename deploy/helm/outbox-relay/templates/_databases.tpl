@@ -14,7 +14,7 @@ The databases as a JSON list. Each entry has the shared values with its own on t
 Fails on the mistakes that values.schema.json cannot express.
 */}}
 {{- define "relay.databases" -}}
-{{- $shared := pick .Values "config" "env" "envFrom" "secrets" "extraContainers" "replicas" "resources" "autoscaling" "dashboard" }}
+{{- $shared := pick .Values "config" "env" "envFrom" "secrets" "extraContainers" "replicas" "resources" "autoscaling" "dashboard" "sinks" "workers" }}
 {{- $all := list }}
 {{- $names := dict }}
 {{- $hosts := dict }}
@@ -39,6 +39,38 @@ Fails on the mistakes that values.schema.json cannot express.
   {{- end }}
   {{- if $problem }}{{ fail (printf "database %q: %s" $db.name $problem) }}{{ end }}
   {{- $all = append $all $db }}
+{{- end }}
+{{- toJson $all }}
+{{- end }}
+
+{{/*
+The Deployments that run `relay run`, as a JSON list: each database's relays, and its workers. An entry is like one of
+relay.databases, and has its `component`. That of workers has their own values on top, and their name as `workersName`.
+*/}}
+{{- define "relay.deployments" -}}
+{{- $all := list }}
+{{- $names := dict }}
+{{- range $db := include "relay.databases" . | fromJsonArray }}
+  {{- $_ := merge $db (dict "component" "relay") (deepCopy (pick $.Values "image" "graceSeconds")) }}
+  {{- $all = append $all $db }}
+  {{- range $own := $db.workers }}
+    {{- $one := mergeOverwrite (deepCopy $db) (omit (deepCopy $own) "name") }}
+    {{- range $name, $value := $own.env }}{{ $_ := set $one.env $name $value }}{{ end }}
+    {{- /* The relays' tag and digest say nothing about another image. */}}
+    {{- with $own.image }}
+      {{- $inherited := ternary (pick $db.image "pullPolicy") (omit $db.image "digest") (hasKey . "repository") }}
+      {{- $_ := set $one "image" (merge (deepCopy .) (ternary $inherited $db.image (not (empty (omit . "pullPolicy"))))) }}
+    {{- end }}
+    {{- $_ := mergeOverwrite $one (dict "component" "worker" "workersName" $own.name "fullname" (print $db.fullname "-" $own.name)) }}
+    {{- $problem := include "relay.problem" (dict "root" $ "db" $one) }}
+    {{- if not $db.sinks }}{{ $problem = "sinks is empty, so the relays would serve the workers' sinks too: list their own" }}{{ end }}
+    {{- if $problem }}{{ fail (printf "database %q, workers %q: %s" $db.name $own.name $problem) }}{{ end }}
+    {{- $all = append $all $one }}
+  {{- end }}
+{{- end }}
+{{- range $all }}
+  {{- if hasKey $names .fullname }}{{ fail (printf "two Deployments have the name %s: rename the workers" .fullname) }}{{ end }}
+  {{- $_ := set $names .fullname true }}
 {{- end }}
 {{- toJson $all }}
 {{- end }}
@@ -111,6 +143,9 @@ app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 app.kubernetes.io/component: {{ .component }}
 {{- with .db }}
 outbox-relay/database: {{ .name | quote }}
+{{- with .workersName }}
+outbox-relay/workers: {{ quote . }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -139,18 +174,28 @@ metadata:
 {{- end }}
 
 {{/*
-The PromQL for the due messages of a database that more relays would help with. Takes the database.
+The PromQL for the due messages that more pods of a Deployment would help with. Takes an entry of relay.deployments.
 Left out are sinks that no relay serves, and those that are paused, unavailable, or held back by a rate or a window.
-The result is empty, not 0, while no relay reports figures, so that an autoscaler keeps what it has.
+The result is empty, not 0, while no relay reports figures or a sink's lag is unknown, so that an autoscaler keeps what it has.
 */}}
 {{- define "relay.backlogQuery" -}}
 {{- $job := printf "job=%q" .job -}}
-sum(
-  max by (sink) (last_over_time(relay_backlog_messages{ {{- $job }}, state="due"}[1m]))
+{{- $own := $job -}}
+{{- with .sinks }}{{ $own = printf "%s, sink=~%q" $job (join "|" .) }}{{ end -}}
+(
+  sum(
+    max by (sink) (last_over_time(relay_backlog_messages{ {{- $own }}, state="due"}[1m]))
+    and max by (sink) (last_over_time(relay_sink_relays{ {{- $job -}} }[1m])) > 0
+    unless max by (sink) (last_over_time(relay_sink_paused{ {{- $job -}} }[1m])) == 1
+    unless max by (sink) (last_over_time(relay_sink_circuit_open{ {{- $job -}} }[1m])) == 1
+    unless sum by (sink) (rate(relay_paced_seconds_total{ {{- $job -}} }[2m])) > 0.1
+  )
+  or 0 * max(last_over_time(relay_figures_timestamp_seconds{ {{- $job -}} }[1m]))
+)
+unless on () (
+  min by (sink) (min_over_time(relay_source_lag_unknown{ {{- $own -}} }[1m])) == 1
   and max by (sink) (last_over_time(relay_sink_relays{ {{- $job -}} }[1m])) > 0
   unless max by (sink) (last_over_time(relay_sink_paused{ {{- $job -}} }[1m])) == 1
   unless max by (sink) (last_over_time(relay_sink_circuit_open{ {{- $job -}} }[1m])) == 1
-  unless sum by (sink) (rate(relay_paced_seconds_total{ {{- $job -}} }[2m])) > 0.1
 )
-or 0 * max(last_over_time(relay_figures_timestamp_seconds{ {{- $job -}} }[1m]))
 {{- end }}

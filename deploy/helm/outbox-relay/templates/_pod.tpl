@@ -20,7 +20,7 @@ The secret part is a file, which the relay reads for each new connection, so a r
 {{- end }}
 
 {{/*
-The pod template of a relay, a hook or a dashboard. It takes:
+The pod template of a relay, a worker, a hook or a dashboard. It takes:
   root, db, component   as relay.selector does
   container             the container's own fields: args, resources, ports, probes
   spec, annotations     the pod's own fields and annotations
@@ -31,7 +31,7 @@ The pod template of a relay, a hook or a dashboard. It takes:
 */}}
 {{- define "relay.pod" -}}
 {{- $values := .root.Values }}
-{{- $image := $values.image }}
+{{- $image := .db.image | default $values.image }}
 {{- $env := merge (dict "RELAY_CONFIG" "/etc/relay/relay.toml") .env }}
 {{- $needsTmp := $values.securityContext.readOnlyRootFilesystem }}
 {{- range $values.volumeMounts }}{{ if eq (clean .mountPath) "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end }}

@@ -1,5 +1,5 @@
-{{- range $db := include "relay.databases" . | fromJsonArray }}
-{{- $object := dict "root" $ "db" $db "component" "relay" "name" $db.fullname }}
+{{- range $db := include "relay.deployments" . | fromJsonArray }}
+{{- $object := dict "root" $ "db" $db "component" $db.component "name" $db.fullname }}
 {{- $scaling := $db.autoscaling }}
 {{- $target := int $scaling.targetBacklog | toString }}
 {{- if eq $scaling.mode "keda" }}

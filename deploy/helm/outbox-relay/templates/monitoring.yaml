@@ -11,8 +11,8 @@ spec: {{- toYaml $alerts | nindent 2 }}
 {{- $noFigures := dict }}
 {{- range $alerts.groups }}{{ range .rules }}{{ if eq .alert "RelayNoFigures" }}{{ $noFigures = . }}{{ end }}{{ end }}{{ end }}
 
-{{- range $db := include "relay.databases" . | fromJsonArray }}
-{{- $object := dict "root" $ "db" $db "component" "relay" "name" $db.fullname }}
+{{- range $db := include "relay.deployments" . | fromJsonArray }}
+{{- $object := dict "root" $ "db" $db "component" $db.component "name" $db.fullname }}
 {{- if $.Values.serviceMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -30,7 +30,7 @@ spec:
         - { action: replace, targetLabel: job, replacement: {{ quote $db.job }} }
         - { action: replace, targetLabel: database, replacement: {{ quote $db.name }} }
 {{- end }}
-{{- if $rule.enabled }}
+{{- if and $rule.enabled (or (not $db.workersName) (eq $db.autoscaling.mode "hpa")) }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -39,8 +39,10 @@ spec:
   groups:
     - name: {{ quote $db.fullname }}
       rules:
+        {{- if not $db.workersName }}
         # The common rule is silent as long as the relays of any database report.
         - {{ merge (dict "expr" (printf "absent(relay_figures_timestamp_seconds{job=%q})" $db.job)) $noFigures | toYaml | indent 10 | trim }}
+        {{- end }}
         {{- if eq $db.autoscaling.mode "hpa" }}
         - record: relay_scaling_backlog_messages
           expr: |- {{- include "relay.backlogQuery" $db | nindent 12 }}

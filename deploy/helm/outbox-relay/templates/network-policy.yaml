@@ -18,13 +18,13 @@ spec:
 {{- end }}
 
 {{- if (.Values.networkPolicy).enabled }}
-{{- range $db := include "relay.databases" . | fromJsonArray }}
-{{- $ports := dict "relay" "http" }}
-{{- if $db.dashboard.enabled }}{{ $_ := set $ports "dashboard" (($db.dashboard.service).targetPort | default "http") }}{{ end }}
+{{- range $db := include "relay.deployments" . | fromJsonArray }}
+{{- $ports := dict $db.component "http" }}
+{{- if and $db.dashboard.enabled (not $db.workersName) }}{{ $_ := set $ports "dashboard" (($db.dashboard.service).targetPort | default "http") }}{{ end }}
 {{- range $component, $port := $ports }}
 ---
 {{ include "relay.networkPolicy" (dict "root" $ "db" $db "component" $component "components" (list $component)
-     "name" (ternary $db.fullname (print $db.fullname "-dashboard") (eq $component "relay"))
+     "name" (ternary $db.fullname (print $db.fullname "-dashboard") (ne $component "dashboard"))
      "ingress" (dig "ingress" (list (dict "ports" (list (dict "port" $port "protocol" "TCP")))) $.Values.networkPolicy)) }}
 {{- end }}
 {{- end }}

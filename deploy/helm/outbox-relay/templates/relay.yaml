@@ -6,8 +6,8 @@ kind: ServiceAccount
 {{ include "relay.metadata" (dict "root" $ "component" "relay" "name" $account "annotations" .Values.serviceAccount.annotations) }}
 {{- end }}
 
-{{- range $db := include "relay.databases" . | fromJsonArray }}
-{{- $object := dict "root" $ "db" $db "component" "relay" "name" $db.fullname }}
+{{- range $db := include "relay.deployments" . | fromJsonArray }}
+{{- $object := dict "root" $ "db" $db "component" $db.component "name" $db.fullname }}
 {{- $selector := include "relay.selector" $object | fromYaml }}
 
 {{- $container := include "relay.probes" (dict "root" $
@@ -15,12 +15,13 @@ kind: ServiceAccount
       "ready" (dict "path" "/readyz" "port" "http")) | fromYaml }}
 {{- $_ := set $container "args" (list "run"
       (printf "--http=%s:8080" $.Values.listenHost)
-      (printf "--grace=%ds" (int $.Values.graceSeconds))) }}
+      (printf "--grace=%ds" (int $db.graceSeconds))) }}
+{{- range $db.sinks }}{{ $_ := set $container "args" (append $container.args (print "--sink=" .)) }}{{ end }}
 {{- $_ := set $container "ports" (list (dict "name" "http" "containerPort" 8080)) }}
 {{- $_ := set $container "resources" $db.resources }}
 
 {{- /* After its grace, a relay needs a few seconds to give back what it could not send. */}}
-{{- $spec := dict "terminationGracePeriodSeconds" (add (int $.Values.graceSeconds) 10) }}
+{{- $spec := dict "terminationGracePeriodSeconds" (add (int $db.graceSeconds) 10) }}
 {{- $spread := list }}
 {{- range $.Values.topologySpreadConstraints }}
   {{- $spread = append $spread (mergeOverwrite (ternary dict (dict "labelSelector" (dict "matchLabels" $selector)) (hasKey . "labelSelector")) .) }}
@@ -51,9 +52,9 @@ spec:
   selector:
     matchLabels: {{- toYaml $selector | nindent 6 }}
   template:
-    {{- include "relay.pod" (dict "root" $ "db" $db "component" "relay"
+    {{- include "relay.pod" (dict "root" $ "db" $db "component" $db.component
           "container" $container "spec" $spec "annotations" (dict "checksum/config" (sha256sum $db.config))
-          "configMap" $db.fullname "account" $account
+          "configMap" $db.fullname "account" ($db.serviceAccountName | default $account)
           "roles" (dict "RELAY_DATABASE_URL" "relay" "RELAY_DATABASE_LISTEN_URL" "listen")
           "own" $db "env" $db.env "extraContainers" $db.extraContainers) | nindent 4 }}
 ---
