@@ -1954,6 +1954,22 @@ $_$;
 
 COMMENT ON FUNCTION relay.reschedule_job(jid text, run_at timestamp with time zone) IS 'As relay.reschedule, for the Sidekiq job with this jid.';
 
+CREATE FUNCTION relay.reserve_ids() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+begin
+  if exists (select from relay.sinks s where s.name = new.old_sink and s.awaits_consumers) then
+    new.next_id := nextval('relay.outbox_id_seq');
+    new.id := setval('relay.outbox_id_seq', new.next_id + 100000000);
+    new.reason := regexp_replace(new.reason, '[0-9]+$', new.id::text);
+  end if;
+  return new;
+end
+$_$;
+
+COMMENT ON FUNCTION relay.reserve_ids() IS 'Reserves ids for the failures that consumers of the old sink store during a hand-over.';
+
 CREATE FUNCTION relay.route() RETURNS trigger
     LANGUAGE plpgsql
     AS $$
@@ -2467,7 +2483,9 @@ declare
     when rejected and error is null then 'error: expected the reason why the message is rejected, got null'
     when retry_after is null or retry_after > '36525 days' then 'retry_after: expected at most 36525 days'
   end;
+  v_created_at constant timestamptz := coalesce(created_at, clock_timestamp());
   v_dedupe_key text;
+  v_reserved_id bigint;
   v_id bigint;
 begin
   if v_problem is not null then
@@ -2483,12 +2501,23 @@ begin
     return 'duplicate';
   end if;
 
+  -- No hand-over begins between the look for one and the insert.
+  lock table relay.outbox in row exclusive mode;
+  if v_is_ordered and exists (select from relay.handovers h where h.old_sink = source) then
+    update relay.handovers h
+       set next_id = h.next_id + 1
+     where h.next_id < h.id
+       and h.id = (select min(w.id) from relay.handovers w
+                    where w.old_sink = source and w.next_id < w.id and relay.bucket_of(key, null, null) = any (w.buckets))
+    returning h.next_id - 1 into v_reserved_id;
+  end if;
+  v_id := coalesce(v_reserved_id, nextval('relay.outbox_id_seq'));
+
   if rejected or v_attempts >= coalesce(max_attempts, v_sink.max_attempts) then
-    v_id := nextval('relay.outbox_id_seq');
     insert into relay.dead (id, sink, shard, kind, key, payload, body, headers, message_id, attempts, max_attempts, dedupe_key, error,
                             created_at)
     values (v_id, sink, relay.shard_of(key, message_id, v_sink.shards), kind, key, payload, body, headers, message_id, v_attempts,
-            max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()));
+            max_attempts, v_dedupe_key, left(error, 500), v_created_at);
     if v_is_ordered and blocks then
       insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, reason)
       values (sink, relay.hash_of(key, null), key, v_id - 1, left(error, 500))
@@ -2498,16 +2527,22 @@ begin
     return 'dead';
   end if;
 
-  insert into relay.outbox as o (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
-                                 last_error, created_at, deaths)
-  values (sink, kind, key, payload, body, headers, message_id, case when not v_is_ordered then v_retry_at end, v_attempts,
-          max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()), case when suspect then 2 end)
+  -- With due_at, claims find a message below their watermarks, and a strict sink does not give it another id.
+  insert into relay.outbox as o (id, sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
+                                 last_error, created_at, due_at, deaths)
+  overriding system value
+  values (v_id, sink, kind, key, payload, body, headers, message_id, case when not v_is_ordered then v_retry_at end, v_attempts,
+          max_attempts, v_dedupe_key, left(error, 500), v_created_at, case when v_reserved_id is not null then v_created_at end,
+          case when suspect then 2 end)
   returning o.id into v_id;
-  -- In an ordered sink the key waits, and not the message. The next claim parks the message.
+  -- In an ordered sink the key waits, and not the message. The next claim parks the message. The key may be stuck already at a
+  -- later message, which waits for a hand-over.
   if v_is_ordered and v_retry_at > clock_timestamp() then
-    insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at, reason)
+    insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason)
     values (sink, relay.hash_of(key, null), key, v_id - 1, v_retry_at, left(error, 500))
-        on conflict do nothing;
+        on conflict on constraint stuck_keys_pkey do update
+       set upto = excluded.upto, retry_at = excluded.retry_at, destination = null, hold = null, reason = excluded.reason
+     where excluded.upto < stuck.upto and stuck.retry_at is not null;
   end if;
   return 'stored';
 end
@@ -3043,7 +3078,8 @@ CREATE TABLE relay.handovers (
     buckets smallint[] NOT NULL,
     unsent smallint[] NOT NULL,
     since timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
-    changed_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL
+    changed_at timestamp with time zone DEFAULT clock_timestamp() NOT NULL,
+    next_id bigint
 );
 
 COMMENT ON TABLE relay.handovers IS 'Buckets whose messages wait in a new sink for earlier ones in the old sink.';
@@ -3061,6 +3097,8 @@ COMMENT ON COLUMN relay.handovers.buckets IS 'Those that still wait.';
 COMMENT ON COLUMN relay.handovers.unsent IS 'Of these: the old sink may still have messages. The others wait for its consumers.';
 
 COMMENT ON COLUMN relay.handovers.changed_at IS 'When a bucket last stopped waiting.';
+
+COMMENT ON COLUMN relay.handovers.next_id IS 'The next of the ids below this row''s own that are reserved for relay.store_failure. Null if none are reserved.';
 
 CREATE TABLE relay.head_starts (
     adoption text NOT NULL,
@@ -3994,6 +4032,8 @@ COMMENT ON TRIGGER mark_returned ON relay.outbox IS 'Priority and fairness: lets
 CREATE TRIGGER refuse_old_relay BEFORE UPDATE OF claim_token ON relay.outbox FOR EACH STATEMENT EXECUTE FUNCTION relay.refuse_old_relay();
 
 COMMENT ON TRIGGER refuse_old_relay ON relay.outbox IS 'Upgrade from a schema before 8: refuses the claims of an old relay once the rollout has ended.';
+
+CREATE TRIGGER reserve_ids BEFORE INSERT ON relay.handovers FOR EACH ROW WHEN ((new.next_id IS NULL)) EXECUTE FUNCTION relay.reserve_ids();
 
 CREATE TRIGGER route_1_match BEFORE INSERT ON relay.outbox FOR EACH ROW EXECUTE FUNCTION relay.route();
 

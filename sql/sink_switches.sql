@@ -1,7 +1,7 @@
 -- Sink switches: when routes move keys from one ordered sink to another, the new sink waits until the old one has sent them.
 
 -- name: begin
--- Writers are locked out, so an id that is drawn now separates the old routes from the new.
+-- Writers are locked out, so an id that is drawn now separates the old routes from the new. See also relay.reserve_ids.
 insert into relay.handovers (id, old_sink, old_kinds, new_sink, new_kinds, reason, buckets, unsent)
 select drawn.id, %(old_sink)s, %(old_kinds)s::text[], %(new_sink)s, %(new_kinds)s::text[],
        format('hand-over: waits for messages of sink "%%s" before id %%s', %(old_sink)s::text, drawn.id),
@@ -9,7 +9,8 @@ select drawn.id, %(old_sink)s, %(old_kinds)s::text[], %(new_sink)s, %(new_kinds)
   from nextval('relay.outbox_id_seq') as drawn (id)
 
 -- name: waiting
--- The messages of a claim that must wait for another sink, each with the reason.
+-- The messages of a claim that must wait for another sink, each with the reason. If buckets were freed after the claim, it may
+-- lack a failure that a consumer has stored in between. Then all keys wait, until the next `release`.
 select claimed.id, waits.reason
   from unnest(%(ids)s::bigint[], %(shards)s::smallint[]) as claimed (id, shard)
  cross join lateral (
@@ -19,19 +20,20 @@ select claimed.id, waits.reason
  cross join lateral (
        select h.reason from relay.handovers h
         where h.new_sink = %(sink)s and claimed.id > h.id and o.kind like any (h.new_kinds)
-          and relay.bucket_of(o.key, null, null) = any (h.buckets)
+          and (relay.bucket_of(o.key, null, null) = any (h.buckets)
+               or o.key is not null and h.next_id is not null
+                  and h.changed_at >= (select c.claimed_at from relay.claims c where c.token = %(token)s))
         limit 1) waits
 
 -- name: list
 select h.id from relay.handovers h order by h.id
 
--- name: unsent
--- The buckets that the old sink has not finished: it has a keyed message from before the switch that is ready, claimed or
--- parked; or a blocked key; or it waits for the bucket in a switch of its own. Scheduled messages have no order before they
--- are due. At most `messages` ready rows are read; if there are more, every bucket counts as unsent.
-with h as materialized (
-  select * from relay.handovers where id = %(id)s and unsent <> '{}'
-), ready as materialized (
+-- name: unfinished
+-- The end of a statement that begins with the switch `h`. It gives the buckets that `h.old_sink` has not finished: it has a keyed
+-- message from before the switch that is ready, claimed or parked; or a blocked key; or it waits for the bucket in a switch of its
+-- own. Scheduled messages have no order before they are due. At most `messages` ready rows are read; if there are more, every
+-- bucket of `h.unsent` counts.
+ready as materialized (
   select o.bucket
     from h
    cross join lateral (
@@ -57,8 +59,19 @@ with h as materialized (
 )
 select array(select bucket from found where bucket is not null)::smallint[]
 
+-- name: unsent
+with h as materialized (
+  select * from relay.handovers where id = %(id)s and unsent <> '{}'
+), {sink_switches/unfinished}
+
+-- name: unrun
+-- The same for a local sink that consumes the old sink. What it has stored from the broker has ids from before the switch.
+with h as materialized (
+  select id, %(sink)s::text as old_sink, old_kinds, buckets as unsent from relay.handovers where id = %(id)s
+), {sink_switches/unfinished}
+
 -- name: advance
--- Remove buckets that the old sink has sent and, if it has consumer_groups, that its consumers have passed. Both lists only
+-- Remove buckets that the old sink has sent and, if it awaits consumers, that its consumers have passed. Both lists only
 -- shrink, so any relay may do this. A null `unsent` leaves that list as it is.
 with next as (
   select h.id, left_over.unsent,
@@ -79,9 +92,10 @@ update relay.handovers h
 
 -- name: sent
 -- Buckets that wait only for the consumers of a sink.
-select h.id, array(select b from unnest(h.buckets) b where b <> all (h.unsent))
+select h.id, h.new_sink, array(select b from unnest(h.buckets) b where b <> all (h.unsent))
   from relay.handovers h
  where h.old_sink = %(sink)s and not h.buckets <@ h.unsent
+ order by h.id
 
 -- name: release
 -- Make keys due whose bucket no longer waits. That is always safe: each claim checks the switches again.

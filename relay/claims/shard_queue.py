@@ -175,7 +175,8 @@ class ShardQueue(Queue):
         if claim.unread_bytes is None and (claim.stuck or claim.unsent):
             _leave_out(claim)
         if answer.info["has_switch"]:
-            asked = {"sink": claim.sink, "ids": claim.ids, "shards": [row.shard for row in claim.rows]}
+            shards = [row.shard for row in claim.rows]
+            asked = {"sink": claim.sink, "token": token, "ids": claim.ids, "shards": shards}
             claim.switching = dict(self._database.query(statement("sink_switches/waiting"), asked))
         return claim
 

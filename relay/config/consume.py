@@ -8,7 +8,7 @@ from functools import cache
 from typing import Any, cast
 
 from relay.config.key_paths import nearest
-from relay.config.settings import SinkSettings
+from relay.config.settings import SinkKeys, SinkSettings
 from relay.config.sources import Sources
 from relay.config.validation import build
 from sinks.base import BadOption
@@ -26,9 +26,27 @@ def is_consumed(sources: Sources, name: str) -> bool:
     return any(source_name(sources, other) == name for other in sources.at("sinks") or ())
 
 
+def ordered_consumers(sources: Sources, name: str) -> dict[str, Consume]:
+    """Return the key `consume` of each ordered sink that consumes the sink `name`, by the consumer's name.
+
+    Nothing else of those sinks is read, because a relay that only writes to the broker may lack their code and secrets.
+    """
+    found = {}
+    for other in sources.at("sinks") or ():
+        if source_name(sources, other) == name:
+            scratch, path = sources.copy(), ("sinks", other)
+            for key in ("order", "consume"):
+                scratch.resolve((*path, key), needed=False)
+            keys = build(scratch, SinkKeys, path, only=("type", "order"))
+            if keys is not None and keys.order == "key" and (consume := build(scratch, Consume, (*path, "consume"))):
+                found[other] = consume
+    return found
+
+
 def written_for(sources: Sources, name: str) -> Any:
     """Return all that the settings of a sink follow from, to detect a change."""
-    return sources.at("sinks", name), sources.at("sinks", source_name(sources, name) or ""), is_consumed(sources, name)
+    own, source = sources.at("sinks", name), sources.at("sinks", source_name(sources, name) or "")
+    return own, source, is_consumed(sources, name), ordered_consumers(sources, name)
 
 
 def open_source(sink: SinkSettings) -> Source:

@@ -18,7 +18,7 @@ from typing import Any, Final
 from pydantic import BaseModel, ConfigDict, Field
 
 from relay.config.adoptions import AdoptKeys, CutoverSettings, read_adoption
-from relay.config.consume import is_consumed, with_source
+from relay.config.consume import is_consumed, ordered_consumers, with_source
 from relay.config.dashboard import DashboardSettings, read_dashboard
 from relay.config.env import ROUTES_FORM
 from relay.config.http import HttpSettings
@@ -206,6 +206,8 @@ def _sink(sources: Sources, name: str, *, brokers: bool = True) -> SinkSettings 
     sources.deprecate(path, {**keys.ignored_keys(), **(options.ignored_keys() if options else {})})
     if keys.order != "key":
         values |= {"shards": 0, "strict": False, "after_dead": "skip"}
+    elif issubclass(sink_class, Consumable):
+        values["ordered_consumers"] = ordered_consumers(sources, name)
     if options is None:
         table = sources.at(*path)
         options = sink_class.Options.model_construct(**{key: table[key] for key in _FOR_DATABASE & table.keys()})

@@ -250,6 +250,8 @@ class SinkSettings(SinkKeys):
     """The number of shards, or 0 if `order` is `"none"`."""
     source: SinkSettings | None = Field(default=None, exclude=True)
     """The sink whose broker this one consumes."""
+    ordered_consumers: dict[str, Consume] = Field(default_factory=dict, exclude=True)
+    """By name, the key `consume` of each ordered local sink that reads this one's broker, if this is ordered."""
 
     @property
     def consume(self) -> Consume | None:
@@ -271,8 +273,9 @@ class SinkSettings(SinkKeys):
 
     @property
     def awaits_consumers(self) -> bool:
-        """True if a hand-over away from this sink also waits until its consumer groups have read its messages."""
-        return issubclass(self.sink_class, Consumed) and bool(self.sink_class.consumer_groups(self.options))
+        """True if a hand-over away from this sink also waits until its consumers have read its messages."""
+        has_groups = issubclass(self.sink_class, Consumed) and bool(self.sink_class.consumer_groups(self.options))
+        return has_groups or bool(self.ordered_consumers)
 
     @property
     def schedule_ahead_s(self) -> int | None:

@@ -2,11 +2,14 @@
 
 `relay apply` begins a switch when routes move buckets of keys from one ordered sink to another. Until the old sink
 has sent a bucket's messages, claims of the new sink park its keys (`waiting` in `sql/sink_switches.sql`).
+
+If the old sink has consumers, a bucket also waits for them. What they store in the outbox meanwhile gets an id from
+before the switch (`relay.reserve_ids`), so it comes before all that the new routes write.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 
 from relay.config.interpolation import BadReference
@@ -14,10 +17,10 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
 from relay.log import log
+from relay.maintenance.consumers_checkpoint import ConsumersCheckpoint
 from relay.maintenance.job import Job, Result
 from relay.statements import statement
-from sinks.base import Sink, SinkUnavailable
-from sinks.receipts import Consumed
+from sinks.base import BadOption, Sink, SinkUnavailable
 
 POLL_INTERVAL_S = 2.0
 FAILURE_WAIT_S = 10.0
@@ -25,6 +28,10 @@ MAX_MESSAGES = 100_000
 """The most messages of the old sink that one run reads, for each switch."""
 MAX_KEYS = 10_000
 """The most keys that one run releases, for each switch."""
+
+_FAILURES = (SinkUnavailable, RelayError, BadReference, BadOption)
+_Sent = tuple[int, str, list[int]]
+"""A switch's id, its new sink, and the buckets that wait only for consumers."""
 
 
 def advance(database: Database) -> int:
@@ -55,8 +62,8 @@ class SinkSwitches(Job):
 def follow_consumers(
     database: Database, settings: SinkSettings, wait: Callable[[float], bool], renew: Callable[[Sink], Sink]
 ) -> None:
-    """Until told to stop, watch a sink with `consumer_groups` that is the old sink of a sink switch. Mark the buckets
-    that it has sent as finished once its consumers have read them, so that the new sink may send their keys.
+    """Until told to stop, watch a sink that awaits consumers and is the old sink of a sink switch. Mark the buckets
+    that it has sent as finished once its consumers are done with them, so that the new sink may send their keys.
 
     Args:
         wait: waits this many seconds; returns True if the thread must stop.
@@ -64,32 +71,61 @@ def follow_consumers(
     """
     sink = settings.sink_class(settings.config)
     with closing(database):
-        while isinstance(sink, Consumed) and not wait(POLL_INTERVAL_S):
+        while not wait(POLL_INTERVAL_S):
             try:
-                if sent := database.query(statement("sink_switches/sent"), {"sink": settings.name}):
+                if sent := _sent(database, settings):
                     sink = renew(sink)
-                    if not _wait_for_consumers(sink, wait):
+                    if not _finish(database, settings, sink, sent, wait):
                         return
-                for number, buckets in sent:
-                    database.run(
-                        statement("sink_switches/advance"), {"id": number, "unsent": None, "consumed": buckets}
-                    )
-            except (SinkUnavailable, RelayError, BadReference) as error:
-                log.warning(
-                    "the position of the consumers cannot be read",
-                    code="handover_failed",
-                    sink=settings.name,
-                    reason=str(error),
-                )
+            except _FAILURES as error:
+                _log_failure(settings, error)
                 wait(FAILURE_WAIT_S)
 
 
-def _wait_for_consumers(sink: Sink, wait: Callable[[float], bool]) -> bool:
-    """Wait until the consumers have read all that the broker holds now. Return False if the thread must stop."""
-    with closing(sink):
-        if isinstance(sink, Consumed):
-            has_passed = sink.checkpoint()
-            while not has_passed():
-                if wait(POLL_INTERVAL_S):
-                    return False
-    return True
+def look_at_consumers(database: Database, settings: SinkSettings) -> bool:
+    """Do once what `follow_consumers` does, without waiting. Return whether buckets have been finished."""
+    if not (sent := _sent(database, settings)):
+        return False
+    try:
+        _finish(database, settings, settings.sink_class(settings.config), sent, lambda _: True)
+    except _FAILURES as error:
+        _log_failure(settings, error)
+    return _sent(database, settings) != sent
+
+
+def _sent(database: Database, settings: SinkSettings) -> list[_Sent]:
+    return database.query(statement("sink_switches/sent"), {"sink": settings.name})
+
+
+def _finish(
+    database: Database, settings: SinkSettings, sink: Sink, sent: Sequence[_Sent], wait: Callable[[float], bool]
+) -> bool:
+    """Mark the `sent` buckets as finished, once the consumers have read all that the broker holds now, except those
+    with a job that still runs or waits in a consumer's sink. Return False if the thread must stop.
+    """
+    consumers = settings.ordered_consumers
+    with closing(ConsumersCheckpoint(sink, consumers)) as checkpoint:
+        while True:
+            behind = []
+            for number, new_sink, buckets in sent:
+                # A consumer that gets the keys orders them by id. The other consumers never see their next messages.
+                awaited = [new_sink] if new_sink in consumers else list(consumers)
+                if not checkpoint.is_passed_by(awaited):
+                    behind.append((number, new_sink, buckets))
+                    continue
+                # A consumer stores a job before it acknowledges it, so none is missed here.
+                finished = set(buckets)
+                for name in set(awaited) - {new_sink}:
+                    params = {"id": number, "sink": name, "messages": MAX_MESSAGES}
+                    finished.difference_update(database.query(statement("sink_switches/unrun"), params)[0][0])
+                params = {"id": number, "unsent": None, "consumed": sorted(finished)}
+                database.run(statement("sink_switches/advance"), params)
+            if not (sent := behind):
+                return True
+            if wait(POLL_INTERVAL_S):
+                return False
+
+
+def _log_failure(settings: SinkSettings, error: Exception) -> None:
+    text = "the position of the consumers cannot be read"
+    log.warning(text, code="handover_failed", sink=settings.name, reason=str(error))

@@ -71,7 +71,7 @@ class Drain:
         and unavailable destination once. Raises `RelayError` for any other database error.
         """
         try:
-            if is_drained(self._database, self.sinks) and self._are_sources_drained():
+            if is_drained(self._database, self.sinks) and self._are_sources_drained() and self._are_switches_drained():
                 return True
             self._log_obstacles()
         except DatabaseUnavailable:
@@ -82,6 +82,15 @@ class Drain:
         checks = [check for shared in list(self._served.values()) for check in shared.source_is_drained]
         # The outbox is asked again, because a consumer may have stored a failure meanwhile.
         return not checks or (all(check() for check in checks) and is_drained(self._database, self.sinks))
+
+    def _are_switches_drained(self) -> bool:
+        """Return False if keys go on that have waited in a sink switch for the consumers of a broker."""
+        served = [shared.settings for shared in list(self._served.values())]
+        awaiting = {sink.name: sink for one in served for sink in (one, one.source) if sink and sink.awaits_consumers}
+        if any(sink_switches.look_at_consumers(self._database, sink) for sink in awaiting.values()):
+            return False
+        # The sink's own thread may have been quicker.
+        return not awaiting or is_drained(self._database, self.sinks)
 
     def _log_obstacles(self) -> None:
         for name, known in known_sinks(self._database).items():

@@ -98,6 +98,22 @@ $$;
 comment on function relay.is_key_waiting is
   'Whether a key is blocked, or has a message from relay.store_failure in the outbox. Its next message must then be stored too.';
 
+-- A message that is still in the broker is older than all that the new routes write, but gets a row only if it fails. So a
+-- hand-over that waits for consumers leaves ids free below its own. Writers are locked out meanwhile.
+create or replace function relay.reserve_ids() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+  if exists (select from relay.sinks s where s.name = new.old_sink and s.awaits_consumers) then
+    new.next_id := nextval('relay.outbox_id_seq');
+    new.id := setval('relay.outbox_id_seq', new.next_id + 100000000);
+    new.reason := regexp_replace(new.reason, '[0-9]+$', new.id::text);
+  end if;
+  return new;
+end
+$$;
+comment on function relay.reserve_ids is 'Reserves ids for the failures that consumers of the old sink store during a hand-over.';
+
 -- `sink` gets the message. `source` is the sink that wrote to the broker, and `consumer_group` the group that read it there.
 -- `error` is the reason why its first attempt failed. It is null for a message that was not tried, such as one whose key is waiting.
 -- With `counted` false, the failure uses no attempt. With `rejected`, or without a further attempt, the message is dead, and with
@@ -129,7 +145,9 @@ declare
     when rejected and error is null then 'error: expected the reason why the message is rejected, got null'
     when retry_after is null or retry_after > '36525 days' then 'retry_after: expected at most 36525 days'
   end;
+  v_created_at constant timestamptz := coalesce(created_at, clock_timestamp());
   v_dedupe_key text;
+  v_reserved_id bigint;
   v_id bigint;
 begin
   if v_problem is not null then
@@ -145,12 +163,23 @@ begin
     return 'duplicate';
   end if;
 
+  -- No hand-over begins between the look for one and the insert.
+  lock table relay.outbox in row exclusive mode;
+  if v_is_ordered and exists (select from relay.handovers h where h.old_sink = source) then
+    update relay.handovers h
+       set next_id = h.next_id + 1
+     where h.next_id < h.id
+       and h.id = (select min(w.id) from relay.handovers w
+                    where w.old_sink = source and w.next_id < w.id and relay.bucket_of(key, null, null) = any (w.buckets))
+    returning h.next_id - 1 into v_reserved_id;
+  end if;
+  v_id := coalesce(v_reserved_id, nextval('relay.outbox_id_seq'));
+
   if rejected or v_attempts >= coalesce(max_attempts, v_sink.max_attempts) then
-    v_id := nextval('relay.outbox_id_seq');
     insert into relay.dead (id, sink, shard, kind, key, payload, body, headers, message_id, attempts, max_attempts, dedupe_key, error,
                             created_at)
     values (v_id, sink, relay.shard_of(key, message_id, v_sink.shards), kind, key, payload, body, headers, message_id, v_attempts,
-            max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()));
+            max_attempts, v_dedupe_key, left(error, 500), v_created_at);
     if v_is_ordered and blocks then
       insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, reason)
       values (sink, relay.hash_of(key, null), key, v_id - 1, left(error, 500))
@@ -160,16 +189,22 @@ begin
     return 'dead';
   end if;
 
-  insert into relay.outbox as o (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
-                                 last_error, created_at, deaths)
-  values (sink, kind, key, payload, body, headers, message_id, case when not v_is_ordered then v_retry_at end, v_attempts,
-          max_attempts, v_dedupe_key, left(error, 500), coalesce(created_at, clock_timestamp()), case when suspect then 2 end)
+  -- With due_at, claims find a message below their watermarks, and a strict sink does not give it another id.
+  insert into relay.outbox as o (id, sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, dedupe_key,
+                                 last_error, created_at, due_at, deaths)
+  overriding system value
+  values (v_id, sink, kind, key, payload, body, headers, message_id, case when not v_is_ordered then v_retry_at end, v_attempts,
+          max_attempts, v_dedupe_key, left(error, 500), v_created_at, case when v_reserved_id is not null then v_created_at end,
+          case when suspect then 2 end)
   returning o.id into v_id;
-  -- In an ordered sink the key waits, and not the message. The next claim parks the message.
+  -- In an ordered sink the key waits, and not the message. The next claim parks the message. The key may be stuck already at a
+  -- later message, which waits for a hand-over.
   if v_is_ordered and v_retry_at > clock_timestamp() then
-    insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at, reason)
+    insert into relay.stuck_keys as stuck (sink, key_hash, key, upto, retry_at, reason)
     values (sink, relay.hash_of(key, null), key, v_id - 1, v_retry_at, left(error, 500))
-        on conflict do nothing;
+        on conflict on constraint stuck_keys_pkey do update
+       set upto = excluded.upto, retry_at = excluded.retry_at, destination = null, hold = null, reason = excluded.reason
+     where excluded.upto < stuck.upto and stuck.retry_at is not null;
   end if;
   return 'stored';
 end

@@ -40,7 +40,7 @@ LOOKUPS = {
     "apply/sink_messages": "It counts exactly. While writers wait, it must not read the messages of other sinks.",
     "doctor/common/estimate_due": "It counts up to 100,000 messages, which is more than the test has.",
     "erase/delete_keys": "It proves that no ready message has the key, and those have no index by key.",
-    "sink_switches/unsent": "Any stuck key of the old sink may hold a bucket back.",
+    **_each("Any stuck key of the sink may hold a bucket back.", "sink_switches/unsent", "sink_switches/unrun"),
 }
 """These may take some buffers for each row."""
 

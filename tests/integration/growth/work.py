@@ -267,6 +267,9 @@ class Work:
         claims = ShardQueue(self.database, self.settings.sinks["other"], "a worker")
         claims.release(taken(claims), unknown=False, reason=None)
         sink_switches.advance(self.database)
+        for (number,) in self.database.query(statement("sink_switches/list")):
+            params = {"id": number, "sink": "keys", "messages": sink_switches.MAX_MESSAGES}
+            self.database.query(statement("sink_switches/unrun"), params)
         self.command("reshard other 0 --yes")
 
     def find_oldest(self):

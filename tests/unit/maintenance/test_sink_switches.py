@@ -11,24 +11,24 @@ from sinks.redis.stream import RedisStreamSink
 
 
 def test_a_stop_ends_the_wait_for_consumers_and_hands_nothing_over() -> None:
-    database, sink = Mock(), Mock(spec=RedisStreamSink)
-    database.query.return_value = [(1, [7])]
+    database, sink = Mock(), Mock(spec=RedisStreamSink, config=Mock())
+    database.query.return_value = [(1, "new", [7])]
     sink.checkpoint.return_value = lambda: False
     wait = Mock(side_effect=[False, True])
-    follow_consumers(database, Mock(sink_class=lambda _: sink), wait, renew=lambda same: same)
+    follow_consumers(database, Mock(sink_class=lambda _: sink, ordered_consumers={}), wait, renew=lambda same: same)
     assert wait.call_count == 2
     database.run.assert_not_called()
 
 
 def test_a_rotated_password_is_used_for_the_next_try():
-    database, old, new = Mock(), Mock(spec=RedisStreamSink), Mock(spec=RedisStreamSink)
-    database.query.return_value = [(1, [7])]
+    database, (old, new) = Mock(), (Mock(spec=RedisStreamSink, config=Mock()) for _ in range(2))
+    database.query.return_value = [(1, "new", [7])]
     old.checkpoint.side_effect = SinkUnavailable("WRONGPASS", unknown=False)
     new.checkpoint.return_value = lambda: True
     wait = Mock(side_effect=[False] * 5 + [True])
     follow_consumers(
         database,
-        Mock(sink_class=lambda _: old),
+        Mock(sink_class=lambda _: old, ordered_consumers={}),
         wait,
         renew=Mock(side_effect=[old, BadReference("a file", "none"), new]),
     )

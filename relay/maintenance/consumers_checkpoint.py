@@ -1,0 +1,69 @@
+"""The end of what a sink has written to its broker, and whether the consumers have acknowledged all up to there."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from typing import Final, cast
+
+from sinks.base import Sink
+from sinks.receipts import Consumed
+from sinks.sources import Consumable, Consume, Owner, Subscription
+
+UNUSED_LEASE_S: Final = 60.0
+"""The lease of a source that only counts the lag, and so never joins its group."""
+
+
+class ConsumersCheckpoint:
+    """A position in the broker of `sink`. It is taken when a consumer is first asked about. `close` also closes `sink`.
+
+    Args:
+        consumers: the key `consume` of local sinks that read there, by their names.
+    """
+
+    def __init__(self, sink: Sink, consumers: Mapping[str, Consume]) -> None:
+        self._sink, self._consumers = sink, consumers
+        self._connections = ExitStack()
+        self._connections.enter_context(closing(sink))
+        self._checks: dict[str | None, Callable[[], bool]] = {}
+        """By local sink. None stands for the `consumer_groups`."""
+
+    def is_passed_by(self, names: Iterable[str]) -> bool:
+        """Return whether these local sinks and the sink's `consumer_groups` have acknowledged all up to here.
+
+        Raises:
+            SinkUnavailable: the broker did not answer, or does not know one of the `consumer_groups`.
+            BadOption: a local sink's `consume` does not fit the broker.
+        """
+        wanted = (None, *names)
+        for name in wanted:
+            if name not in self._checks:
+                self._checks[name] = self._check_of_groups() if name is None else self._check_of(name)
+        return all(self._checks[name]() for name in wanted)
+
+    def close(self) -> None:
+        self._connections.close()
+
+    def _check_of_groups(self) -> Callable[[], bool]:
+        sink = self._sink
+        return sink.checkpoint() if isinstance(sink, Consumed) and sink.consumer_groups(sink.config.options) else _yes
+
+    def _check_of(self, name: str) -> Callable[[], bool]:
+        sink, consume = self._sink, self._consumers[name]
+        group = consume.group or name
+        subscription = Subscription(group, consume.destinations, consume.kinds, False, UNUSED_LEASE_S)
+        source = self._connections.enter_context(closing(cast(Consumable, sink).source(subscription, Owner())))
+        if not source.lag():
+            return _yes
+        # While other keys still go through the broker, the lag may never be 0. So a position is better, if it has one.
+        if isinstance(sink, Consumed) and sink.sole_destination and {*consume.destinations} <= {sink.sole_destination}:
+            options = sink.config.options.model_copy(update={"consumer_groups": (group,)})
+            if group in sink.consumer_groups(options):
+                reader = type(sink)(replace(sink.config, options=options))
+                return self._connections.enter_context(closing(reader)).checkpoint()
+        return lambda: not source.lag()
+
+
+def _yes() -> bool:
+    return True
