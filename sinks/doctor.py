@@ -104,6 +104,8 @@ class Backlog(NamedTuple):
     """True if the sink has a `window`, so that the relay sends only as much as the broker has room for."""
     lease: float = 0.0
     """The sink's `lease` in seconds: about so long after a relay's crash, its messages are sent again."""
+    consumed: tuple[str, ...] = ()
+    """The topics, queues or streams that local sinks read through this sink."""
 
 
 class Examined(ABC):

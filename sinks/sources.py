@@ -20,7 +20,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from sinks.base import BadOption, Message, SinkOptions
 
 JOB: Final = "relay.job"
-"""The header with what a handler needs, and a broker's format lacks. `Consumable.for_handlers` writes it."""
+"""The header with what a handler needs, and a broker's format lacks. `ForHandlers.for_handlers` writes it."""
 
 UNREADABLE: Final = "relay.unreadable"
 """The kind of the dead message that stands for a record which cannot be read."""
@@ -54,6 +54,11 @@ class Consume(SinkOptions):
     """
     kinds: Annotated[Names, Field(min_length=1)] = ("*",)
     """The patterns of the kinds to run. Other messages are acknowledged without a run, but stay in an SQS queue."""
+    foreign_kind: Annotated[str, Field(min_length=1, max_length=255)] | None = None
+    """The kind under which the records run that are neither our messages nor CloudEvents.
+
+    Without it, `kinds` skips them, or else they become dead messages.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +72,10 @@ class Subscription:
     ordered: bool
     lease_s: float
     """The seconds after which the broker gives a silent consumer's messages to another."""
+    foreign_kind: str | None = None
+    """The kind of the records that none of our sinks wrote. Without one, they have a `problem`."""
+    fetch_bytes: int = 4 * 2**20
+    """The size from which a fetch takes no further records."""
 
     def destinations_or(self, template: str, sink: str, what: str) -> tuple[str, ...]:
         """Return `destinations`, or else the one name that the template of the broker's `sink` gives.
@@ -175,6 +184,7 @@ class Source(ABC):
         """Return about `most` records at most, those of a key in their order. If there is none, wait about `wait_s`.
 
         It also joins the group, sends acknowledgements and renews leases. So it is called often, even for 0 records.
+        Only the broker's answer renews a lease, which then counts from the time of the request.
         """
 
     @abstractmethod
@@ -231,8 +241,8 @@ class CannotRewind(Exception):
     """The broker keeps no log, or the group is in use. The text names the remedy."""
 
 
-class Consumable(ABC):
-    """A mixin for a sink whose messages a local sink can read."""
+class ForHandlers:
+    """A mixin for a sink whose messages can reach a local sink, perhaps by way of another broker."""
 
     sends_keys: ClassVar[bool] = True
     """False if the broker's format has no place for a message's key."""
@@ -252,6 +262,10 @@ class Consumable(ABC):
         if not job and JOB not in message.headers:
             return message
         return message._replace(headers={**message.headers, JOB: json.dumps(job, separators=(",", ":"))})
+
+
+class Consumable(ForHandlers, ABC):
+    """A mixin for a sink whose messages a local sink can read."""
 
     @abstractmethod
     def source(self, subscription: Subscription, owner: Owner) -> Source:

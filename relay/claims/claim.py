@@ -16,7 +16,7 @@ from relay.database.connection import EPOCH_2000_US
 from relay.database.decoding import Unreadable, headers_of
 from sinks.base import Message
 from sinks.receipts import Receipts
-from sinks.sources import Consumable
+from sinks.sources import ForHandlers
 
 NO_HEADERS: Mapping[str, Any] = {}
 
@@ -285,7 +285,7 @@ def claim_of(answer: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
     messages = messages_of(rows, unsent)
     claim = Claim(token, settings.name, rows, messages, round(answer.info["at"] * 1e6), payload_bytes(rows), unsent)
     claim.ordered, claim.snapshot, claim.shares = settings.ordered, answer.snapshot, answer.shares
-    if settings.for_handlers and issubclass(settings.sink_class, Consumable):
+    if settings.for_handlers and issubclass(settings.sink_class, ForHandlers):
         claim.for_handlers = settings.sink_class.for_handlers
         claim.describe_jobs()
     return claim

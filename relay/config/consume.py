@@ -12,7 +12,8 @@ from relay.config.settings import SinkKeys, SinkSettings
 from relay.config.sources import Sources
 from relay.config.validation import build
 from sinks.base import BadOption
-from sinks.sources import Consumable, Consume, Owner, Source, Subscription
+from sinks.patterns import matches
+from sinks.sources import Consumable, Consume, ForHandlers, Owner, Source, Subscription
 
 
 def source_name(sources: Sources, name: str) -> str | None:
@@ -65,10 +66,12 @@ def with_source(
         check: False if the keys of brokers may be incomplete.
     """
     path = ("sinks", sink.name)
-    if sink.for_handlers and not issubclass(sink.sink_class, Consumable):
-        sources.problem((*path, "for_handlers"), "this key only for a sink of the type kafka, sqs or redis-stream")
+    if sink.for_handlers and not issubclass(sink.sink_class, ForHandlers):
+        sources.problem((*path, "for_handlers"), "this key only for a sink of the type kafka, sqs, sns or redis-stream")
     if sink.consume is None:
         return sink
+    if (kind := sink.consume.foreign_kind) and not any(matches(pattern, kind) for pattern in sink.consume.kinds):
+        sources.problem((*path, "consume", "foreign_kind"), "a kind that consume.kinds matches, or nothing would run")
     name, names, scratch = sink.consume.sink, sources.at("sinks"), sources.copy()
     if name not in names:
         sources.problem((*path, "consume", "sink"), f"a configured sink ({nearest(name, names)})")

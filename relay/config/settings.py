@@ -199,7 +199,7 @@ class SinkKeys(Frozen):
     large_payloads: LargePayloads | None = None
     """The storage for payloads that the broker gets by reference. Without it, a message that is too large is dead."""
     for_handlers: bool = False
-    """If true, a Kafka, SQS or Redis Streams sink adds the header `relay.job` where a handler needs it.
+    """If true, a Kafka, SQS, SNS or Redis Streams sink adds the header `relay.job` where a handler needs it.
 
     The default is true if a local sink of this configuration consumes the sink. See docs/sinks/consuming.md.
     """
@@ -264,7 +264,8 @@ class SinkSettings(SinkKeys):
         """What this sink reads from the broker of `source`. Raises `ValueError` if it consumes nothing."""
         if (consume := self.consume) is None:
             raise ValueError(f'sink "{self.name}" consumes nothing')
-        return Subscription(consume.group or self.name, consume.destinations, consume.kinds, self.ordered, self.lease)
+        what = (consume.group or self.name, consume.destinations, consume.kinds)
+        return Subscription(*what, self.ordered, self.lease, consume.foreign_kind, self.batch_bytes)
 
     @property
     def ordered(self) -> bool:

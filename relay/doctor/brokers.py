@@ -16,6 +16,7 @@ from relay.doctor.checks import Examination
 from relay.doctor.kinds import KINDS
 from sinks.base import SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
+from sinks.sources import Subscription
 
 MAX_DESTINATIONS: Final = 50
 """The maximum number of destinations checked per sink. Writers can choose any number, and each costs requests."""
@@ -29,7 +30,8 @@ def examine_brokers(examination: Examination, sinks: Iterable[SinkSettings], tim
     Args:
         timeout_s: the time limit for each broker, in seconds.
     """
-    checks = [_BrokerCheck(sink, timeout_s) for sink in sinks]
+    sinks = list(sinks)
+    checks = [_BrokerCheck(sink, _subscriptions_to(sink, sinks), timeout_s) for sink in sinks]
     for check in checks:
         if examination.has_schema:
             examination.run(f'the backlog of sink "{check.name}"', partial(check.prepare, examination))
@@ -39,12 +41,17 @@ def examine_brokers(examination: Examination, sinks: Iterable[SinkSettings], tim
     return [finding._replace(sink=check.name) for check in checks for finding in check.result(deadline)]
 
 
+def _subscriptions_to(broker: SinkSettings, sinks: Iterable[SinkSettings]) -> list[Subscription]:
+    return [sink.subscription for sink in sinks if sink.source is not None and sink.source.name == broker.name]
+
+
 class _BrokerCheck(threading.Thread):
     """Checks one sink's broker. A daemon thread, because a client library may ignore its timeout."""
 
-    def __init__(self, settings: SinkSettings, timeout_s: float) -> None:
+    def __init__(self, settings: SinkSettings, subscriptions: list[Subscription], timeout_s: float) -> None:
         super().__init__(name=settings.name, daemon=True)
         self._settings = settings
+        self._subscriptions = subscriptions
         self._timeout_s = timeout_s
         self._sink = settings.new_sink()
         self._backlog = Backlog()
@@ -81,8 +88,14 @@ class _BrokerCheck(threading.Thread):
             return
         sole = self._sink.sole_destination
         destinations = (sole,) if sole else self._backlog.destinations[:MAX_DESTINATIONS]
+        consumed = tuple(name for one in self._subscriptions for name in one.destinations or destinations)
+        # With `for_handlers` alone, the consumer is in another configuration.
+        consumed = consumed or (destinations if self._settings.for_handlers else ())
         backlog = self._backlog._replace(
-            destinations=destinations, has_window=bool(self._settings.window), lease=self._settings.lease
+            destinations=destinations,
+            consumed=consumed,
+            has_window=bool(self._settings.window),
+            lease=self._settings.lease,
         )
         yield from self._sink.examine(backlog, self._timeout_s)
 

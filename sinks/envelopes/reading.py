@@ -1,12 +1,13 @@
-"""Turns a broker's record into a message: from our raw format, or from a CloudEvent of any producer."""
+"""Turns a broker's record into a message: from our raw format, from a CloudEvent of any producer, or as it is."""
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from sinks.base import Message, read_headers
@@ -19,6 +20,7 @@ from sinks.wire import header_text
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _ID_BITS: Final = 2**63 - 1
+_LAST_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
 _DEFAULT_TYPES: Final = ("application/json", "application/octet-stream")
 _OWN_ATTRIBUTES: Final = ("specversion", "id", "source", "type", "time", "datacontenttype", "partitionkey")
 """The attributes that do not become headers."""
@@ -27,6 +29,28 @@ _LEAP_SECOND: Final = re.compile(r"(?<=\d\d:\d\d:)60")
 
 class Unreadable(Exception):
     """A record is neither our message nor a CloudEvent. The text gives the reason, and none of the record's data."""
+
+
+class Foreign(Unreadable):
+    """A record does not even claim to be one of the two."""
+
+
+class Plain(NamedTuple):
+    """A record as its broker has it."""
+
+    place: str
+    """Where an operator finds it."""
+    identity: str
+    """A text that only this record has, at each delivery. Handlers keep the ids made of it, so it must never change."""
+    key: str | None
+    data: bytes
+    headers: dict[str, Any]
+    time_ms: int
+    """The time at which it was written, in milliseconds since 1970; 0 or less if the broker does not tell."""
+
+
+def claims_our_format(fields: dict[str, Any]) -> bool:
+    return "message_id" in fields and "kind" in fields
 
 
 def record_of(
@@ -45,6 +69,8 @@ def record_of(
         if event := _event_of(fields, data, headers):
             attributes, data, is_text = event
             fields, key = _unwrap(attributes, headers), key or _text(attributes, "partitionkey")
+        elif "message_id" not in fields or "kind" not in fields:
+            raise Foreign("it has no message_id, or no kind")
         job = _take_job(headers)
         message_id, kind = UUID(fields["message_id"]), fields["kind"]
         created = fields.get("created_at")
@@ -64,16 +90,33 @@ def record_of(
     return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"))
 
 
-def unreadable(
-    error: Unreadable, place: str, key: str | None, data: bytes, headers: dict[str, Any], lease: Lease, position: Any
-) -> Record:
-    """Return the record that keeps an unreadable one as a dead message. `place` says where that is in its broker."""
-    message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, place), 1, time.time_ns() // 1000)
-    return Record(message, lease, position, problem=f"{place} cannot be read: {error}")
+def plain_record(error: Unreadable, plain: Plain, foreign_kind: str | None, lease: Lease, position: Any) -> Record:
+    """Return the record of what `record_of` has refused.
+
+    A foreign one is a job of `foreign_kind`, if there is such a kind. Any other has a `problem`, and its raw content.
+    """
+    place, identity, key, data, headers, time_ms = plain
+    is_foreign, now_us = isinstance(error, Foreign), time.time_ns() // 1000
+    if not (is_foreign and foreign_kind):
+        message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, place), 1, now_us)
+        return Record(message, lease, position, problem=f"{place} cannot be read: {error}", is_foreign=is_foreign)
+    message_id = uuid5(NAMESPACE_URL, identity)
+    payload, body = (data, None) if is_json(data) else (None, data)
+    created_us = 1000 * time_ms if 0 < time_ms < _LAST_MS else now_us
+    message = Message(
+        -(message_id.int & _ID_BITS), foreign_kind, key, payload, body, headers, message_id, 1, created_us
+    )
+    return Record(message, lease, position)
 
 
 def text_of(value: bytes | None) -> str:
-    return value.decode(errors="replace") if value else ""
+    """Return a key, or a header's name or value, as a text that PostgreSQL takes. Binary values stay distinct."""
+    try:
+        if "\0" not in (text := value.decode() if value else ""):
+            return text
+    except UnicodeDecodeError:
+        pass
+    return "base64:" + base64.b64encode(value or b"").decode()
 
 
 def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> Event | None:
@@ -98,7 +141,7 @@ def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> E
         if not is_structured:
             headers |= fields
             return Event({**attributes, "datacontenttype": headers.pop(type_header, None)}, data)
-    elif "message_id" in fields and "kind" in fields and content_type != JSON_EVENT:
+    elif claims_our_format(fields) and content_type != JSON_EVENT:
         return None
     # SQS and Redis have no binding that would make a producer send the content type.
     if not (is_structured or (b'"specversion"' in data and _has_version(data))):

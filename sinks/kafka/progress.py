@@ -5,6 +5,8 @@ The committed offset is that of the first unfinished record. Kafka knows nothing
 - which later records have ended. The next owner skips them, so one long job causes no flood of duplicates.
 - whether the owner was still at work. If so, it has crashed, and the next owner notes each fetch before it runs it. If
   that one crashes too, the third knows the records that have been through two crashes.
+- below which offset an owner may have had records, without saying how they ended. An empty range after the ended ones
+  marks it, so that earlier releases can still read the note.
 """
 
 from __future__ import annotations
@@ -39,8 +41,14 @@ class Progress:
         """The offset after the last record that was fetched."""
         self.unfinished: dict[int, None] = {}
         """The offsets of the records that were fetched and not acknowledged, in their order."""
+        self.released = 0
+        """The number of those that are known not to have started."""
         self.committed: tuple[int, str] | None = None
-        """The offset and the note that were last sent."""
+        """The offset and the note that were last sent; None if Kafka has refused them."""
+        self.is_new = True
+        """True until the first record is fetched."""
+        self.repeated_below = 0
+        """The records below this offset may have been with an earlier owner."""
         self.follows_crash = False
         self.doubtful_below: int | None = None
         """After a crash, the partition's end at the first fetch. The record that caused the crash lies below it."""
@@ -52,7 +60,8 @@ class Progress:
         # A tool that resets the offset may keep the note.
         if found and int(found[1]) == offset:
             self.follows_crash, self.suspect_below = found[2] == "1", int(found[3])
-            self._ended.extend(ended_ranges(offset, note))
+            self._ended.extend(ranges := ended_ranges(offset, note))
+            self.repeated_below = max((high for low, high in ranges if low == high), default=0)
 
     def take(self, offset: int) -> bool:
         """Note a fetched record. Return False if an earlier owner has ended it."""
@@ -69,8 +78,12 @@ class Progress:
         """Return the offset and the note to commit. `is_running` is False for the last commit of this owner."""
         first = next(iter(self.unfinished), self.next)
         ranges = [(low + 1, high) for low, high in pairwise([*self.unfinished, self.next]) if low + 1 < high]
-        ranges += [(max(low, self.next), high) for low, high in self._ended if high > self.next]
+        ranges += [(max(low, self.next), high) for low, high in self._ended if high > max(low, self.next)]
         bounds = [first, *(bound for one in ranges[:MOST_RANGES] for bound in one)]
+        kept = self.next if len(self.unfinished) > self.released else 0
+        unnoted = ranges[-1][1] if len(ranges) > MOST_RANGES else 0
+        if not is_running and (repeated := max(self.repeated_below, kept, unnoted)) > first:
+            bounds += 2 * [max(repeated, bounds[-1])]
         ended = ",".join(str(high - low) for low, high in pairwise(bounds))
         suspect = max(self.suspect_below, min(self.next, self.doubtful_below or 0) if is_running else 0)
         return (

@@ -1,4 +1,5 @@
-"""Reads a Kafka sink's topics as a member of a consumer group. `progress.py` says what it commits.
+"""Reads a Kafka sink's topics as a member of a consumer group. `progress.py` says what it commits, and
+`membership.py` how that renews the leases.
 
 librdkafka sends the heartbeats. While the consumer has no room, the partitions are paused and polled, so that a long
 job causes no rebalance.
@@ -8,19 +9,22 @@ from __future__ import annotations
 
 import re
 import time
+from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import Any, Final
 
 from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.envelopes.reading import Unreadable, record_of, text_of, unreadable
+from sinks.envelopes.reading import Plain, Unreadable, plain_record, record_of, text_of
 from sinks.kafka.client import POLL_INTERVAL_S
-from sinks.kafka.errors import as_outage, denied, describe, library_log, log
+from sinks.kafka.errors import as_outage, denied, describe, error_of, log
 from sinks.kafka.groups import Partition
 from sinks.kafka.lag import GroupLag, report_gap
 from sinks.kafka.listeners import bootstrap_addresses
+from sinks.kafka.membership import PROOFS, Membership, is_classic, lease_s_of
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import TopicReader, consumer_of, offsets_of
@@ -31,8 +35,7 @@ from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Sourc
 COMMIT_INTERVAL_S: Final = 0.1
 PAUSE_AFTER_S: Final = 1.0
 """The seconds without room after which the partitions are paused. A pause discards librdkafka's prefetch."""
-SHORTEST_SESSION_S: Final = 6.0
-"""The default of the broker's `group.min.session.timeout.ms`."""
+NO_ANSWER: Final = "the group's coordinator does not answer"
 
 _FIELDS: Final = frozenset({MESSAGE_ID, KIND, CREATED_AT})
 
@@ -46,33 +49,35 @@ class KafkaSource(Source):
         self._config, self._options, self._owner = config, options, owner
         self._group, self._timeout = subscription.group, config.send_timeout
         self._topics = _topics_of(config, subscription)
-        session_ms = options.get("session.timeout.ms", 1000 * max(subscription.lease_s, SHORTEST_SESSION_S))
-        self._session_s = min(float(session_ms) / 1000, 1800)
+        self._subscription, self._lease_s = subscription, lease_s_of(options, subscription.lease_s)
+        self._patience_s = min(self._timeout, self._lease_s / PROOFS)
+        """The longest wait for the group's coordinator. No lease is renewed meanwhile."""
         self._lag = GroupLag(options, self._group, self._timeout, self._partitions)
+        self._member: Membership | None = None
         self._consumer: Any = None
         self._owned: dict[Partition, Progress | None] = {}
         """The assigned partitions. One has no progress until its first record."""
+        self._items: dict[Partition, list[Any]] = {}
+        """What the client has handed out, and no fetch has had room for yet."""
+        self._withheld: list[Record] | None = None
+        """The records that wait for the answer to a commit. One that kills the process must have left its trace."""
+        self._refusal = NO_ANSWER
         self._problem: str | None = None
         self._is_denied = False
         """True if a topic may not be read. The client says that once, and only a record shows that it is over."""
         self._is_paused = False
-        self._polled_at = self._committed_at = self._alive_until = 0.0
+        self._polled_at = self._committed_at = 0.0
 
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
         if any(progress and progress.lease.is_lost() for progress in self._owned.values()):
-            # The process was frozen, so the group may have gone on without it.
+            # The process was frozen or cut off, so the group may have gone on without it.
+            self._problem = f"no commit has succeeded for {self._lease_s:.0f} s: {self._refusal}"
+            log.warning("group %s: %s", self._group, self._problem, code="source_unavailable")
             self._leave()
         with as_outage():
-            if self._consumer is None:
-                self._join()
-            self._renew()
-            if time.monotonic() > self._committed_at + COMMIT_INTERVAL_S:
-                self._commit_progress()
-            try:
-                records = self._records_of(self._poll(most, wait_s))
-            except (KafkaException, SinkUnavailable):
-                self._leave()  # The client has handed out records that nobody will run.
-                raise
+            member = self._member or self._join()
+            self._keep_partitions(member)
+            records = self._read(member, most, wait_s)
             if records:
                 self._problem, self._is_denied = None, False
             elif self._problem is not None:
@@ -84,11 +89,14 @@ class KafkaSource(Source):
             progress, offset = record.position
             del progress.unfinished[offset]
 
+    def release(self, records: Sequence[Record]) -> None:
+        for record in records:
+            record.position[0].released += 1
+
     def close(self) -> None:
         self._lag.close()
-        if self._consumer is not None:
-            self._give_up(list(self._owned))
-            self._leave()
+        self._commit(self._owned, is_running=False)
+        self._leave(self._timeout)
 
     def lag(self) -> int:
         return self._lag.count()
@@ -121,19 +129,19 @@ class KafkaSource(Source):
 
     # The membership.
 
-    def _join(self) -> None:
-        options = {
+    def _join(self) -> Membership:
+        options: dict[str, Any] = {
             "fetch.wait.max.ms": 100,
             "fetch.queue.backoff.ms": 10,
             "queued.max.messages.kbytes": 16_384,
             "queued.min.messages": 20_000,
             "topic.metadata.refresh.interval.ms": 10_000,  # A new topic or partition is found this late.
-            "max.poll.interval.ms": round(1000 * max(300, self._session_s)),
+            "max.poll.interval.ms": round(1000 * max(300, self._lease_s)),
         }
         # With the newer protocol, the broker has these settings.
         classic = {
             "partition.assignment.strategy": "cooperative-sticky",
-            "session.timeout.ms": round(1000 * self._session_s),
+            "session.timeout.ms": round(1000 * self._lease_s),
             "heartbeat.interval.ms": 1000,
         }
         fixed = {
@@ -144,55 +152,70 @@ class KafkaSource(Source):
             "allow.auto.create.topics": False,
             "log_level": 2,  # Otherwise it warns about each producer option.
             "error_cb": self._on_error,
-            "on_commit": self._on_commit,
         }
-        is_classic = self._options.get("group.protocol", "classic") == "classic"
-        self._consumer = Consumer(
-            {**options, **(classic if is_classic else {}), **self._options, **fixed}, logger=library_log
-        )
+        options = {**options, **(classic if is_classic(self._options) else {}), **self._options, **fixed}
+        self._member = member = Membership(options, self._options, self._lease_s, self._on_proof, self._on_refusal)
+        self._consumer = member.consumer
         topics = [_regex(topic) if {"*", "?"} & {*topic} else topic for topic in self._topics]
         self._consumer.subscribe(topics, on_assign=self._on_assign, on_revoke=self._on_revoke, on_lost=self._on_lost)
+        return member
 
-    def _leave(self) -> None:
+    def _leave(self, wait_s: float = 0.0) -> None:
         """Close the client without a further commit."""
         self._forget(list(self._owned))
-        consumer, self._consumer, self._is_paused = self._consumer, None, False
-        with suppress(KafkaException):
-            consumer.close()
-        self._owned.clear()
+        member, self._member, self._consumer = self._member, None, None
+        self._withheld, self._is_paused = None, False
+        if member is not None:
+            member.leave(wait_s)
 
-    def _renew(self) -> None:
-        self._alive_until = until = time.monotonic() + self._session_s
-        for progress in filter(None, self._owned.values()):
-            progress.lease.renew(until)
+    # A client that is being closed calls these three from another thread, when it has no partitions here any more.
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
-        self._owned |= dict.fromkeys((one.topic, one.partition) for one in partitions)
+        if consumer is self._consumer:
+            self._owned |= dict.fromkeys((one.topic, one.partition) for one in partitions)
 
     def _on_revoke(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
-        revoked = [(one.topic, one.partition) for one in partitions]
-        if leases := [progress.lease for one in revoked if (progress := self._owned.get(one))]:
-            self._renew()
-            self._owner.wind_down(leases)
-        self._give_up(revoked)
-        if self._is_paused:  # A partition that comes back would still be paused.
-            consumer.resume(partitions)
+        if consumer is self._consumer:
+            revoked = [(one.topic, one.partition) for one in partitions]
+            if leases := [progress.lease for one in revoked if (progress := self._owned.get(one))]:
+                self._owner.wind_down(leases)
+            # The client gives the partitions up only once this is answered.
+            self._commit(revoked, is_running=False)
+            self._on_lost(consumer, partitions)
 
     def _on_lost(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
-        self._forget([(one.topic, one.partition) for one in partitions])
-        if self._is_paused:
-            consumer.resume(partitions)
-
-    def _give_up(self, partitions: Sequence[Partition]) -> None:
-        self._commit(partitions, is_running=False, wait=True)
-        self._forget(partitions)
+        if consumer is self._consumer:
+            self._forget([(one.topic, one.partition) for one in partitions])
+            if self._is_paused:  # A partition that comes back would still be paused.
+                consumer.resume(partitions)
 
     def _forget(self, partitions: Iterable[Partition]) -> None:
         for one in partitions:
+            self._items.pop(one, None)
             if progress := self._owned.pop(one, None):
                 progress.lease.lose()
 
     # Fetching.
+
+    def _read(self, member: Membership, most: int, wait_s: float) -> list[Record]:
+        kept = [item for items in self._items.values() for item in items]
+        is_full = self._withheld is not None or sum(map(len, kept)) >= self._subscription.fetch_bytes
+        has_next = most and kept and self._withheld is None
+        self._keep_items(self._poll(0 if is_full else max(most - len(kept), 0), 0.0 if has_next else wait_s))
+        if self._withheld is None:
+            if not (most and self._begin(self._items)):
+                return []
+            records, is_risky = self._records_of(self._take_items(most))
+            if not is_risky:
+                return records
+            self._withheld = records
+            self._commit_now()
+        elif not member.unanswered and self._has_refusal():
+            self._commit_now()
+        if member.unanswered or self._has_refusal():
+            return []
+        records, self._withheld = self._withheld, None
+        return [record for record in records if not record.lease.is_lost()]
 
     def _poll(self, most: int, wait_s: float) -> list[Any]:
         consumer = self._consumer
@@ -213,48 +236,71 @@ class KafkaSource(Source):
         first = consumer.poll(min(wait_s, POLL_INTERVAL_S))
         return [] if first is None else [first]
 
-    def _records_of(self, items: list[Any]) -> list[Record]:
-        by_partition: dict[Partition, list[Any]] = {}
+    def _keep_items(self, items: list[Any]) -> None:
         for item in items:
             if (error := item.error()) is None:
-                by_partition.setdefault((item.topic(), item.partition()), []).append(item)
+                self._items.setdefault((item.topic(), item.partition()), []).append(item)
             elif error.fatal():
+                self._leave()
                 raise KafkaException(error)
             else:
                 self._problem = describe(error)
                 self._is_denied |= error.name() == "TOPIC_AUTHORIZATION_FAILED"
                 log.warning("group %s: %s", self._group, self._problem, code="source_unavailable")
-        by_partition = {one: found for one, found in by_partition.items() if one in self._owned}
-        if new := [one for one in by_partition if self._owned[one] is None]:
-            self._begin(new)
-        records: list[Record] = []
-        risky = list(new)
-        for one, found in by_partition.items():
+        for one in self._items.keys() - self._owned.keys():
+            del self._items[one]
+
+    def _take_items(self, most: int) -> dict[Partition, list[Any]]:
+        """Take the next items, as far as their number and their size fit into one fetch."""
+        taken, room = {}, self._subscription.fetch_bytes
+        for one in list(self._items):
+            if most > 0 and room > 0:
+                items = self._items.pop(one)
+                sizes = list(accumulate(map(len, items[:most])))
+                count = min(bisect_left(sizes, room) + 1, len(sizes))
+                taken[one], most, room = items[:count], most - count, room - sizes[count - 1]
+                if count < len(items):
+                    self._items[one] = items[count:]
+        return taken
+
+    def _records_of(self, items: dict[Partition, list[Any]]) -> tuple[list[Record], bool]:
+        """Return the records, and whether they need a commit before they run."""
+        records, is_risky, foreign_kind = [], False, self._subscription.foreign_kind
+        for one, found in items.items():
             progress = self._checked(one, found[0].offset())
-            if progress.next < (progress.doubtful_below or 0) and one not in new:
-                risky.append(one)
+            if progress.is_new or progress.next < (progress.doubtful_below or 0):
+                is_risky, progress.is_new, progress.committed = True, False, None
             for item in found:
                 if progress.take(offset := item.offset()):
-                    record = _record_of(item, progress.lease, (progress, offset))
+                    record = _record_of(item, foreign_kind, progress.lease, (progress, offset))
                     record.crashes = 2 if offset < progress.suspect_below else 0
-                    record.may_be_repeated = offset < (progress.doubtful_below or 0)
+                    record.may_be_repeated = offset < progress.repeated_below
                     records.append(record)
-        # A record that kills the process at once must have left its trace.
-        self._commit(risky, is_running=True, wait=True)
-        return records
+        return records, is_risky
 
-    def _begin(self, partitions: list[Partition]) -> list[Progress]:
-        """Read the notes of partitions whose first records have come, and return their progress."""
-        found = self._consumer.committed([TopicPartition(*one) for one in partitions], self._timeout)
+    def _begin(self, partitions: Iterable[Partition]) -> bool:
+        """Read the notes of those partitions that have no progress yet. Return False if that must wait."""
+        if not (new := [TopicPartition(*one) for one in partitions if self._owned[one] is None]):
+            return True
+        try:
+            found = self._consumer.committed(new, self._patience_s)
+        except KafkaException as error:
+            # A rebalance delays the answer. If the cause is an outage, the other partitions' leases will show it.
+            if error_of(error).name() == "_TIMED_OUT" and any(self._owned.values()):
+                return False
+            raise
         offsets_of(found)
-        begun = []
         for one in found:
-            progress = Progress(Lease(self._alive_until, time.monotonic()), one.offset, one.metadata)
+            progress = self._owned[one.topic, one.partition] = Progress(self._new_lease(), one.offset, one.metadata)
             if progress.follows_crash:
-                progress.doubtful_below = self._consumer.get_watermark_offsets(one, cached=True)[1]
-            self._owned[one.topic, one.partition] = progress
-            begun.append(progress)
-        return begun
+                end = self._consumer.get_watermark_offsets(one, cached=True)[1]
+                progress.doubtful_below = progress.repeated_below = end
+        return True
+
+    def _new_lease(self) -> Lease:
+        """Return a lease whose first records are withheld until a commit has confirmed it."""
+        now = time.monotonic()
+        return Lease(now + self._lease_s, now)
 
     def _checked(self, partition: Partition, offset: int) -> Progress:
         """Return the progress of a partition whose next record has this offset, and report a jump that lost records."""
@@ -266,7 +312,7 @@ class KafkaSource(Source):
             )
             log.warning(text, *partition, progress.next, offset, code="source_went_back")
             progress.lease.lose()
-            progress = self._owned[partition] = Progress(Lease(self._alive_until, time.monotonic()), offset, None)
+            progress = self._owned[partition] = Progress(self._new_lease(), offset, None)
         elif offset > progress.next >= 0:
             report_gap(self._consumer, self._group, partition, progress.next, offset, self._owner.observer)
         return progress
@@ -286,34 +332,52 @@ class KafkaSource(Source):
 
     # Offsets.
 
-    def _commit_progress(self) -> None:
+    def _keep_partitions(self, member: Membership) -> None:
+        """Commit the progress, which also renews the leases."""
+        if any(self._owned.values()):
+            member.watch_rebalance()
+        is_busy = member.unanswered or self._withheld is not None
+        if is_busy or time.monotonic() < self._committed_at + COMMIT_INTERVAL_S:
+            return
         self._committed_at = time.monotonic()
         # The client's position is also past transaction markers, which would count as lag for ever.
-        for at in self._consumer.position([TopicPartition(*one) for one in self._owned]) if self._owned else ():
-            if at.offset >= 0:
-                one = (at.topic, at.partition)
-                if at.offset > (self._owned[one] or self._begin([one])[0]).next:
-                    self._checked(one, at.offset).next = at.offset
-        self._commit(self._owned, is_running=True, wait=False)
+        read = [TopicPartition(*one) for one in self._owned if one not in self._items]
+        for at in self._consumer.position(read) if read else ():
+            one = (at.topic, at.partition)
+            if at.offset >= 0 and self._begin([one]) and (progress := self._owned[one]) and at.offset > progress.next:
+                self._checked(one, at.offset).next = at.offset
+        self._commit(self._owned, is_running=True, repeats=member.needs_proof)
 
-    def _commit(self, partitions: Iterable[Partition], *, is_running: bool, wait: bool) -> None:
-        """Commit what has changed. A failure can only cause duplicates, and the next commit makes up for it."""
+    def _commit(self, partitions: Iterable[Partition], *, is_running: bool, repeats: bool = False) -> None:
+        """Send what has changed, or with `repeats` all. The next commit makes up for a failure."""
         offsets = []
         for one in partitions:
-            if (progress := self._owned.get(one)) and not progress.lease.is_lost():
+            if (progress := self._owned.get(one)) and progress.next >= 0 and not progress.lease.is_lost():
                 before, progress.committed = progress.committed, progress.commit(is_running=is_running)
-                if progress.committed != before:
+                if repeats or progress.committed != before:
                     offsets.append(TopicPartition(*one, *progress.committed))
-        try:
-            if offsets:
-                self._on_commit(None, self._consumer.commit(offsets=offsets, asynchronous=not wait) or [])
-        except KafkaException as error:
-            self._on_commit(error, offsets)
+        if offsets and self._member is not None:
+            self._member.commit(offsets)
 
-    def _on_commit(self, error: Any, partitions: list[TopicPartition]) -> None:
-        for one in partitions:
-            if (error or one.error) and (progress := self._owned.get((one.topic, one.partition))):
-                progress.committed = None
+    def _has_refusal(self) -> bool:
+        return any(one and one.next >= 0 and one.committed is None for one in self._owned.values())
+
+    def _commit_now(self) -> None:
+        """Commit, and wait a little for the answer. The client's own wait has no time limit."""
+        self._commit(self._owned, is_running=True)
+        with suppress(KafkaException):  # Kafka answers this request after the commit.
+            self._consumer.committed([TopicPartition(*one) for one in self._owned], self._patience_s)
+        self._keep_items(self._consumer.consume(1, 0))
+
+    def _on_proof(self, until: float) -> None:
+        self._refusal = NO_ANSWER
+        for progress in filter(None, self._owned.values()):
+            progress.lease.renew(until)
+
+    def _on_refusal(self, partition: TopicPartition, error: Any) -> None:
+        self._refusal = describe(error)
+        if progress := self._owned.get((partition.topic, partition.partition)):
+            progress.committed = None
 
     def _partitions(self, consumer: Consumer, timeout: float | None = None) -> list[Partition]:
         sole = self._topics[0] if len(self._topics) == 1 and not topic_problem(self._topics[0]) else None
@@ -348,17 +412,29 @@ def _regex(pattern: str) -> str:
     return "^" + pattern.replace(".", "[.]").replace("*", ".*").replace("?", ".") + "$"
 
 
-def _record_of(item: Any, lease: Lease, position: Any) -> Record:
+def _record_of(item: Any, foreign_kind: str | None, lease: Lease, position: Any) -> Record:
     fields: dict[str, Any] = {}
     headers: dict[str, Any] = {}
     key, value = item.key(), item.value()
     try:
-        for name, content in item.headers() or ():
-            (fields if name in _FIELDS else headers)[name] = content.decode(errors="replace") if content else ""
-        if value is None:
-            headers[TOMBSTONE] = True
-        return record_of(fields, None if key is None else key.decode(), value or b"", headers, lease, position)
-    except (Unreadable, UnicodeDecodeError, SystemError) as error:  # The client raises the last for such a name.
-        cause = error if isinstance(error, Unreadable) else Unreadable("its key or a header's name is not UTF-8")
-        place = f"topic {item.topic()}, partition {item.partition()}, offset {item.offset()}"
-        return unreadable(cause, place, text_of(key) or None, value or b"", headers | fields, lease, position)
+        given = item.headers() or ()
+    except (UnicodeDecodeError, SystemError):  # The client gives no header if a name is not UTF-8.
+        given = ()
+    for name, content in given:
+        if name in _FIELDS:
+            fields[name] = content.decode(errors="replace") if content else ""
+        else:
+            headers[name] = text_of(content)
+    if value is None:
+        headers[TOMBSTONE] = True
+    if key is not None:
+        key = text_of(key)
+    try:
+        return record_of(fields, key, value or b"", headers, lease, position)
+    except Unreadable as error:
+        headers |= {name: text_of(content) for name, content in given if name in _FIELDS}
+        topic, partition, offset, time_ms = item.topic(), item.partition(), item.offset(), item.timestamp()[1]
+        place = f"topic {topic}, partition {partition}, offset {offset}"
+        # The time tells the records of a topic from those of an earlier one with that name.
+        plain = Plain(place, f"kafka:{topic}:{partition}:{offset}:{time_ms}", key, value or b"", headers, time_ms)
+        return plain_record(error, plain, foreign_kind, lease, position)

@@ -1,7 +1,7 @@
 """Reads a Redis stream as a member of a consumer group.
 
 An entry belongs to whoever has claimed it within the last lease. So all members use one consumer name, and Redis keeps
-no name of a process that has ended.
+no name of a process that has ended. The number of an entry's deliveries tells a member whether it still has it.
 
 Redis spreads a key's entries over all members. In an ordered sink, only the member that has the group's *turn* reads.
 The turn is a key with a lease. Every command checks it in the same script, so a member that wakes up changes nothing.
@@ -20,7 +20,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from sinks.base import SinkUnavailable
-from sinks.envelopes.reading import Unreadable, record_of, text_of, unreadable
+from sinks.envelopes.reading import Foreign, Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
 from sinks.redis.cluster import slot_of
 from sinks.redis.connection import Argument, pairs, request
 from sinks.redis.lag import FUNCTIONS, StreamLag
@@ -30,6 +30,8 @@ from sinks.redis.url import Location
 from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 
 CONSUMER: Final = "outbox-relay"
+DOUBTFUL: Final = "outbox-relay-doubtful"
+"""The consumer name of the entries that were given back, and that a member may have stored in the outbox."""
 MOST_IDS: Final = 1000
 """The most entries in one command. A script can pass on 8,000 arguments."""
 CHECK_INTERVAL_S: Final = 1.0
@@ -56,20 +58,21 @@ class StreamSource(Source):
         timeout: float,
         maxlen: int | None,
     ) -> None:
-        self._place = place
+        self._place, self._subscription = place, subscription
         self._stream, self._group, self._ordered = stream, subscription.group, subscription.ordered
         self._owner, self._servers, self._disconnect = owner, servers, disconnect
         self._longest_block_s = timeout / 4
         self._lag = StreamLag(stream, self._group, maxlen, self._plain, owner.observer)
         self._lease_s, self._lease_ms = subscription.lease_s, round(1000 * subscription.lease_s)
         self._turn = f"outbox-relay:turn:{{{TAGS[slot_of(stream)]}}}:{stream}:{self._group}"
-        self._token = ""
+        self._id, self._faults = "", 0
         self._lease: Lease | None = None
         """None until this member has joined, and in an ordered sink has the turn."""
         self._held: dict[bytes, int] = {}
         """The entries that it has, each with the number of its deliveries."""
         self._ended: list[bytes] = []
-        self._released: list[bytes] = []
+        self._released: dict[bytes, str] = {}
+        """The entries to give back, each with the consumer name that it gets."""
         self._abandoned_after: bytes | None = None
         """The id after which the search for abandoned entries goes on; None between two searches."""
         self._check_at = self._renew_at = 0.0
@@ -85,9 +88,11 @@ class StreamSource(Source):
                 return self._read(lease, min(most, MOST_IDS), wait_s)
         except SinkUnavailable as error:
             self._disconnect()
-            # After a lost reply, entries are pending that this member has not seen, and later ones would overtake them.
-            if self._ordered or "NOGROUP" in error.reason:
+            if "NOGROUP" in error.reason or "NOTURN" in error.reason:
                 self.close()
+            elif self._ordered:
+                # After a lost reply, entries are pending that this member has not seen. They come before later ones.
+                self._abandoned_after, self._faults = b"0-0", self._faults + 1
             if "NOTURN" not in error.reason:
                 raise
         self._owner.wake.wait(wait_s)
@@ -97,12 +102,12 @@ class StreamSource(Source):
         self._ended += [record.position for record in records]
 
     def release(self, records: Sequence[Record]) -> None:
-        self._released += [record.position for record in records]
+        self._released |= {one.position: DOUBTFUL if one.may_be_repeated else CONSUMER for one in records}
 
     def close(self) -> None:
         if self._lease is not None and not self._lease.is_lost():
             with suppress(SinkUnavailable):
-                self._released = list(self._held)
+                self._released = dict.fromkeys(self._held, DOUBTFUL) | self._released
                 self._send_endings()
                 if self._ordered:
                     self._call("DEL", self._turn)
@@ -133,11 +138,16 @@ class StreamSource(Source):
 
     # The membership.
 
+    @property
+    def _token(self) -> str:
+        """The value of the turn, as `source.lua` describes it."""
+        return f"{self._id}{self._faults}"
+
     def _join(self) -> Lease | None:
         if (started := time.monotonic()) < self._check_at:
             return None
         self._create_group()
-        self._token = self._token or uuid4().hex
+        self._id = self._id or uuid4().hex
         if self._ordered and not self._plain("SET", self._turn, self._token, "NX", "PX", self._lease_ms):
             self._check_at = started + CHECK_INTERVAL_S / 4
             return None
@@ -157,8 +167,8 @@ class StreamSource(Source):
     def _forget(self) -> None:
         if self._lease is not None:
             self._lease.lose()
-        self._lease, self._token, self._check_at = None, "", 0.0
-        self._held, self._ended, self._released = {}, [], []
+        self._lease, self._id, self._check_at = None, "", 0.0
+        self._held, self._ended, self._released = {}, [], {}
 
     def _renew(self, lease: Lease) -> None:
         if (started := time.monotonic()) < self._renew_at:
@@ -167,7 +177,10 @@ class StreamSource(Source):
             self._call("PEXPIRE", self._turn, self._lease_ms)
         else:
             for ids in _chunks(list(self._held)):
-                self._call("XCLAIM", self._stream, self._group, CONSUMER, 0, *ids, "JUSTID")
+                taken, _ = self._call("renew", self._group, CONSUMER, *self._with_deliveries(ids))
+                if taken:
+                    self._forget()
+                    raise SinkUnavailable("another consumer has taken entries that this one had", unknown=False)
         lease.renew(started + self._lease_s)
         self._renew_at = started + self._lease_s / 3
 
@@ -177,17 +190,17 @@ class StreamSource(Source):
         for one in self._ended:
             self._held.pop(one, None)
         self._ended = []
-        by_deliveries: dict[int, list[bytes]] = {}
-        for one in self._released:
-            if deliveries := self._held.pop(one, 0):
-                by_deliveries.setdefault(deliveries, []).append(one)
-        self._released = []
-        for deliveries, released in by_deliveries.items():
-            # They look abandoned, and this delivery does not count as a crash.
-            abandoned = ("TIME", 1, "RETRYCOUNT", deliveries - 1, "JUSTID")
-            for ids in _chunks(released):
-                kept = self._call("XCLAIM", self._stream, self._group, CONSUMER, 0, *ids, *abandoned)
-                self._lag.report_gone({*ids} - {*kept})
+        for consumer in set(self._released.values()):
+            for ids in _chunks([one for one, to in self._released.items() if to == consumer and one in self._held]):
+                given = self._with_deliveries(ids)
+                # Even if the reply is lost, another member may have them from now on.
+                for one in ids:
+                    del self._held[one]
+                self._lag.report_gone(self._call("release", self._group, consumer, *given)[1])
+        self._released = {}
+
+    def _with_deliveries(self, ids: list[bytes]) -> list[Argument]:
+        return [part for one in ids for part in (one, self._held[one])]
 
     # Reading.
 
@@ -198,10 +211,12 @@ class StreamSource(Source):
                 self._abandoned_after = self._abandoned_after or b"0-0"
         if self._abandoned_after is not None:
             return self._claim_abandoned(lease, most, self._abandoned_after)
-        reply = self._call("XREADGROUP", "GROUP", self._group, CONSUMER, "COUNT", most, "STREAMS", self._stream, ">")
+        reply = self._call("read", self._group, CONSUMER, most, self._subscription.fetch_bytes)
         if isinstance(reply, list):
             self._lag.report_skipped(reply.pop())
-            return [self._record_of(lease, position, flat, 1) for position, flat in _unpacked(*reply)]
+            # After a rewind or a fail-over, entries that this member still has come again.
+            held = self._held
+            return [self._record_of(lease, one, flat, 1) for one, flat in _unpacked(*reply) if one not in held]
         # A script cannot wait, so a command that takes nothing does.
         if (block_s := min(wait_s, self._longest_block_s)) >= SHORTEST_BLOCK_S:
             self._plain("XREAD", "COUNT", 1, "BLOCK", round(1000 * block_s), "STREAMS", self._stream, reply)
@@ -213,13 +228,25 @@ class StreamSource(Source):
         """Take the next entries whose lease has run out. With the turn, that is all entries that are pending."""
         idle_ms = 0 if self._ordered else self._lease_ms
         pending = self._call("XPENDING", self._stream, self._group, "IDLE", idle_ms, b"(" + after, "+", most)
-        deliveries = {position: count + 1 for position, _, _, count in pending if position not in self._held}
-        claimed = self._call("XCLAIM", self._stream, self._group, CONSUMER, idle_ms, *deliveries) if deliveries else []
-        self._abandoned_after = pending[-1][0] if len(pending) == most else None
-        entries = {entry[0]: entry[1] for entry in claimed if entry}
+        found = {one: (owner, count) for one, owner, _, count in pending if one not in self._held}
+        entries, tried = {}, list(found)
+        if found:
+            reply = self._call("claim", self._group, CONSUMER, idle_ms, self._subscription.fetch_bytes, *found)
+            del tried[reply.pop() :]
+            entries = dict(_unpacked(*reply))
+        if len(tried) < len(found):
+            self._abandoned_after = tried[-1]
+        else:
+            self._abandoned_after = pending[-1][0] if len(pending) == most else None
         # The others are another member's by now, or gone. Redis 7 drops those from the group, and Redis 6 does not.
-        self._ended += self._lag.report_gone(deliveries.keys() - entries.keys())
-        return [self._record_of(lease, position, flat, deliveries[position]) for position, flat in entries.items()]
+        self._ended += self._lag.report_gone({*tried} - entries.keys())
+        records = []
+        for position, flat in entries.items():
+            owner, earlier = found[position]
+            record = self._record_of(lease, position, flat, earlier + 1)
+            record.crashes, record.may_be_repeated = earlier, earlier > 0 or owner == DOUBTFUL.encode()
+            records.append(record)
+        return records
 
     def _record_of(self, lease: Lease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
         self._held[position] = deliveries
@@ -235,13 +262,18 @@ class StreamSource(Source):
         key_text = None if key is None else text_of(key)
         try:
             if data is None:
-                raise Unreadable("it has no payload")
-            record = record_of(fields, key_text, data, headers, lease, position)
+                raise (Unreadable if claims_our_format(fields) else Foreign)("it has no payload")
+            return record_of(fields, key_text, data, headers, lease, position)
         except Unreadable as error:
-            place = f"stream {self._stream}, entry {position.decode()}"
-            return unreadable(error, place, key_text, data or b"", headers | fields, lease, position)
-        record.crashes, record.may_be_repeated = deliveries - 1, deliveries > 1
-        return record
+            if data is None:
+                content = {text_of(name): text_of(value) for name, value in zip(flat[::2], flat[1::2], strict=True)}
+                data, headers = json.dumps(content, ensure_ascii=False).encode(), {}
+            else:
+                headers |= {text: text_of(entry[name]) for name, text in _FIELDS.items() if name in entry}
+            at = position.decode()
+            place, identity = f"stream {self._stream}, entry {at}", f"redis:{self._stream}:{at}"
+            plain = Plain(place, identity, key_text, data, headers, int(at.partition("-")[0]))
+            return plain_record(error, plain, self._subscription.foreign_kind, lease, position)
 
     def _group_info(self) -> dict[bytes, Any] | None:
         groups = map(pairs, self._plain("XINFO", "GROUPS", self._stream))

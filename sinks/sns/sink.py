@@ -15,6 +15,7 @@ from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.sns.client import SnsClient
 from sinks.sns.doctor import examine_topic
 from sinks.sns.options import TOPIC_FORM, SnsOptions, check_topic, is_topic
+from sinks.sources import ForHandlers
 from sinks.template import TemplateError
 from sinks.wire import destination_of
 
@@ -39,11 +40,12 @@ class TopicEntryMaker(EntryMaker):
         return topic
 
 
-class SnsSink(AwsSink[SnsOptions, SnsClient], Examined):
+class SnsSink(AwsSink[SnsOptions, SnsClient], Examined, ForHandlers):
     """The sink of `type = "sns"`."""
 
     Options = SnsOptions
     inline_bytes = 250_000
+    sends_keys = False
 
     def __init__(self, config: SinkConfig[SnsOptions]) -> None:
         check_topic(config)

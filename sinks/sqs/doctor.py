@@ -15,6 +15,7 @@ from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_duration, about_size
 from sinks.sqs.client import SqsClient
 from sinks.sqs.options import SqsOptions
+from sinks.sqs.redrive import FEWEST_RECEIVES, most_receives
 
 MAX_IN_FLIGHT: Final = 120_000
 """AWS's quota for the messages of a queue that consumers have received and not yet deleted."""
@@ -89,7 +90,8 @@ DEAD_LETTERS: Final = _kind(
     "problem",
     "Failed messages are not kept, or one lost receive is enough to give a message up.",
     "Create the dead-letter queue, with a longer retention than the source queue has. Allow several receives.",
-    when="The `RedrivePolicy` names a queue that does not exist, or its `maxReceiveCount` is 1.",
+    when="The `RedrivePolicy` names a queue that does not exist, or its `maxReceiveCount` is 1. If a local sink "
+    "consumes the queue, 2 is too few as well: a job that kills its relay would take its neighbours with it.",
 )
 UNORDERED: Final = _kind(
     "sqs_unordered",
@@ -127,7 +129,7 @@ class _Queue:
             return
         yield from self._limits(attributes, backlog)
         yield from self._consumers(attributes)
-        yield from self._dead_letters(json.loads(attributes.get("RedrivePolicy") or "{}"))
+        yield from self._dead_letters(attributes, is_consumed=self._given in backlog.consumed)
 
     def _refusal(self, error: Refused) -> Finding:
         if error.cause is Cause.MISSING:
@@ -167,14 +169,17 @@ class _Queue:
             what = f'the sink has order = "key", and "{self._name}" is a standard queue'
             yield UNORDERED.found(what, self._create(f"{self._name}.fifo"))
 
-    def _dead_letters(self, policy: Mapping[str, str]) -> Iterator[Finding]:
-        arn = policy.get("deadLetterTargetArn")
+    def _dead_letters(self, attributes: Mapping[str, str], *, is_consumed: bool) -> Iterator[Finding]:
+        arn = json.loads(attributes.get("RedrivePolicy") or "{}").get("deadLetterTargetArn")
         better = self._set(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn or "ARN", "maxReceiveCount": 5}))
-        if not arn:
+        if (most := most_receives(attributes)) is None:
             yield NO_DEAD_LETTERS.found(f'queue "{self._name}" has no dead-letter queue', better)
             return
-        if int(policy.get("maxReceiveCount", 10)) < 2:
+        if most < 2:
             yield DEAD_LETTERS.found(f'queue "{self._name}" gives a message up after one receive', better)
+        elif is_consumed and most < FEWEST_RECEIVES:
+            what = f'queue "{self._name}" gives a message up after {most} receives'
+            yield DEAD_LETTERS.found(f"{what}; a local sink needs {FEWEST_RECEIVES}", better)
         target = arn.rpartition(":")[2]
         try:
             # SQS demands that it is in the account of its queue, whose URL differs by the name only.

@@ -87,5 +87,5 @@ class SqsSink(AwsSink[SqsOptions, SqsClient], Measured, Tracked, Examined, Consu
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:
         if not backlog.destinations:
             yield NOT_CHECKED.found("queues: messages choose theirs, and none waits")
-        for name in backlog.destinations:
+        for name in dict.fromkeys([*backlog.destinations, *backlog.consumed]):
             yield from examine_queue(self._open(), self.config, name, backlog)

@@ -10,37 +10,41 @@ while instead of deleted. SQS counts that like a receive that ended in a crash.
 
 from __future__ import annotations
 
-import base64
 import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
 from botocore.config import Config
 
-from sinks.aws.attributes import ENCODING, PACKED, STORED_SIZE
 from sinks.aws.errors import AwsError, aws_errors
 from sinks.aws.options import client_options, region_of
 from sinks.aws.sink import MAX_ENTRIES
-from sinks.base import BadOption, SinkConfig, SinkUnavailable, read_headers
-from sinks.envelopes.reading import Unreadable, record_of, unreadable
-from sinks.references import REFERENCE
+from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 from sinks.sqs.client import SqsClient
 from sinks.sqs.lag import SENT_AT, measure, note_received
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, account_and_name, emulator_of, is_queue
+from sinks.sqs.reading import GROUP, Reader
+from sinks.sqs.redrive import crashes_of, most_receives
 
 POLL_S: Final = 2
 """The length of a long poll. A stop waits for it, or its messages would stay invisible for a lease."""
 HANDOVER_S: Final = 2.0
+SHORTEST_LEASE_S: Final = 2 * POLL_S
+"""A lease counts from the start of a poll, so it must outlast that."""
 LONGEST_LEASE_S: Final = 43_200
+RENEW_AGAIN_S: Final = 0.5
+"""The seconds after a failed renewal until the next."""
+POLICY_INTERVAL_S: Final = 60.0
+"""The seconds between two reads of the redrive policy."""
 LONGEST_HIDING_S: Final = 300
 """The most seconds for which a message that was passed over is hidden."""
 
-_FIELDS: Final = ("message_id", "kind", "created_at")
 _IDENTITY: Final = ("profile_name", "aws_access_key_id")
 
 
@@ -59,9 +63,14 @@ class SqsSource(Source):
     def __init__(self, config: SinkConfig[SqsOptions], subscription: Subscription, owner: Owner) -> None:
         self._config, self._owner, self._ordered = config, owner, subscription.ordered
         self._queue = _queue_of(config, subscription)
-        self._lease_s = min(max(round(subscription.lease_s), 1), LONGEST_LEASE_S)
+        self._lease_s = min(max(round(subscription.lease_s), SHORTEST_LEASE_S), LONGEST_LEASE_S)
         self._in_flight = config.options.in_flight
         self._is_choosy = "*" not in subscription.kinds
+        self._reader = Reader(self._queue, _groups_are_keys(config.options), subscription.foreign_kind)
+        self._fetch_bytes, self._message_bytes = subscription.fetch_bytes, 1
+        self._most_receives: int | None = None
+        """The limit of the redrive policy, which any thread may set."""
+        self._policy_at = 0.0
         self._client: SqsClient | None = None
         self._url = ""
         self._threads: ThreadPoolExecutor | None = None
@@ -84,6 +93,7 @@ class SqsSource(Source):
         self._take_responses()
         self._send_endings()
         self._renew()
+        most = min(most, max(self._fetch_bytes // self._message_bytes, 1))
         while (wanted := most - len(self._fetched) - self._asked) > 0 and self._may_receive(wanted):
             self._receive(min(wanted, MAX_ENTRIES))
         if not self._fetched:
@@ -175,6 +185,16 @@ class SqsSource(Source):
                 self.close()  # The next client loads the credentials again.
                 raise SinkUnavailable(f"queue {self._queue}: {error}", unknown=False) from error
             self._threads = ThreadPoolExecutor(3 * self._in_flight, "sqs source")
+            self._policy_at = time.monotonic() + POLICY_INTERVAL_S
+            self._read_policy(self._open())
+        elif time.monotonic() >= self._policy_at:
+            self._policy_at = time.monotonic() + POLICY_INTERVAL_S
+            self._threads.submit(self._read_policy, self._open())
+
+    def _read_policy(self, client: SqsClient) -> None:
+        # Jobs also run without the right to ask. The doctor reports that.
+        with suppress(AwsError):
+            self._most_receives = most_receives(client.attributes(self._url))
 
     def _start(self, operation: str, on_end: Callable[[Any], None], **parameters: Any) -> None:
         call = partial(getattr(self._open().boto, operation), QueueUrl=self._url, **parameters)
@@ -217,12 +237,12 @@ class SqsSource(Source):
             self._has_backlog = bool(messages)
             note_received(messages, self._owner.observer)
             if response and messages:
-                # A frozen process reads the response long after SQS has chosen the messages.
-                since = min(response["at"], started + POLL_S)
-                lease = Lease(since + 0.9 * self._lease_s, response["at"] - HANDOVER_S)
+                # SQS may have chosen the messages at once, however late the response has come.
+                lease = Lease(started + self._lease_s, response["at"] - HANDOVER_S)
                 handles = {message["ReceiptHandle"] for message in messages}
-                self._receipts[lease] = _Receipt(lease, handles, since + self._lease_s / 3)
+                self._receipts[lease] = _Receipt(lease, handles, started + self._lease_s / 3)
                 self._fetched += [self._record_of(message, lease) for message in messages]
+                self._message_bytes = 1 + sum(len(message["Body"]) for message in messages) // len(messages)
 
         self._asked, self._receives = self._asked + most, self._receives + 1
         self._start(
@@ -232,25 +252,13 @@ class SqsSource(Source):
             WaitTimeSeconds=POLL_S,
             VisibilityTimeout=self._lease_s,
             MessageAttributeNames=["All"],
-            AttributeNames=["ApproximateReceiveCount", "MessageGroupId", SENT_AT],
+            AttributeNames=["ApproximateReceiveCount", GROUP, SENT_AT],
         )
 
     def _record_of(self, message: Mapping[str, Any], lease: Lease) -> Record:
-        system, handle, data = message.get("Attributes", {}), message["ReceiptHandle"], message["Body"].encode()
-        headers = {name: one.get("StringValue", "") for name, one in message.get("MessageAttributes", {}).items()}
-        fields = {name: headers.pop(name) for name in _FIELDS if name in headers}
-        # Without the header of `for_handlers`, only the default group of a FIFO queue shows the key.
-        key = system.get("MessageGroupId") if self._config.options.group is None else None
-        key = None if key == fields.get("message_id") else key
-        try:
-            data = _unpack(data, headers)
-            record = record_of(fields, key, data, headers, lease, handle)
-        except Unreadable as error:
-            place = f"queue {self._queue}, message {message['MessageId']}"
-            return unreadable(error, place, key, data, headers | fields, lease, handle)
-        # SQS also counts a message that a stopping consumer gives back. One such stop is allowed for.
-        receives = int(system.get("ApproximateReceiveCount", 1))
-        record.crashes, record.may_be_repeated = max(receives - 2, 0), receives > 1
+        record = self._reader.record_of(message, lease)
+        receives = int(message.get("Attributes", {}).get("ApproximateReceiveCount", 1))
+        record.crashes, record.may_be_repeated = crashes_of(receives, self._most_receives), receives > 1
         record.may_be_passed_over = self._is_choosy
         return record
 
@@ -264,12 +272,17 @@ class SqsSource(Source):
             else:
                 receipt.renew_at = now + self._lease_s / 4
                 seconds = dict.fromkeys(receipt.handles, self._lease_s)
-                self._change_visibility(seconds, partial(self._renewed, receipt, now))
+                self._change_visibility(seconds, partial(self._renewed, receipt, list(seconds), now))
 
-    def _renewed(self, receipt: _Receipt, started: float, response: Mapping[str, Any] | None) -> None:
-        # A single entry fails if its message was deleted meanwhile.
-        if response and response.get("Successful"):
-            receipt.lease.renew(started + self._lease_s)
+    def _renewed(
+        self, receipt: _Receipt, handles: list[str], started: float, response: Mapping[str, Any] | None
+    ) -> None:
+        renewed = {handles[int(one["Id"])] for one in (response or {}).get("Successful", ())}
+        # An entry also fails if its message was deleted meanwhile, and that one needs no lease.
+        if receipt.handles <= renewed:
+            receipt.lease.renew(max(receipt.lease.until, started + self._lease_s))
+        else:
+            receipt.renew_at = min(receipt.renew_at, time.monotonic() + RENEW_AGAIN_S)
 
     def _send_endings(self, *, is_last: bool = False) -> None:
         while self._cooling and self._cooling[0][0] <= time.monotonic():
@@ -315,23 +328,15 @@ def _queue_of(config: SinkConfig[SqsOptions], subscription: Subscription) -> str
     queue, *others = subscription.destinations_or(options.queue.text, config.name, "queue")
     if others or not is_queue(queue):
         raise BadOption("consume", f"one queue in destinations, and a local sink for each further one: {QUEUE_FORMS}")
-    if subscription.ordered and not (queue.endswith(".fifo") and str(options.group or "{key}") == "{key}"):
+    if subscription.ordered and not (queue.endswith(".fifo") and _groups_are_keys(options)):
         raise BadOption("order", '"none": SQS keeps the order of keys only in a FIFO queue whose group is "{key}"')
     return queue
+
+
+def _groups_are_keys(options: SqsOptions) -> bool:
+    return str(options.group or "{key}") == "{key}"
 
 
 def _service_of(config: SinkConfig[SqsOptions]) -> tuple[str | None, str | None]:
     """Return the region that a sink calls, and the address of its emulator if it has one."""
     return region_of(config), emulator_of(client_options(config).get("endpoint_url"))
-
-
-def _unpack(body: bytes, headers: dict[str, Any]) -> bytes:
-    """Return a message's data, and turn its attributes into its headers. Raises `Unreadable`."""
-    try:
-        is_encoded = headers.pop(ENCODING, None) == "base64"
-        if STORED_SIZE in headers:
-            headers[REFERENCE] = headers.pop(STORED_SIZE)
-        headers |= read_headers(headers.pop(PACKED, "{}"))
-        return base64.b64decode(body, validate=True) if is_encoded else body
-    except (ValueError, TypeError, RecursionError):
-        raise Unreadable(f'its attribute "{PACKED}" is no JSON object, or its body is not in base64') from None

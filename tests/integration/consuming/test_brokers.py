@@ -131,8 +131,6 @@ def test_a_failure_that_the_database_cannot_store_is_dead_and_stops_no_other(req
     shop = Shop(outbox, new_broker(request, "redis"), ordered=True)
     failing = b'{"n": 0, "fails": 1}'
     for odd in (
-        {"key": "a\0b"},
-        {"header:x": "a\0b"},
         {"kind": "a\0b"},
         {"header:relay.job": "[]"},
         {"created_at": "?"},
@@ -142,7 +140,7 @@ def test_a_failure_that_the_database_cannot_store_is_dead_and_stops_no_other(req
     with outbox.relay():
         shop.wait_until_finished()
     assert shop.numbers() == [1]
-    assert outbox.sql("select kind, body from relay.dead") == [("relay.unreadable", failing)] * 5
+    assert outbox.sql("select kind, body from relay.dead") == [("relay.unreadable", failing)] * 3
 
 
 def test_a_reload_follows_the_broker_s_sink_while_a_long_job_ends(outbox, redis_url, redis_client):

@@ -46,6 +46,11 @@ def test_what_can_be_read(tmp_path, orders, consume):
         (configuration('type = "memory"'), "consume.sink", "kafka"),
         (configuration(TOPIC, consume='sink = "orders", group = "a b"'), "consume.group", "spaces"),
         (configuration(TOPIC, consume='sink = "orders", kinds = []'), "consume.kinds", ""),
+        (
+            configuration(TOPIC, consume='sink = "orders", kinds = "order.*", foreign_kind = "legacy"'),
+            "consume.foreign_kind",
+            "kinds",
+        ),
         (configuration(KAFKA), "consume", "destinations"),
         (configuration(KAFKA, consume='sink = "orders", destinations = "*"'), "consume", "patterns"),
         (configuration(REDIS, consume='sink = "orders", destinations = ["a", "b"]'), "consume", "one stream"),
@@ -60,7 +65,7 @@ def test_what_can_be_read(tmp_path, orders, consume):
         (configuration(TOPIC, 'rate = "5/s"'), "rate", '"orders"'),
         (configuration(TOPIC, "for_handlers = true"), "for_handlers", "kafka"),
     ],
-    ids=range(18),
+    ids=range(19),
 )
 def test_what_is_refused(tmp_path, text, key, word):
     (problem,) = problems(tmp_path, text)

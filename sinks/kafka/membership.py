@@ -1,0 +1,139 @@
+"""The answers by which Kafka proves that a consumer is still a member of its group. Only they renew its leases.
+
+librdkafka hides the answers to its heartbeats. But Kafka takes a commit only from a member, so that is the usual proof.
+
+In the classic protocol, no commit is answered while a member waits for the others to join a rebalance. If one of them
+has died, that takes a whole session. Kafka expels no member that waits so. The proof is then the group's description,
+which comes over another connection.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from typing import Any, Final
+
+from confluent_kafka import Consumer, ConsumerGroupState, KafkaException, TopicPartition
+from confluent_kafka.admin import AdminClient
+
+from sinks.kafka.errors import error_of, library_log
+
+SHORTEST_SESSION_S: Final = 6.0
+"""The default of the broker's `group.min.session.timeout.ms`."""
+BROKER_SESSION_S: Final = 45.0
+"""The default of the broker's `group.consumer.session.timeout.ms`."""
+HEARTBEAT_SHARE: Final = 1 / 6
+"""The part of that session that may pass between two heartbeats. By default it is a ninth."""
+PROOFS: Final = 6
+"""The fewest commits in the time of one lease."""
+DESCRIBE_INTERVAL_S: Final = 0.25
+
+_REBALANCING: Final = (ConsumerGroupState.PREPARING_REBALANCING, ConsumerGroupState.COMPLETING_REBALANCING)
+
+
+def is_classic(options: Mapping[str, Any]) -> bool:
+    return bool(options.get("group.protocol", "classic") == "classic")
+
+
+def lease_s_of(options: Mapping[str, Any], wanted_s: float) -> float:
+    """Return the seconds for which a proof holds. In the classic protocol, they are also the session's timeout."""
+    wanted_s = max(wanted_s, SHORTEST_SESSION_S)
+    if is_classic(options):
+        return min(float(options.get("session.timeout.ms", 1000 * wanted_s)) / 1000, 1800)
+    # Here the broker chooses the timeout. It counts from the last heartbeat, which is older than the last commit.
+    return min(wanted_s, BROKER_SESSION_S) * (1 - HEARTBEAT_SHARE)
+
+
+class Membership:
+    """One client of a group, whose commits never block. Its callbacks run while its `consumer` is polled.
+
+    Args:
+        options: the client's options, and `login` those of them that an admin client needs.
+        on_proof: gets the `time.monotonic()` until which no other member has this one's partitions.
+        on_refusal: gets a partition whose commit has failed, and the error.
+    """
+
+    def __init__(
+        self,
+        options: Mapping[str, Any],
+        login: Mapping[str, Any],
+        lease_s: float,
+        on_proof: Callable[[float], None],
+        on_refusal: Callable[[TopicPartition, Any], None],
+    ) -> None:
+        self._group, self._login, self._lease_s = options["group.id"], login, lease_s
+        self._on_proof, self._on_refusal = on_proof, on_refusal
+        self.consumer: Any = Consumer({**options, "on_commit": self._on_commit}, logger=library_log)
+        self.unanswered = 0
+        """The number of commits that are under way."""
+        self._sent_at = 0.0
+        """A `time.monotonic()` that precedes all of them."""
+        self._proved_at = -math.inf
+        self._has_left = False
+        self._admin: AdminClient | None = None
+        self._description: Future[Any] | None = None
+        self._described_at = -math.inf
+
+    @property
+    def needs_proof(self) -> bool:
+        return time.monotonic() > self._proved_at + self._lease_s / PROOFS
+
+    def commit(self, offsets: list[TopicPartition]) -> None:
+        if not self.unanswered:
+            self._sent_at = time.monotonic()
+        self.unanswered += 1
+        try:
+            self.consumer.commit(offsets=offsets, asynchronous=True)
+        except KafkaException as error:
+            self._on_commit(error_of(error), offsets)
+
+    def watch_rebalance(self) -> None:
+        """Ask for the group's description while the commits prove nothing. It does not block."""
+        if self._description is not None and self._description.done():
+            with suppress(KafkaException):
+                group, own_id = self._description.result(), self.consumer.memberid()
+                if group.state in _REBALANCING and any(member.member_id == own_id for member in group.members):
+                    self._prove(self._described_at)
+            self._description = None
+        now = time.monotonic()
+        is_overdue = now > self._proved_at + 2 * self._lease_s / PROOFS > -math.inf and is_classic(self._login)
+        if is_overdue and self._description is None and now > self._described_at + DESCRIBE_INTERVAL_S:
+            self._described_at = now
+            with suppress(KafkaException):
+                if self._admin is None:
+                    self._admin = AdminClient({**self._login, "log_level": 2}, logger=library_log)
+                self._admin.poll(0)  # With OAUTHBEARER this fetches the token.
+                asked = self._admin.describe_consumer_groups([self._group], request_timeout=self._lease_s / 2)
+                self._description = asked[self._group]
+
+    def leave(self, wait_s: float) -> None:
+        """Close the client once its commits are answered. Without a broker that takes long, so a thread does it."""
+        self._has_left = True
+        closing = threading.Thread(target=self._close, name="kafka source", daemon=True)
+        closing.start()
+        closing.join(wait_s)
+
+    def _close(self) -> None:
+        with suppress(KafkaException):
+            self.consumer.close()
+        if self._description is not None:
+            wait([self._description])
+        self._admin = None
+
+    def _on_commit(self, error: Any, partitions: list[TopicPartition]) -> None:
+        if self._has_left:
+            return
+        self.unanswered -= 1
+        refused = [one for one in partitions if error or one.error]
+        for one in refused:
+            self._on_refusal(one, error or one.error)
+        if len(refused) < len(partitions):
+            self._prove(self._sent_at)
+
+    def _prove(self, sent_at: float) -> None:
+        self._proved_at = max(self._proved_at, sent_at)
+        self._on_proof(self._proved_at + self._lease_s)

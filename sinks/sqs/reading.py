@@ -1,0 +1,94 @@
+"""Turns a received SQS message into a record, also if SNS has wrapped it in a notification."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from sinks.aws.attributes import ENCODING, PACKED, STORED_SIZE
+from sinks.base import read_headers
+from sinks.envelopes.reading import Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
+from sinks.references import REFERENCE
+from sinks.sources import Lease, Record
+from sinks.sqs.lag import SENT_AT
+from sinks.wire import header_text
+
+GROUP: Final = "MessageGroupId"
+"""The attribute that a receive must ask for."""
+
+_FIELDS: Final = ("message_id", "kind", "created_at")
+
+
+class _Sent(NamedTuple):
+    """What a writer has given to SQS or SNS, with the id and the time that it got there."""
+
+    id: str
+    time_ms: int
+    body: bytes
+    attributes: dict[str, Any]
+
+
+class Reader(NamedTuple):
+    """Reads the messages of one queue."""
+
+    queue: str
+    groups_are_keys: bool
+    """True if the group of one of our messages is its key. Otherwise only the header of `for_handlers` has it."""
+    foreign_kind: str | None
+
+    def record_of(self, message: Mapping[str, Any], lease: Lease) -> Record:
+        sent, handle, group = _sent_of(message), message["ReceiptHandle"], message.get("Attributes", {}).get(GROUP)
+        headers = dict(sent.attributes)
+        fields: dict[str, Any] = {name: headers.pop(name) for name in _FIELDS if name in headers}
+        is_ours = claims_our_format(fields)
+        key = group if not is_ours or (self.groups_are_keys and group != fields["message_id"]) else None
+        try:
+            return record_of(fields, key, _unpack(sent.body, headers) if is_ours else sent.body, headers, lease, handle)
+        except Unreadable as error:
+            # The queue is no part of the identity, because a sink may give its name, its URL or its ARN.
+            place, identity = f"queue {self.queue}, message {message['MessageId']}", f"aws:{sent.id}"
+            plain = Plain(place, identity, key, sent.body, sent.attributes, sent.time_ms)
+            return plain_record(error, plain, self.foreign_kind, lease, handle)
+
+
+def _sent_of(message: Mapping[str, Any]) -> _Sent:
+    body, given = message["Body"], message.get("MessageAttributes", {})
+    attributes = {name: one.get("StringValue") or text_of(one.get("BinaryValue")) for name, one in given.items()}
+    # One of our messages may have a notification as its payload.
+    if not claims_our_format(attributes) and '"TopicArn"' in body and (published := _published_of(body)):
+        return published
+    return _Sent(message["MessageId"], int(message.get("Attributes", {}).get(SENT_AT, 0)), body.encode(), attributes)
+
+
+def _published_of(body: str) -> _Sent | None:
+    """Return the message in a notification of SNS, as raw delivery would have brought it; None for any other body."""
+    try:
+        notification = json.loads(body)
+        if notification["Type"] != "Notification" or ":sns:" not in notification["TopicArn"]:
+            return None
+        given = notification.get("MessageAttributes") or {}
+        attributes = {text_of(name.encode()): text_of(_bytes_of(one)) for name, one in given.items()}
+        time_ms = round(1000 * datetime.fromisoformat(notification["Timestamp"]).timestamp())
+        return _Sent(text_of(notification["MessageId"].encode()), time_ms, notification["Message"].encode(), attributes)
+    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+        return None
+
+
+def _bytes_of(attribute: Mapping[str, Any]) -> bytes:
+    text = header_text(attribute["Value"])
+    return base64.b64decode(text) if attribute["Type"].startswith("Binary") else text.encode()
+
+
+def _unpack(body: bytes, headers: dict[str, Any]) -> bytes:
+    """Return a message's data, and turn its attributes into its headers. Raises `Unreadable`."""
+    try:
+        is_encoded = headers.pop(ENCODING, None) == "base64"
+        if STORED_SIZE in headers:
+            headers[REFERENCE] = headers.pop(STORED_SIZE)
+        headers |= read_headers(headers.pop(PACKED, "{}"))
+        return base64.b64decode(body, validate=True) if is_encoded else body
+    except (ValueError, TypeError, RecursionError):
+        raise Unreadable(f'its attribute "{PACKED}" is no JSON object, or its body is not in base64') from None
