@@ -28,8 +28,9 @@ select m.nth, o.*
 select found.nth from ({consuming/find}) found
 
 -- name: claim
--- Claim messages that this transaction has stored. Other workers see the rows and their claim together, so no lock is needed. In an
--- ordered sink the claim is narrowed to its keys, as claims/narrow_to_keys does, because other workers may have the shards.
+-- Claim messages that this transaction has stored, and return each with its position. Other workers see the rows and their claim
+-- together, so no lock is needed. In an ordered sink the claim is narrowed to its keys, as claims/narrow_to_keys does, because
+-- other workers may have the shards.
 with found as materialized (
   select found.* from ({consuming/find}) found
    where found.run_at is null
@@ -42,9 +43,10 @@ with found as materialized (
     from (select f.shard, count(*)::integer as messages from found f group by f.shard) s
   having count(*) > 0
 )
-select m.*
-  from (select array(select f.place from found f) as places offset 0) taken
- cross join lateral relay.read_claimed(%(sink)s, taken.places, null, %(ordered)s) m
+select found.nth, m.*
+  from found
+ cross join lateral relay.read_claimed(%(sink)s, array[found.place], null, %(ordered)s) m
+ order by found.id
 
 -- name: delete
 -- Delete a message of such a claim.

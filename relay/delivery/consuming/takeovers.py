@@ -12,7 +12,6 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from operator import attrgetter
 from typing import Any
 from uuid import uuid4
 
@@ -70,7 +69,7 @@ class Takeovers:
         try:
             with suppress(_Unclaimable), self._database.transaction() as conn:
                 jobs = self._store(conn, [job for job in takeover.calls if not job.record.lease.is_lost()])
-                takeover.claim, takeover.taken = self._claim(conn, jobs), jobs
+                takeover.claim, takeover.taken = self._claim(conn, jobs)
         except (RelayError, ValueError, RecursionError) as error:
             if takeover.claim is not None:  # Only the commit has failed.
                 raise
@@ -82,15 +81,18 @@ class Takeovers:
         results = conn.execute(statement("consuming/store"), self._rows.store_params(rows)).fetchall() if rows else []
         return [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
 
-    def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> Claim:
+    def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> tuple[Claim, list[Fetched]]:
+        """Return the claim, and the job of each of its messages. Their ids need not have the order of the jobs."""
         settings, token = self._settings, uuid4()
         claimed = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
-        found = conn.execute(statement("consuming/claim"), self._rows.find_params(jobs) | claimed, binary=True)
+        params = self._rows.find_params(jobs) | claimed
+        found = conn.execute(statement("consuming/claim"), params, binary=True).fetchall()
         # The jobs have started, so a hold no longer applies to them.
-        rows = sorted((Row(*row)._replace(hold=None) for row in found), key=attrgetter("id"))
-        if not rows or len(rows) != len(jobs) or any(row.send_limit is not None for row in rows):
+        rows = [Row(*columns)._replace(hold=None) for _, *columns in found]
+        if not rows or len(rows) != len(jobs) or any(row.must_wait for row in rows):
             raise _Unclaimable
         claim = Claim(token, settings.name, rows, messages_of(rows, {}), time.time_ns() // 1000, payload_bytes(rows))
         if settings.ordered:
             claim.ordered, claim.is_narrowed, claim.shards = True, True, tuple({row.shard or 0 for row in rows})
-        return claim
+            claim.stuck = any(row.send_limit is not None for row in rows)
+        return claim, [jobs[nth - 1] for nth, *_ in found]

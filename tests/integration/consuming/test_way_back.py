@@ -77,7 +77,6 @@ def test_from_the_broker_to_the_table(request, outbox, broker):
 
 
 @pytest.mark.long
-@pytest.mark.xfail(reason="a job is not taken over while its key waits for a hand-over", run=False)
 @pytest.mark.parametrize("broker", BROKERS)
 @pytest.mark.parametrize("sink", ["billing", "events"])
 def test_a_long_job_holds_up_only_its_key_on_the_way_back(request, outbox, broker, sink, redis_url):
