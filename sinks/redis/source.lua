@@ -1,24 +1,11 @@
--- A consumer's command, for source.py.
+-- A consumer's operations, for source.py. They follow turn.lua and lag.lua.
 --
--- KEYS[1] is the stream. In an ordered sink, KEYS[2] is the group's turn, which must have the token ARGV[1]. The further
--- arguments are a command of Redis, or the name of an operation below, the group, the consumer and what else that needs.
+-- KEYS[1] is the stream. After the token come the name of an operation, the group, the consumer and what else it needs.
 --
 -- Entries are packed, because Python would spend more time on parsing them than on an empty job. The reply has the number
 -- of fields and values of each entry, the size of each id, field and value, all of these joined, and a last number.
 
-local stream, token, group, consumer = KEYS[1], ARGV[1], ARGV[3], ARGV[4]
-
-if KEYS[2] then
-  local turn = redis.call('GET', KEYS[2])
-  if turn ~= token then
-    -- A token is a member's id and a number. The member raises that to void its commands that may still be on their way.
-    if not turn or turn:sub(1, 32) ~= token:sub(1, 32) or tonumber(turn:sub(33)) > tonumber(token:sub(33)) then
-      return redis.error_reply('NOTURN another consumer reads the stream')
-    end
-    redis.call('SET', KEYS[2], token, 'KEEPTTL')
-  end
-end
-
+local stream, group, consumer = KEYS[1], ARGV[3], ARGV[4]
 local counts, sizes, parts, bytes = {}, {}, {}, 0
 
 local function pack(entries)
@@ -91,5 +78,3 @@ if ARGV[2] == 'renew' or ARGV[2] == 'release' then
   end
   return {taken, gone}
 end
-
-return redis.call(unpack(ARGV, 2))

@@ -38,8 +38,11 @@ CHECK_INTERVAL_S: Final = 1.0
 """The seconds between two looks for abandoned entries, and for a free turn."""
 SHORTEST_BLOCK_S: Final = 0.01
 
-_SCRIPT: Final = re.sub(r"(?m)^--.*\n", "", FUNCTIONS + Path(__file__).with_name("source.lua").read_text("utf-8"))
-"""It is sent whole with each command, so it needs no loading after a restart or a fail-over."""
+_TURN, _BODY = (Path(__file__).with_name(name).read_text("utf-8") for name in ("turn.lua", "source.lua"))
+_COMMAND, _OPERATIONS = (
+    re.sub(r"(?m)^ *--.*\n|^ +", "", _TURN + rest) for rest in ("return redis.call(unpack(ARGV, 2))", FUNCTIONS + _BODY)
+)
+"""A script is sent whole each time, so it needs no loading after a restart or a fail-over."""
 _FIELDS: Final = {b"message_id": "message_id", b"kind": "kind", b"created_at": "created_at"}
 
 
@@ -140,7 +143,7 @@ class StreamSource(Source):
 
     @property
     def _token(self) -> str:
-        """The value of the turn, as `source.lua` describes it."""
+        """The value of the turn, as `turn.lua` describes it."""
         return f"{self._id}{self._faults}"
 
     def _join(self) -> Lease | None:
@@ -177,7 +180,7 @@ class StreamSource(Source):
             self._call("PEXPIRE", self._turn, self._lease_ms)
         else:
             for ids in _chunks(list(self._held)):
-                taken, _ = self._call("renew", self._group, CONSUMER, *self._with_deliveries(ids))
+                taken, _ = self._operate("renew", CONSUMER, *self._with_deliveries(ids))
                 if taken:
                     self._forget()
                     raise SinkUnavailable("another consumer has taken entries that this one had", unknown=False)
@@ -196,7 +199,7 @@ class StreamSource(Source):
                 # Even if the reply is lost, another member may have them from now on.
                 for one in ids:
                     del self._held[one]
-                self._lag.report_gone(self._call("release", self._group, consumer, *given)[1])
+                self._lag.report_gone(self._operate("release", consumer, *given)[1])
         self._released = {}
 
     def _with_deliveries(self, ids: list[bytes]) -> list[Argument]:
@@ -211,7 +214,7 @@ class StreamSource(Source):
                 self._abandoned_after = self._abandoned_after or b"0-0"
         if self._abandoned_after is not None:
             return self._claim_abandoned(lease, most, self._abandoned_after)
-        reply = self._call("read", self._group, CONSUMER, most, self._subscription.fetch_bytes)
+        reply = self._operate("read", CONSUMER, most, self._subscription.fetch_bytes)
         if isinstance(reply, list):
             self._lag.report_skipped(reply.pop())
             # After a rewind or a fail-over, entries that this member still has come again.
@@ -231,7 +234,7 @@ class StreamSource(Source):
         found = {one: (owner, count) for one, owner, _, count in pending if one not in self._held}
         entries, tried = {}, list(found)
         if found:
-            reply = self._call("claim", self._group, CONSUMER, idle_ms, self._subscription.fetch_bytes, *found)
+            reply = self._operate("claim", CONSUMER, idle_ms, self._subscription.fetch_bytes, *found)
             del tried[reply.pop() :]
             entries = dict(_unpacked(*reply))
         if len(tried) < len(found):
@@ -280,9 +283,16 @@ class StreamSource(Source):
         return next((one for one in groups if one[b"name"] == self._group.encode()), None)
 
     def _call(self, *command: Argument) -> Any:
-        """Return the reply of `source.lua`. In an ordered sink, only the member with the turn may send this."""
+        """Return the reply to a command. In an ordered sink, only the member with the turn may send it."""
+        return self._run(_COMMAND, *command) if self._ordered else self._plain(*command)
+
+    def _operate(self, name: str, consumer: str, *arguments: Argument) -> Any:
+        """Return the reply to an operation of `source.lua`, which needs the turn too."""
+        return self._run(_OPERATIONS, name, self._group, consumer, *arguments)
+
+    def _run(self, script: str, *arguments: Argument) -> Any:
         keys = (self._stream, self._turn) if self._ordered else (self._stream,)
-        return self._plain("EVAL", _SCRIPT, len(keys), *keys, self._token, *command)
+        return self._plain("EVAL", script, len(keys), *keys, self._token, *arguments)
 
     def _plain(self, *command: Argument) -> Any:
         return self._servers().read(self._stream, request(*command))
