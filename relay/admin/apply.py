@@ -9,6 +9,7 @@ import json
 import shlex
 import time
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from typing import Any, LiteralString, NamedTuple
 
 from psycopg import Connection
@@ -195,7 +196,7 @@ def _apply(
     with database.transaction() as conn:
         conn.execute(statement("apply/begin"))
         conn.execute(statement("apply/lock_configuration"))
-        changes = difference(conn.execute, settings, keep_history=keep_history)
+        changes = difference(partial(conn.execute, binary=True), settings, keep_history=keep_history)
         if may_remove is not None and not changes.removed <= set(may_remove):
             raise RelayError("the database was changed meanwhile; nothing was applied: run it again")
         if changes.switches or any(_leaves_messages(change.old, change.new) for change in changes.sinks):

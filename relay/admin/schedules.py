@@ -78,8 +78,9 @@ def store(conn: Connection[Any], changes: Sequence[tuple[ScheduleRow | None, Sch
     if not changes:
         return
     conn.execute(statement("schedules/lock"))
-    positions = {row[0]: _status(row) for row in conn.execute(statement("schedules/status"))}
-    now = datetime.fromtimestamp(conn.execute(statement("schedules/clock")).fetchall()[0][0], UTC)
+    # As text, a time would be rounded to the database's extra_float_digits.
+    positions = {row[0]: _status(row) for row in conn.execute(statement("schedules/status"), binary=True)}
+    now = datetime.fromtimestamp(conn.execute(statement("schedules/clock"), binary=True).fetchall()[0][0], UTC)
     conn.execute(statement("schedules/delete"), {"names": [old.name for old, _ in changes if old]})
     removed = [old for old, new in changes if old and not new]
     for old, new in changes:

@@ -283,3 +283,11 @@ def test_an_idle_relay_reads_no_more_with_many_schedules(outbox, database):
         " from relay.schedules, generate_series(1, 5000) n"
     )
     assert pages() <= few + 5, "the index is deeper, and the table has 70 pages"
+
+
+def test_the_next_tick_does_not_depend_on_how_the_database_prints_floats(outbox):
+    outbox.configure()
+    outbox.url = make_conninfo(outbox.url, options="-c extra_float_digits=-15")
+    for kind in ("new", "changed"):
+        store(outbox, beat={**EACH_SECOND, "kind": kind})
+        assert outbox.count("next_tick between now() - '1 hour'::interval and now() + '1 hour'", table="schedules") == 1
