@@ -11,7 +11,7 @@ from tests.model.__main__ import arguments, decide
 
 LOCK_TIME_LIMIT_S = 600.0
 JOBS = [
-    *("--sinks", "local_threads,local_processes,local_skip,local_block"),
+    *("--sinks", "local_threads,local_processes,local_skip,stream_consumer_block"),
     *("--parts", "stops,schedules,duplicates", "--all-parts"),
 ]
 BROKERS = [
@@ -19,10 +19,15 @@ BROKERS = [
     *("--parts", "schedules,duplicates,waiting,shared keys,turns,window,refusals,pooler,history"),
 ]
 WORLDS = {
-    "jobs": ["--seed", "9", *JOBS],
+    "jobs": ["--seed", "74795", *JOBS],
     "changed messages": ["--seed", "15", *BROKERS],
     "brokers": ["--seed", "17", *BROKERS],
 }
+CONSUMERS = [
+    *("--sinks", "stream_consumer,stream_consumer_skip", "--parts", "moves", "--all-parts"),
+    *("--steps", "move keys,kill,freeze,reload,fail jobs"),
+]
+LONG_WORLDS = {"any sinks": ["--seed", "3", "--wheels"], "keys that move": ["--seed", "161", *CONSUMERS]}
 SHORT = ["--seeds", "1", "--seconds", "12"]
 
 pytestmark = pytest.mark.timeout(LOCK_TIME_LIMIT_S + 60)
@@ -42,8 +47,8 @@ def run(*arguments: str) -> tuple[int, str]:
 
 @pytest.mark.parametrize(
     "world",
-    [*WORLDS.values(), pytest.param(["--seed", "3", "--wheels"], marks=pytest.mark.long)],
-    ids=[*WORLDS, "any sinks"],
+    [*WORLDS.values(), *(pytest.param(world, marks=pytest.mark.long) for world in LONG_WORLDS.values())],
+    ids=[*WORLDS, *LONG_WORLDS],
 )
 def test_a_random_world_keeps_every_promise(world: list[str]) -> None:
     code, said = run(*SHORT, *world)
@@ -59,6 +64,8 @@ def test_the_seeds_still_draw_what_they_were_chosen_for() -> None:
     assert any(keys.get("batch_messages") == keys["concurrency"] for plan in plans for keys in plan.jobs.values())
     assert {part for plan in plans for part in plan.parts} >= {"stops", "schedules", "refusals", "waiting", "history"}
     assert {step.name for plan in plans for step in plan.steps} >= {"hang jobs", "freeze", "crash postgres"}
+    (consuming,) = (plan for plan in plans if "stream_consumer_block" in plan.sinks)
+    assert {step.name for step in consuming.steps} >= {"kill", "freeze", "reload", "kill redis", "crash postgres"}
 
 
 @pytest.mark.one_case
@@ -69,6 +76,7 @@ def test_the_seeds_still_draw_what_they_were_chosen_for() -> None:
         ("no check sees waiting jobs", 1, 1, "no alarm"),
         ("a tick without a lock", 4, 10, "ticks"),
         ("prior token dropped", 4, 15, "second copies"),
+        ("a consumer ignores that a key waits", 4, 10, "out of order"),
         ("a probe always takes the oldest messages", 1, 3, "no progress"),
     ],
 )

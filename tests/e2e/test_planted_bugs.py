@@ -73,6 +73,10 @@ TESTS = {
         "integration/maintenance/test_schedules.py",
         "test_relays_that_look_at_the_same_moment_write_a_tick_once",
     ),
+    "a consumer ignores that a key waits": (
+        "contract/test_job_promises.py",
+        "test_a_dead_job_blocks_its_key_until_it_is_requeued",
+    ),
     "any connection after a lost one": (
         "faults/test_lost_backends.py",
         "test_a_claim_that_commits_late_is_released_although_the_pool_has_other_connections",

@@ -6,6 +6,7 @@ So nothing has to be guessed where a commit's answer was lost, or the server cra
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 import psycopg
@@ -53,8 +54,9 @@ create trigger model_tick before insert on relay.outbox for each row when (new.p
 READ = """
 select what, id, sink, number, later, (extract(epoch from pg_xact_commit_timestamp(xact::xid)) * 1000000)::bigint
   from public.model_audit
- where what <> 'gone' order by at
+ where what = 'dead' or what = 'live' and coalesce(dedupe_key, '') not like 'consumed:%' order by at
 """
+"""What a consumer stores is no new message."""
 
 
 @dataclass
@@ -76,8 +78,8 @@ def install(url: str) -> None:
         conn.execute(INSTALL)
 
 
-def read(url: str) -> dict[str, Committed]:
-    """By sink."""
+def read(url: str, consumers: Mapping[str, str]) -> dict[str, Committed]:
+    """By sink. The messages of a sink that is a key of `consumers` count for its consumer."""
     found: dict[str, Committed] = defaultdict(Committed)
     unrouted: set[int] = set()
     with psycopg.connect(url) as conn:
@@ -85,7 +87,7 @@ def read(url: str) -> dict[str, Committed]:
             if sink == "unrouted":
                 unrouted.add(number)
                 continue
-            of = found[sink]
+            of = found[consumers.get(sink, sink)]
             if what == "dead":
                 of.died.add(number)
             else:

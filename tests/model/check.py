@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from tests.crash.brokers import Copy
-from tests.model import audit, duplicates, jobs, replays, schedules, turns, waiting
+from tests.model import audit, duplicates, jobs, overlaps, replays, schedules, turns, waiting
 from tests.model.audit import Committed
 from tests.model.sinks import SEEDED, Destination, source_of
 from tests.model.world import World
@@ -19,7 +19,7 @@ from tests.model.writers import SHARED
 INVARIANTS = (
     "lost", "ghosts", "out of order", "second copies", "duplicates", "dead without reason", "stranded", "status untrue",
     "crashed", "window exceeded", "replays", "cancelled and sent", "held and sent", "expiry", "unfair",
-    "no progress", "no recovery", "no alarm", "unbounded harm", "ticks",
+    "no progress", "no recovery", "no alarm", "unbounded harm", "ticks", "two at once",
 )  # fmt: skip
 SHOWN = 20
 FORGOTTEN_S = 40.0
@@ -42,13 +42,13 @@ class Violation:
 
 def check(world: World, drained: bool) -> Iterator[Violation]:
     """Look at everything. The relays have stopped writing, or never will."""
-    committed = audit.read(world.url)
+    committed = audit.read(world.url, {sink.entry.name: sink.name for sink in world.sinks})
     changed = waiting.read(world.url) if "waiting" in world.plan.parts else waiting.Changed()
     if not drained:
         yield from _stranded(world)
     for sink in world.sinks:
         yield from _check_sink(world, sink, committed[sink.name], changed)
-    if wrong := list(duplicates.wrong(world.url, world.plan.sinks)):
+    if wrong := list(duplicates.wrong(world.url, {sink.name: sink.entry.name for sink in world.sinks})):
         yield Violation("duplicates", "dedupe_key", tuple(wrong))
     if too_deep := tuple(world.consumers.wrong()):
         yield Violation("window exceeded", "consumers", too_deep)
@@ -81,38 +81,41 @@ def _check_sink(world: World, sink: Destination, committed: Committed, changed: 
     held = list(sink.held())
     (world.folder / f"held-{sink.name}").write_text("".join(f"{copy.number} {copy.key}\n" for copy in held))
     copies = Counter(copy.number for copy in held)
-    left = {number for (number,) in world.sql(LEFT, sink.name, sink.name)}
-    dead = dict(world.sql(DEAD, sink.name))
+    entry, names = sink.entry.name, [sink.name, sink.entry.name]
+    left = {number for (number,) in world.sql(LEFT, names, names)}
+    dead = dict(world.sql(DEAD, names))
 
     def found(invariant: str, numbers: set[int], note: dict[int, str] | None = None) -> Iterator[Violation]:
         if numbers:
             what = ((number, f"id {committed.ids.get(number)}", (note or {}).get(number)) for number in sorted(numbers))
             yield Violation(invariant, sink.name, tuple(what))
 
-    excused = left | world.discarded(sink.name, committed.died) | changed.excused(sink.name)
+    excused = left | world.discarded(sink.name, committed.died) | changed.excused(sink.name) | changed.excused(entry)
     yield from found("lost", committed.ids.keys() - copies.keys() - excused)
     # A FIFO queue drops second copies, but cannot be asked about a first one.
     fenced = sink.exact and not sink.name.startswith("sqs")
-    for invariant, numbers in changed.wrong(sink.name, copies, committed.died, fenced=fenced):
+    for invariant, numbers in changed.wrong(entry, copies, committed.died, fenced=fenced):
         yield from found(invariant, numbers)
     yield from found("ghosts", copies.keys() - committed.ids.keys())
     innocent = {number for number, error in dead.items() if not sink.may_die or error == jobs.SNOOZED}
     yield from found("dead without reason", innocent, dead)
     if sink.exact:
         yield from found("second copies", {number for number, count in copies.items() if count > 1})
+    passed_over = committed.unordered | (set() if sink.blocks and not world.released(sink.name) else committed.died)
+    passed_over |= changed.unordered(sink.name) | changed.unordered(entry)
+    if at_once := tuple(overlaps.wrong(world.folder, sink, passed_over)):
+        yield Violation("two at once", sink.name, at_once)
     if sink.ordered:
-        passed_over = committed.unordered | (set() if sink.blocks and not world.released(sink.name) else committed.died)
-        passed_over |= changed.unordered(sink.name)
         overtaken = set(_overtaken(held, passed_over, committed.ids, sink.strict))
         if sink.strict:
             overtaken |= set(_overtaken(held, passed_over, committed.times, shared=True))
         yield from found("out of order", overtaken)
 
 
-DEAD = "select (payload ->> 0)::bigint, error from relay.dead where sink = %s and not expired"
+DEAD = "select (payload ->> 0)::bigint, error from relay.dead where sink = any(%s) and not expired"
 LEFT = """
-select (payload ->> 0)::bigint from relay.outbox where sink = %s
-union all select (payload ->> 0)::bigint from relay.dead where sink = %s
+select (payload ->> 0)::bigint from relay.outbox where sink = any(%s)
+union all select (payload ->> 0)::bigint from relay.dead where sink = any(%s)
 """
 
 
@@ -148,6 +151,8 @@ def _stranded(world: World) -> Iterator[Violation]:
         *world.sql("select 'claim', token, sink, shards, worker, locked_until::text, ids from relay.claims"),
         *world.sql("select 'stuck key', sink, key, upto, retry_at::text, destination, reason from relay.stuck_keys"),
         *world.sql("select 'sink', name, paused_reason, resharding from relay.sinks"),
+        *world.sql("select 'hand-over', id, old_sink, new_sink, buckets, unsent from relay.handovers"),
+        ("lag", world.lag()),
     ]
     yield Violation("stranded", "database", tuple(" ".join(map(str, row)) for row in rows))
 

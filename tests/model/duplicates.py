@@ -6,7 +6,7 @@ Transactions say what they could see (`pg_snapshot`), so that no clock is needed
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -73,18 +73,19 @@ Lives = dict[tuple[str, str], list[Life]]
 """By sink and dedupe_key, in the order in which they began."""
 
 
-def wrong(url: str, sinks: Iterable[str]) -> Iterator[str]:
+def wrong(url: str, sinks: Mapping[str, str]) -> Iterator[str]:
     """What does not hold.
 
     Args:
-        sinks: that the kind "all" goes to.
+        sinks: those of the plan, each with the one to which the routes give its messages.
     """
     with psycopg.connect(url) as conn:
         lives: Lives = defaultdict(list)
         yield from _live(conn.execute(LIVES), lives)
         for number, kind, dedupe_key, before, refused, after, transaction in conn.execute(ANSWERS):
             answer = Answer(number, kind, dedupe_key, Snapshot(before), refused, Snapshot(after), transaction)
-            targets = [{sink} for sink in sinks] if kind == "all" else [{kind.removeprefix("to."), UNROUTED}]
+            to = sinks.get(kind.removeprefix("to."))
+            targets = [{sink} for sink in sinks.values()] if to is None else [{to, UNROUTED}]
             yield from _judge(answer, targets, lives)
 
 

@@ -12,6 +12,7 @@ import json
 import os
 import random
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from sinks.local import Defer, Message, Reject, Retry, Snooze
@@ -22,6 +23,8 @@ REFUSING = "refusing"
 """The file that exists during the last trial of `liveness.py`."""
 HANGING = "{sink}.hanging.{number}"
 """The file that a job creates before it hangs."""
+RUNS = "{sink}.runs"
+"""The file with a line for each run of a consumer's job that has ended, in whatever way."""
 SNOOZED = "it snoozes as the message says"
 
 
@@ -66,6 +69,35 @@ def local_block(message: Message) -> None:
     _work(message, "local_block")
 
 
+def _consumer(name: str) -> Callable[[Message], None]:
+    """A function that also notes each of its runs, for `overlaps.py`. An interrupt reaches it while it is slow."""
+
+    def run(message: Message) -> None:
+        began = time.monotonic()
+        try:
+            _work(message, name, _sleep_in_steps)
+        finally:
+            number, key, *what = message.args
+            if what[:1] != ["hang"]:
+                noted = [began, time.monotonic(), number, key, os.environ["MODEL_RELAY"]]
+                _append(Path(os.environ[FOLDER]) / RUNS.format(sink=name), noted)
+
+    return run
+
+
+stream_consumer = _consumer("stream_consumer")
+stream_consumer_skip = _consumer("stream_consumer_skip")
+stream_consumer_block = _consumer("stream_consumer_block")
+kafka_consumer = _consumer("kafka_consumer")
+sqs_consumer = _consumer("sqs_consumer")
+
+
+def _sleep_in_steps(seconds: float) -> None:
+    until = time.monotonic() + seconds
+    while (left := until - time.monotonic()) > 0:
+        time.sleep(min(left, LONGEST_S))
+
+
 def uneven_s(slow_s: float) -> float:
     """The time of one answer. One in a hundred is slow."""
     return slow_s if random.random() < 0.01 else random.uniform(0, LONGEST_S)
@@ -82,7 +114,7 @@ def is_refused(folder: Path, sink: str, what: list[object]) -> bool:
     return True
 
 
-def _work(message: Message, name: str) -> None:
+def _work(message: Message, name: str, sleep: Callable[[float], None] = time.sleep) -> None:
     folder = Path(os.environ[FOLDER])
     number, key, *what = message.args
     if is_refused(folder, name, what):
@@ -109,8 +141,12 @@ def _work(message: Message, name: str) -> None:
                     time.sleep(0.01)
             case _:
                 pass
-    time.sleep(uneven_s(2.5))
+    sleep(uneven_s(2.5))
+    _append(folder / f"{name}.jsonl", [number, key])
+
+
+def _append(path: Path, line: object) -> None:
     # One write at the end of the file: processes do not mix their lines.
-    file = os.open(folder / f"{name}.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-    os.write(file, json.dumps([number, key]).encode() + b"\n")
+    file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    os.write(file, json.dumps(line).encode() + b"\n")
     os.close(file)

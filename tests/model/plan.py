@@ -22,7 +22,11 @@ DEFAULTS: Mapping[str, str] = {
     "plan_cache_mode": "force_generic_plan",
 }
 """What somebody may have set for the whole database."""
-LOCAL_SINKS = frozenset({"local_threads", "local_processes", "local_skip", "local_block"})
+CONSUMERS = frozenset(
+    {"stream_consumer", "stream_consumer_skip", "stream_consumer_block", "kafka_consumer", "sqs_consumer"}
+)
+"""The local sinks that get their messages through a broker."""
+LOCAL_SINKS = CONSUMERS | {"local_threads", "local_processes", "local_skip", "local_block"}
 PARTS: Mapping[str, frozenset[str]] = {
     "duplicates": frozenset(),
     "shared keys": frozenset({"stream_strict"}),
@@ -34,12 +38,15 @@ PARTS: Mapping[str, frozenset[str]] = {
     "refusals": LOCAL_SINKS | {"hooks", "hooks_keys"},
     "stops": LOCAL_SINKS,
     "schedules": frozenset(),
+    "moves": CONSUMERS,
 }
 """What a world may have besides: messages with a dedupe_key; keys that all writers write; a pooler in transaction mode
 before the database of some relays; messages that are changed while they wait;
 a window before slow consumers; a history, and replays of it; priorities and tenants; messages that a
-broker refuses as in an outage; jobs that snooze, time out and hang; schedules. Each with the sinks of which it needs
-one; none: it fits any."""
+broker refuses as in an outage; jobs that snooze, time out and hang; schedules; routes that move a consumer's keys
+between its broker and its table. Each with the sinks of which it needs one; none: it fits any."""
+IN_ONE_SINK = frozenset({"duplicates", "waiting", "turns"})
+"""The parts whose promises hold only while a kind stays with one sink."""
 MOST_DEFAULTS = 3
 MOST_SINKS = 4
 RELAYS = (2, 4)
@@ -142,6 +149,8 @@ def make_plan(
     if {"history", "waiting"} <= there:
         # What is promised of a replay counts on every message arriving.
         there -= {chance.choice(("history", "waiting"))}
+    if "moves" in there and there & IN_ONE_SINK:
+        there -= chance.choice((IN_ONE_SINK, {"moves"}))
     relays = [_settings(chance) for _ in range(chance.randint(*RELAYS))]
     if "turns" in there:
         relays = [with_small_batches(keys) for keys in relays]

@@ -226,6 +226,12 @@ PLANTS: Mapping[str, Plant] = {
         ("disturb database",),
         parts=("schedules",),
     ),
+    "a consumer ignores that a key waits": Plant(
+        [("relay/delivery/consuming/store.py", "keys_at < lease.keys_since or keys is None or key in keys", "False")],
+        frozenset({"out of order"}),
+        ("stream_consumer_skip", "stream_consumer_block"),
+        ("look",),
+    ),
 }
 
 

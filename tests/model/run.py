@@ -31,7 +31,8 @@ select (select count(*) from relay.dead where sink = %s),
        (select count(*) from relay.stuck_keys where sink = %s and retry_at is null)
 """
 COUNTS = """
-select (select count(distinct (sink, number)) from public.model_audit where what = 'live' and sink <> 'unrouted'),
+select (select count(distinct (sink, number)) from public.model_audit
+         where what = 'live' and sink <> 'unrouted' and coalesce(dedupe_key, '') not like 'consumed:%'),
        (select count(*) from public.model_enqueued where answer is null)
 """
 
@@ -67,7 +68,7 @@ def run(plan: Plan, stage: Stage, tree: Path | None = None, patience_s: float = 
             try:
                 live(world)
                 violations += [Violation(name, "the last trials", (how,)) for name, how in trials(world)]
-                drained = world.sql(LEFT) == [(0,)]
+                drained = left(world) == 0
                 stop(world)
                 violations += check(world, drained)
                 if violations:
@@ -141,6 +142,16 @@ def unblock(world: World, sink: str) -> None:
             world.command("keys", "release", "--all", "--sink", sink)
 
 
+def left(world: World) -> float:
+    """The number of all that has yet to end, in the tables and in consumed brokers. Infinite without an answer."""
+
+    def in_tables() -> float:
+        return min((count for (count,) in world.sql(LEFT)), default=math.inf)
+
+    # A message passes from the tables to a broker, and may come back.
+    return in_tables() + world.lag() or in_tables()
+
+
 def drain(world: World) -> bool:
     """Wait until nothing is left to deliver; whether that came true. A slow machine may take its time, as long as it
     gets on."""
@@ -150,11 +161,10 @@ def drain(world: World) -> bool:
         for sink in world.sinks:
             if sink.blocks:
                 unblock(world, sink.name)
-        for (left,) in world.sql(LEFT):
-            if left == 0:
-                return True
-            if left < fewest:
-                fewest, since = left, time.monotonic()
+        if (count := left(world)) == 0:
+            return True
+        if count < fewest:
+            fewest, since = count, time.monotonic()
         time.sleep(0.3)
     return False
 
@@ -163,8 +173,8 @@ def stop(world: World) -> None:
     """Ask all relays to end, and wait until they did."""
     for _ in world.relays.pids:
         world.relays.leave()
-    left = [relay for _, relay in world.relays.left]
+    asked = [relay for _, relay in world.relays.left]
     try:
-        wait_until(lambda: all(relay.poll() is not None for relay in left), timeout=STOPPED_WITHIN_S, interval=0.1)
+        wait_until(lambda: all(relay.poll() is not None for relay in asked), timeout=STOPPED_WITHIN_S, interval=0.1)
     except TimeoutError:
         world.note("a relay that got SIGTERM goes on")

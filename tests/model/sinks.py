@@ -8,7 +8,11 @@ import random
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, ClassVar
+from contextlib import closing
+from types import MappingProxyType
+from typing import Any
+
+from confluent_kafka import Consumer, TopicPartition
 
 from tests.crash.brokers import Copy
 from tests.model.jobs import is_refused, uneven_s
@@ -26,6 +30,7 @@ if redis.call('exists', KEYS[1]) == 1 and redis.call('exists', KEYS[2]) == 0 the
 end
 """
 RESTORE = "if redis.call('exists', KEYS[2]) == 1 then redis.call('rename', KEYS[2], KEYS[1]) end"
+PARTITIONS = 6
 PATIENT = 1_000_000
 """Attempts of messages that nothing but a fault of the relay could make dead."""
 
@@ -40,7 +45,7 @@ class Destination(ABC):
     exact = False
     refuses = False
     may_die = False
-    at_least: ClassVar[Mapping[str, Any]] = {}
+    at_least: Mapping[str, Any] = MappingProxyType({})
     """Keys that it has in every relay, whatever that relay has for the others."""
 
     def __init__(self, name: str, keys: Mapping[str, Any]) -> None:
@@ -54,6 +59,19 @@ class Destination(ABC):
     @property
     def ordered(self) -> bool:
         return self.shards > 0
+
+    @property
+    def entry(self) -> Destination:
+        """The sink to which the routes give its messages."""
+        return self
+
+    def shares(self) -> dict[str, tuple[int, int]]:
+        """The buckets of its routes, by sink."""
+        return {self.name: (0, 100)}
+
+    def lag(self, group: str) -> int:
+        """The messages of its broker that a consumer group has not acknowledged."""
+        raise NotImplementedError
 
     def add_keys(self, keys: Mapping[str, Any]) -> None:
         self._keys = {**self._keys, **keys}
@@ -111,6 +129,13 @@ class RedisDestination(Destination):
                 for _, fields in entries:
                     yield int(fields.get(b"header:relay.replay", 0)) or None, copy_of(fields[b"payload"])
 
+    def lag(self, group: str) -> int:
+        with self._redis.server.client() as client:
+            groups: Any = client.xinfo_groups(self.key) if client.exists(self.key) else ()
+            found = next((one for one in groups if one["name"] == group.encode()), {})
+            unread: Any = client.xrange(self.key, b"(" + found.get("last-delivered-id", b"0-0"))
+        return len(unread) + found.get("pending", 0)
+
     def seeded(self) -> RedisDestination:
         """The sink that starts from this one's history: a stream, ordered if this one is."""
         other = copy.copy(self)
@@ -148,6 +173,36 @@ class LocalDestination(Destination):
         if self._file.exists():
             # What was killed in the middle of a line did not do its work; lines are whole or absent.
             yield from map(copy_of, self._file.read_text().splitlines())
+
+
+class ConsumingDestination(LocalDestination):
+    """The same, behind the broker of a second sink. Its group has its own name."""
+
+    # Behind a run of refused messages, a broker's other messages have to wait.
+    refuses = False
+
+    def __init__(self, name: str, keys: Mapping[str, Any], broker: Destination, stage: Stage, wires: Wires) -> None:
+        super().__init__(name, {"consume": {"sink": broker.name}, **keys}, stage, wires)
+        self._broker, self.at_least = broker, broker.at_least
+        self.table_share = 0
+        """The buckets below this one go straight to its table."""
+
+    @property
+    def entry(self) -> Destination:
+        return self._broker
+
+    def shares(self) -> dict[str, tuple[int, int]]:
+        shares = {self.name: (0, self.table_share), self._broker.name: (self.table_share, 100)}
+        return {name: (low, high) for name, (low, high) in shares.items() if low < high}
+
+
+def consumers_of(sinks: Sequence[Destination]) -> list[ConsumingDestination]:
+    return [sink for sink in sinks if isinstance(sink, ConsumingDestination)]
+
+
+def with_brokers(sinks: Sequence[Destination]) -> list[Destination]:
+    """These sinks, and those that they consume."""
+    return [*sinks, *(sink.entry for sink in consumers_of(sinks))]
 
 
 class HttpDestination(Destination):
@@ -216,18 +271,23 @@ class KafkaDestination(Destination):
     """A topic of this seed alone."""
 
     # Whoever takes a dead sender's messages over ends its transactions first, one identity after the other.
-    at_least: ClassVar[Mapping[str, Any]] = {"send_timeout": "3s", "lease": "9s"}
+    at_least = MappingProxyType({"send_timeout": "3s", "lease": "9s"})
 
     def __init__(self, name: str, keys: Mapping[str, Any], stage: Stage, wires: Wires) -> None:
         assert stage.kafka
         self._cluster = stage.kafka
-        self._topic = self._cluster.new_topic(partitions=6, replicas=min(3, len(self._cluster.brokers)))
+        self._topic = self._cluster.new_topic(partitions=PARTITIONS, replicas=min(3, len(self._cluster.brokers)))
         self.exact = "exactly_once" in keys
         client = self._cluster.proxied_client if stage.profile.broker_s else self._cluster.client
         super().__init__(name, {"type": "kafka", "topic": self._topic, "client": client, **keys})
 
     def held(self) -> Iterator[Copy]:
         return (copy_of(record.value or b"") for record in self._cluster.read(self._topic, timeout=60))
+
+    def lag(self, group: str) -> int:
+        with closing(Consumer({**self._cluster.client, "group.id": group})) as consumer:
+            committed = consumer.committed([TopicPartition(self._topic, n) for n in range(PARTITIONS)], timeout=60)
+            return sum(consumer.get_watermark_offsets(one, timeout=60)[1] - max(one.offset, 0) for one in committed)
 
 
 class SqsDestination(Destination):
@@ -246,6 +306,11 @@ class SqsDestination(Destination):
     def held(self) -> Iterator[Copy]:
         return (copy_of(message["Body"]) for message in self._server.take(self._queue))
 
+    def lag(self, group: str) -> int:
+        names = ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]
+        counts = self._server.boto().get_queue_attributes(QueueUrl=self._queue, AttributeNames=names)["Attributes"]
+        return sum(int(counts[name]) for name in names)
+
 
 Make = Callable[[Stage, Wires], Destination]
 
@@ -262,6 +327,13 @@ def _other(name: str, kind: Callable[[str, Mapping[str, Any], Stage, Wires], Des
 
 def _local(name: str, **keys: Any) -> Make:
     return lambda stage, wires: LocalDestination(name, keys | {"backoff": BACKOFF}, stage, wires)
+
+
+def _consumer(name: str, kind: Callable[..., Destination], **keys: Any) -> Make:
+    written = f"{name}_broker"
+    stream = {"type": "redis-stream", "stream": written} if kind is RedisDestination else {}
+    broker = _other(written, kind, **stream, **({"shards": 4} if "shards" in keys else {}))
+    return lambda *world: ConsumingDestination(name, keys | {"backoff": BACKOFF}, broker(*world), *world)
 
 
 SINKS: Mapping[str, Make] = {
@@ -283,6 +355,12 @@ SINKS: Mapping[str, Make] = {
     "kafka_once": _other("kafka_once", KafkaDestination, shards=16, exactly_once=True),
     "sqs": _other("sqs", SqsDestination),
     "sqs_keys": _other("sqs_keys", SqsDestination, shards=8),
+    "stream_consumer": _consumer("stream_consumer", RedisDestination),
+    "stream_consumer_skip": _consumer("stream_consumer_skip", RedisDestination, shards=8, after_dead="skip"),
+    "stream_consumer_block": _consumer("stream_consumer_block", RedisDestination, shards=5, after_dead="block"),
+    # Without order, a second copy in these two brokers may run beside the first.
+    "kafka_consumer": _consumer("kafka_consumer", KafkaDestination, shards=8, after_dead="skip"),
+    "sqs_consumer": _consumer("sqs_consumer", SqsDestination, shards=8, after_dead="block"),
 }
 """By name."""
 FROM_WHEELS = tuple(name for name in SINKS if not name.startswith(("kafka", "sqs")))

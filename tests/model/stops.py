@@ -81,6 +81,8 @@ def _have_begun(world: World, sink: LocalDestination, numbers: list[int]) -> boo
 
 
 def _have_left(world: World, sink: LocalDestination, numbers: list[int]) -> bool:
+    if sink.entry is not sink:
+        return {*numbers} <= {copy.number for copy in sink.held()}
     return world.sql(LEFT, sink.name, numbers) == [(0,)]
 
 

@@ -61,7 +61,7 @@ def race(world: World) -> None:
 
 def wrong(world: World) -> Iterator[str]:
     """The messages behind the last flood that waited for most of it."""
-    for sink in world.plan.sinks:
+    for sink in (one.entry.name for one in world.sinks):
         found = world.sql(AHEAD, sink)
         if len(found) < 3:
             yield f"{sink}: the claims show only {found}"

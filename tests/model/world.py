@@ -24,7 +24,7 @@ from tests.crash.relays import Launch, Relays
 from tests.model import audit, jobs, waiting
 from tests.model.files import configure
 from tests.model.plan import Plan
-from tests.model.sinks import SINKS, Destination
+from tests.model.sinks import SINKS, Destination, consumers_of
 from tests.model.stage import Restartable, Stage, Wires
 from tests.model.window import Consumers, consuming
 from tests.model.writers import Writers
@@ -194,6 +194,10 @@ class World:
         if not self.raises_alarm():
             yield "no alarm", how
 
+    def lag(self) -> int:
+        """The messages in brokers that the consumers have not acknowledged."""
+        return sum(sink.entry.lag(sink.name) for sink in consumers_of(self.sinks))
+
     def discarded(self, sink: str, died: set[int]) -> set[int]:
         """Those of these messages that an operator may have discarded."""
         return died if sink in self.discards else set()
@@ -234,10 +238,13 @@ def new_world(plan: Plan, stage: Stage, folder: Path, tree: Path | None, patienc
         sinks = [SINKS[name](stage, wires) for name in plan.sinks]
         consumers = stack.enter_context(consuming(url, stage, sinks, there="window" in plan.parts))
         for sink in sinks:
-            sink.add_keys({"fair_by": "{header.tenant}"} if plan.is_fair(sink.name) else {})
+            sink.entry.add_keys({"fair_by": "{header.tenant}"} if plan.is_fair(sink.name) else {})
             sink.add_keys(plan.jobs.get(sink.name, {}))
+        for consumer in consumers_of(sinks) if "moves" in plan.parts else ():
+            consumer.table_share = 1
         configure(plan, sinks, folder)
         env = {"PYTHONPATH": path, jobs.FOLDER: str(folder)}
+        env |= {"MODEL_BEATS": str(folder)} if consumers_of(sinks) else {}
         launches = [
             Launch(folder / f"relay-{number}.toml", env | wires.environment(number), serves_http=True)
             for number in range(len(plan.relays))

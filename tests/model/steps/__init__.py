@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from tests.model import replays, stops, turns
+from tests.model.plan import CONSUMERS, LOCAL_SINKS
 from tests.model.sinks import SINKS
 from tests.model.steps import commands, faults, servers
 from tests.model.world import World
@@ -26,14 +27,14 @@ def _sinks(*beginnings: str) -> frozenset[str]:
 
 
 REDIS = _sinks("stream", "jobs")
-LOCAL = _sinks("local")
 SLOTS = _sinks("slots")
 SENTINEL = _sinks("sentinel")
 KAFKA = _sinks("kafka")
 SQS = _sinks("sqs")
 POOLER = frozenset({"pooler"})
 WAITING = frozenset({"waiting"})
-ORDERED = frozenset(SINKS) - {"stream", "jobs", "hooks", "local_threads", "local_processes", "slots", "sqs"}
+UNORDERED = {"stream", "jobs", "hooks", "local_threads", "local_processes", "slots", "sqs", "stream_consumer"}
+ORDERED = frozenset(SINKS) - UNORDERED
 
 STEPS: Mapping[str, Step] = {
     "kill": Step(faults.kill),
@@ -46,7 +47,7 @@ STEPS: Mapping[str, Step] = {
     "disturb sqs": Step(faults.disturb_sqs, SQS),
     "hold requests": Step(faults.hold_requests, REDIS),
     "hold sqs": Step(faults.hold_sqs, SQS),
-    "fail jobs": Step(faults.fail_jobs, LOCAL | _sinks("hooks")),
+    "fail jobs": Step(faults.fail_jobs, LOCAL_SINKS | _sinks("hooks")),
     "hang jobs": Step(stops.hang, frozenset({"stops"})),
     "crash postgres": Step(servers.crash_postgres),
     "kill pooler": Step(servers.kill_pooler, POOLER),
@@ -62,8 +63,8 @@ STEPS: Mapping[str, Step] = {
     "part primary": Step(servers.part_primary, SENTINEL),
     "kill broker": Step(servers.kill_broker, KAFKA),
     "freeze broker": Step(servers.freeze_broker, KAFKA),
-    "requeue": Step(commands.requeue, LOCAL),
-    "discard": Step(commands.discard, LOCAL),
+    "requeue": Step(commands.requeue, LOCAL_SINKS),
+    "discard": Step(commands.discard, LOCAL_SINKS),
     "release": Step(commands.release, ORDERED),
     "pause": Step(commands.pause),
     "hold": Step(commands.hold, WAITING),
@@ -75,5 +76,7 @@ STEPS: Mapping[str, Step] = {
     "hold snapshot": Step(commands.hold_snapshot),
     "replay": Step(replays.replay, frozenset({"history"})),
     "flood": Step(turns.flood, frozenset({"turns"})),
+    "reload": Step(commands.reload, CONSUMERS),
+    "move keys": Step(commands.move_keys, frozenset({"moves"})),
     "look": Step(commands.look),
 }

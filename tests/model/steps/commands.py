@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import random
+import re
+import signal
+from pathlib import Path
 
 import psycopg
 
 from tests.model.files import configure
-from tests.model.sinks import Destination
+from tests.model.sinks import BACKOFF, Destination, consumers_of
 from tests.model.world import World
 from tests.model.writers import KEYS, WRITERS
 
@@ -114,7 +118,8 @@ def apply(world: World, chance: random.Random) -> None:
     """Take a route away and give it back; or only look."""
     sink = chance.choice(world.sinks).name
     seconds = chance.uniform(0.2, 3.0)
-    again = chance.random() < 0.3
+    # A route that is missing when the shares change gets no hand-over.
+    again = chance.random() < 0.3 or "moves" in world.plan.parts
 
     def applied() -> None:
         with world.applying:
@@ -126,6 +131,34 @@ def apply(world: World, chance: random.Random) -> None:
             world.command("apply")
 
     world.operate(applied)
+
+
+def reload(world: World, chance: random.Random) -> None:
+    """A consumer's keys change, and all relays load them."""
+    backoff = {**BACKOFF, "base": f"{chance.randint(50, 150)}ms"}
+    chance.choice(consumers_of(world.sinks)).add_keys({"backoff": backoff})
+    configure(world.plan, world.sinks, world.folder)
+    for pid in filter(_handles_hangup, world.relays.pids):
+        os.kill(pid, signal.SIGHUP)
+
+
+def _handles_hangup(pid: int) -> bool:
+    """False for a relay that is still starting. The signal would end it."""
+    found = re.search(r"SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text())
+    return bool(found and int(found[1], 16) >> (signal.SIGHUP - 1) & 1)
+
+
+def move_keys(world: World, chance: random.Random) -> None:
+    """Give a consumer's table another share, and its broker the rest. Both keep a route, so that nobody is asked."""
+    sink, share = chance.choice(consumers_of(world.sinks)), chance.choice((1, 30, 70, 99))
+
+    def moved() -> None:
+        with world.applying:
+            sink.table_share = share
+            configure(world.plan, world.sinks, world.folder)
+            world.command("apply")
+
+    world.operate(moved)
 
 
 def rewrite(world: World, chance: random.Random) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 import redis
 
-from tests.model.sinks import RedisDestination
+from tests.model.sinks import RedisDestination, with_brokers
 from tests.model.world import World
 from tests.servers.base import Server
 from tests.servers.redis import Sentinel
@@ -75,7 +75,7 @@ def pause_writes(world: World, chance: random.Random) -> None:
 
 def spoil_key(world: World, chance: random.Random) -> None:
     """Somebody writes something else where a stream or a queue was: this destination alone is unavailable."""
-    places = [sink for sink in world.sinks if isinstance(sink, RedisDestination)]
+    places = [sink for sink in with_brokers(world.sinks) if isinstance(sink, RedisDestination)]
     sink = chance.choice(places)
     seconds = chance.uniform(0.3, 5.0)
     if world.stage.redis.up:
@@ -165,7 +165,7 @@ def heal(world: World) -> None:
     stage.postgres.start()
     if "redis" in world.wires.urls:
         stage.redis.start()
-        for sink in world.sinks:
+        for sink in with_brokers(world.sinks):
             if isinstance(sink, RedisDestination):
                 sink.restore()
     if "pooler" in world.plan.parts:
