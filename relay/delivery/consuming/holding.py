@@ -24,7 +24,7 @@ LONGEST_HOLD_S: Final = 5.0
 MOST_ALLOWANCE: Final = 100_000
 """The most jobs that are set aside in a row. Each failure halves the allowance."""
 EARNED: Final = 100
-"""The jobs that each success adds to the allowance."""
+"""The jobs that each success adds to the allowance. So does each `LONGEST_HOLD_S` without one, except in an outage."""
 OUTAGE_FAILURES: Final = 50
 """The failures in a row from which a kind has an outage."""
 DEFER_FAILURES: Final = 5
@@ -47,6 +47,8 @@ class Holding:
         self.allowance = MOST_ALLOWANCE
         self.outages: dict[str, float] = {}
         """The `time.monotonic()` of the next probe, for each kind that has an outage."""
+        self._refill_at = -math.inf
+        """The `time.monotonic()` from which an allowance of 0 grows by itself. That is never after a `Defer`."""
         self._failures: dict[str, int] = {}
         self._slow_calls: dict[str, int] = {}
 
@@ -57,6 +59,7 @@ class Holding:
         if len(self._failures) >= REMEMBERED:
             self._failures.clear()
         self._failures[kind] = failures = self._failures.get(kind, 0) + count
+        self._refill_at = math.inf if isinstance(outcome, Defer) else time.monotonic() + LONGEST_HOLD_S
         if is_new := kind not in self.outages:
             self.allowance >>= count
             if failures < OUTAGE_FAILURES:
@@ -75,9 +78,12 @@ class Holding:
 
     def earn(self, successes: int) -> None:
         self.allowance = min(self.allowance + EARNED * successes, MOST_ALLOWANCE)
+        self._refill_at = time.monotonic() + LONGEST_HOLD_S
 
     def spend(self, jobs: int) -> int:
         """Return how many of these jobs may be set aside."""
+        if not (self.allowance or self.outages) and time.monotonic() >= self._refill_at:
+            self.earn(1)  # If keys with distant retries fill the memory, no job could earn anything.
         allowed = min(jobs, self.allowance)
         self.allowance -= allowed
         return allowed

@@ -60,3 +60,11 @@ def test_a_few_keys_with_quick_jobs_stay_in_the_broker(shop, outbox):
         shop.wait_for(1000)
     # On a busy machine even these jobs may look slow for a moment.
     assert sum(note["has_row"] for note in shop.notes("begun")) < 500
+
+
+def test_keys_with_distant_retries_do_not_stop_the_others_for_good(shop, outbox):
+    shop = shop(ordered=True, backoff={"base": "1h", "max": "1h"})
+    shop.write_all([job | {"key": f"k{job['n'] % 20}"} for job in numbered(150, fails=1)])
+    shop.write({"n": 150}, key="free")
+    with outbox.relay():
+        shop.wait_for(1)

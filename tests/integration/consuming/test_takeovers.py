@@ -2,7 +2,6 @@
 
 import json
 from contextlib import closing, contextmanager
-from uuid import uuid4
 
 import pytest
 
@@ -112,12 +111,11 @@ def test_a_takeover_whose_commit_has_no_answer_goes_on(shop, outbox, monkeypatch
     assert (takeover.taken, outbox.sql("select token from relay.claims")) == ([job], [(takeover.claim.token,)])
 
 
-def test_a_job_that_the_database_refuses_keeps_no_other_from_its_takeover(shop, outbox, redis_client):
+def test_a_job_that_the_database_refuses_keeps_no_other_from_its_takeover(shop, outbox):
     shop = shop(ordered=True)
-    shop.write_all([job | {"key": f"k{job['n']}"} for job in numbered(6, until="go")])
+    shop.write_all([job | {"key": f"k{job['n']}"} for job in numbered(7, until="go")])
     shop.send()
-    fields = redis_client.xrange("orders")[0][1]
-    redis_client.xadd("orders", fields | {b"key": b"a\0b", b"message_id": str(uuid4())})
+    outbox.sql("alter table relay.outbox add check (key <> 'k3')")
     with outbox.relay():
         shop.wait_for(7, "begun")
         wait_until(lambda: shop.lag() == 1, what="six takeovers")
