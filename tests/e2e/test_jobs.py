@@ -350,7 +350,7 @@ def test_an_import_that_hangs_does_not_keep_the_relay_from_stopping(outbox):
         "import pathlib, time\npathlib.Path('importing').touch()\ntime.sleep(3600)"
     )
     configure(outbox, jobs=["hanging"])
-    with outbox.relay() as relay:
+    with outbox.relay(wait=False) as relay:
         wait_until((outbox.folder / "importing").exists, what="the import")
         relay.signal(signal.SIGTERM)
         assert relay.exit_code() == 0
