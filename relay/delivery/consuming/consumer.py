@@ -90,6 +90,7 @@ class Consumer:
             while not self._shutdown.wait_for_abort(0) and (self._jobs.backlog.taken or not self._shutdown.is_set()):
                 self._round()
             self._jobs.collect(early=True)
+            self._jobs.drop_waiting(lambda _: True)
         finally:
             self._leave()
         self._link.end()
@@ -133,6 +134,7 @@ class Consumer:
             self._fetch(self._room() if may_start and not self._shutdown.is_set() else 0, max(held_s, 0.0))
         else:
             # Other members take over, and the group can be rewound.
+            jobs.drop_waiting(lambda _: True)
             self._leave()
             self._note_broker(None)
             self._shutdown.wait(BUSY_WAIT_S if not self._is_paused() else IDLE_WAIT_S)
@@ -152,6 +154,7 @@ class Consumer:
             self._wake.clear()
             self._jobs.collect()
             self._jobs.take_over_long_jobs()
+        self._jobs.drop_waiting(lambda lease: lease.is_ending)
 
     # Fetch.
 

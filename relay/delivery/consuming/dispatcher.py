@@ -111,8 +111,7 @@ class Dispatcher:
                         job.outcome = Reject(job.record.problem) if job.record.problem else None
                     self._store.store(lane)
                 else:
-                    self._source().release([job.record for job in lane if not lease.is_lost()])
-                    backlog.remove(lane)
+                    self._drop(lane)
             self._free_keys.clear()
             for lease, lanes in runs.items():
                 self._schedule(lease, lanes)
@@ -120,6 +119,22 @@ class Dispatcher:
             for kind, lanes in failing.items():
                 self._probe_or_hold(kind, lanes)
         return scheduled
+
+    def drop_waiting(self, is_leaving: Callable[[Lease], bool]) -> None:
+        """Give back the jobs of these leases that are not taken. Their next owner then need not ask about them."""
+        backlog, kept = self.backlog, list[Fetched]()
+        backlog.end_holds()
+        while backlog.has_ready:
+            for lane in backlog.take(lambda job: job.record.lease):
+                if is_leaving(lane[0].record.lease):
+                    self._drop(lane)
+                else:
+                    kept += lane
+        backlog.put_back(kept)
+
+    def _drop(self, lane: Lane) -> None:
+        self._source().release([job.record for job in lane if not job.record.lease.is_lost()])
+        self.backlog.remove(lane)
 
     def _way_of(self, job: Fetched) -> tuple[Way, Lease]:
         record, key = job.record, job.key
