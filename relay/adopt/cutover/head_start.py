@@ -299,17 +299,6 @@ def _return_reserved(database: Database, adoption: AdoptionSettings) -> None:
             returned = reservations.Reservations(adoption).return_late(conn, MoveMode(0, may_return=True))
 
 
-def overdue(database: Database, adoption: AdoptionSettings) -> list[str]:
-    """Return a list with one warning if reserved jobs have neither moved nor returned to their table, else []."""
-    ((jobs,),) = database.query(statement("adopt/cutover/reservations/overdue"), names(adoption))
-    if not jobs:
-        return []
-    return [
-        f"new jobs that wait in relay.reserved_jobs: {jobs:,}. No relay has taken them, and they have not returned to "
-        f"their table; start a relay, or run: relay cutover rollback {adoption.name}"
-    ]
-
-
 def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
     """Return a list with one warning if the native table lacks the head-start trigger that it needs, else []."""
     if method_of(adoption) in (None, "condition"):

@@ -156,7 +156,3 @@ gone as materialized (
    where s.ctid operator(pg_catalog.=) any (%(places)s::pg_catalog.tid[])
   returning s.ctid as id, {native} as native, s.job_id as native_id, null::pg_catalog.text as kind, null::pg_catalog.text as queue
 )
-
--- name: overdue
-select count(*) from relay.reserved_jobs r
- where r.adoption = %(adoption)s and r.reserved_at < now() - (%(seconds)s + 10) * interval '1 s'

@@ -69,8 +69,8 @@ def test_it_finds_only_what_looks_like_a_queue_and_takes_the_name_of_any_other(s
 
 def test_each_guess_is_marked_and_what_stays_behind_is_listed(shop):
     shop.create(f"{TEXTBOOK}; alter table jobs add is_urgent boolean, add tenant_id int")
-    plan, keys = shop.plan()
-    assert keys.keys() - plan["guesses"].keys() == {"library", "table", "sink", "id"}
+    plan, _ = shop.plan()
+    assert list(plan["guesses"]) == ["failed", "left_behind"]
     lines = plan["configuration"].splitlines()
     assert [line.split()[0] for line in lines if "# guess" in line] == list(plan["guesses"])
     assert plan["left_behind"] == ["last_error", "is_urgent"]
