@@ -393,7 +393,7 @@ def test_a_job_that_kills_its_relay_ends_dead_and_its_neighbours_do_not(shop, ou
     shop.send()
 
     def is_finished():
-        return outbox.is_empty() and not shop.lag()
+        return not shop.lag() and outbox.is_empty()  # In this order, because jobs move from the broker to the outbox.
 
     for _ in range(10):
         with outbox.relay(wait=False) as relay:
