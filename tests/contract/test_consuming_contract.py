@@ -69,25 +69,19 @@ def test_only_failures_reach_the_outbox_and_end_as_they_would_there(shop, outbox
     (last_id,) = outbox.sql("select max(id) from relay.outbox")[0]
     with outbox.relay() as relay:
         shop.wait_for(22)
-        wait_until(lambda: outbox.count(table="dead") == 4)
+        wait_until(lambda: outbox.count(table="dead") == 3)
         wait_until(lambda: not outbox.count("sink = 'orders'"), what="all being sent")
-        # SQS has no groups, so it keeps the unwanted message for another consumer.
-        wait_until(lambda: shop.lag() == (1 if broker == "sqs" else 0), interval=0.1, timeout=60)
+        # SQS has no groups, so it keeps the unwanted and the foreign message for another consumer.
+        wait_until(lambda: shop.lag() == (2 if broker == "sqs" else 0), interval=0.1, timeout=60)
         wait_until(lambda: outbox.sql("select kind, attempts from relay.outbox") == [("order.deferred", 0)])
         wait_until(lambda: relay.metric("relay_messages_total", sink="billing", outcome="delivered") == 22)
-        assert relay.metric("relay_messages_total", sink="billing", outcome="dead") == 4
+        assert relay.metric("relay_messages_total", sink="billing", outcome="dead") == 3
     assert sorted(shop.numbers()) == [*range(21), 24]
     runs = Counter(shop.numbers("begun"))
     assert [runs[n] for n in (0, 20, 21, 22, 23, 24, 26)] == [1, 3, 3, 1, 1, 5, 0]
-    assert outbox.sql("select last_value from relay.outbox_id_seq") == [(last_id + 7,)]
-    dead = outbox.sql("select sink, payload ->> 'n', attempts, body, error from relay.dead order by 2")
-    assert [row[:4] for row in dead] == [
-        ("billing", "21", 3, None),
-        ("billing", "22", 1, None),
-        ("billing", "23", 1, None),
-        ("billing", None, 1, b"not ours"),
-    ]
-    assert "message_id" in dead[3][4]
+    assert outbox.sql("select last_value from relay.outbox_id_seq") == [(last_id + 6,)]
+    dead = outbox.sql("select sink, payload ->> 'n', attempts from relay.dead order by 2")
+    assert dead == [("billing", "21", 3), ("billing", "22", 1), ("billing", "23", 1)]
 
 
 @brokers(core=("redis",))
