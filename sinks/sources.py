@@ -28,6 +28,9 @@ UNREADABLE: Final = "relay.unreadable"
 NO_HANDLER: Final = "no handler for this kind"
 """The reason of a `Defer` that is no outage: such a message waits in the outbox."""
 
+LEASE_SHARE: Final = 0.9
+"""The part of a broker's promise on which a consumer relies. In the rest, it stops the jobs of a lost lease."""
+
 Names = Annotated[
     tuple[Annotated[str, Field(min_length=1)], ...],
     BeforeValidator(lambda names: [names] if isinstance(names, str) else names),

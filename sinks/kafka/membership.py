@@ -21,6 +21,7 @@ from confluent_kafka import Consumer, ConsumerGroupState, KafkaException, TopicP
 from confluent_kafka.admin import AdminClient
 
 from sinks.kafka.errors import error_of, library_log
+from sinks.sources import LEASE_SHARE
 
 SHORTEST_SESSION_S: Final = 6.0
 """The default of the broker's `group.min.session.timeout.ms`."""
@@ -136,4 +137,4 @@ class Membership:
 
     def _prove(self, sent_at: float) -> None:
         self._proved_at = max(self._proved_at, sent_at)
-        self._on_proof(self._proved_at + self._lease_s)
+        self._on_proof(self._proved_at + LEASE_SHARE * self._lease_s)

@@ -30,7 +30,7 @@ from sinks.kafka.progress import Progress
 from sinks.kafka.reader import TopicReader, consumer_of, offsets_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
 from sinks.patterns import matches, overlap
-from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 
 COMMIT_INTERVAL_S: Final = 0.1
 PAUSE_AFTER_S: Final = 1.0
@@ -300,7 +300,7 @@ class KafkaSource(Source):
     def _new_lease(self) -> Lease:
         """Return a lease whose first records are withheld until a commit has confirmed it."""
         now = time.monotonic()
-        return Lease(now + self._lease_s, now)
+        return Lease(now + LEASE_SHARE * self._lease_s, now)
 
     def _checked(self, partition: Partition, offset: int) -> Progress:
         """Return the progress of a partition whose next record has this offset, and report a jump that lost records."""

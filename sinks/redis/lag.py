@@ -18,7 +18,8 @@ FUNCTIONS: Final = Path(__file__).with_name("lag.lua").read_text("utf-8")
 AT_OLDEST: Final = "0-1"
 """The position of a group that is to begin at the oldest entry, and has no claim to those that were deleted before."""
 PAGE: Final = 250
-"""The entries that one script counts. Redis serves nobody else meanwhile."""
+PAGE_BYTES: Final = 1_000_000
+"""One script counts at most `PAGE` entries, and about so many bytes. Redis serves nobody else meanwhile."""
 COUNTING_S: Final = 1.0
 """The seconds for which unread entries are counted, where Redis does not know their number. The rest is estimated."""
 
@@ -40,7 +41,9 @@ return {{unread, pending[1], lost, first and first[1] or false, pending[2], last
 first pending and the last entry, and the stream's length."""
 _COUNT: Final = """
 local page = redis.call('XRANGE', KEYS[1], '(' .. ARGV[1], '+', 'COUNT', ARGV[2])
-return {#page, #page > 0 and page[#page][1] or ARGV[1]}"""
+local bytes = 1
+for _, entry in ipairs(page) do for _, part in ipairs(entry[2]) do bytes = bytes + #part end end
+return {#page, #page > 0 and page[#page][1] or ARGV[1], bytes}"""
 
 
 class StreamLag:
@@ -100,12 +103,13 @@ class StreamLag:
 
     def _count(self, first: bytes, last: bytes, length: int) -> int:
         """Return about how many entries there are from the id `first` on."""
-        total, after, deadline = 1, first, time.monotonic() + COUNTING_S
+        total, most, after, deadline = 1, 4, first, time.monotonic() + COUNTING_S
         while time.monotonic() < deadline:
-            found, after = self._call("EVAL", _COUNT, 1, self._stream, after, PAGE)
+            found, after, size = self._call("EVAL", _COUNT, 1, self._stream, after, most)
             total += found
-            if found < PAGE:
+            if found < most:
                 return int(total)
+            most = min(PAGE_BYTES * found // size + 1, 4 * most, PAGE)
         counted_ms = _ms_of(after) - _ms_of(first)
         return max(total, total * (_ms_of(last) - _ms_of(first)) // counted_ms) if counted_ms else length
 

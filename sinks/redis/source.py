@@ -27,7 +27,7 @@ from sinks.redis.lag import FUNCTIONS, StreamLag
 from sinks.redis.server import ServerFence
 from sinks.redis.slots import TAGS, SlotFence
 from sinks.redis.url import Location
-from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 
 CONSUMER: Final = "outbox-relay"
 DOUBTFUL: Final = "outbox-relay-doubtful"
@@ -154,7 +154,7 @@ class StreamSource(Source):
         if self._ordered and not self._plain("SET", self._turn, self._token, "NX", "PX", self._lease_ms):
             self._check_at = started + CHECK_INTERVAL_S / 4
             return None
-        self._lease = Lease(started + self._lease_s, time.monotonic())
+        self._lease = Lease(started + LEASE_SHARE * self._lease_s, time.monotonic())
         self._abandoned_after, self._renew_at = b"0-0", started + self._lease_s / 3
         return self._lease
 
@@ -184,7 +184,7 @@ class StreamSource(Source):
                 if taken:
                     self._forget()
                     raise SinkUnavailable("another consumer has taken entries that this one had", unknown=False)
-        lease.renew(started + self._lease_s)
+        lease.renew(started + LEASE_SHARE * self._lease_s)
         self._renew_at = started + self._lease_s / 3
 
     def _send_endings(self) -> None:

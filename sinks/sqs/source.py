@@ -25,7 +25,7 @@ from sinks.aws.errors import AwsError, aws_errors
 from sinks.aws.options import client_options, region_of
 from sinks.aws.sink import MAX_ENTRIES
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.sources import CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 from sinks.sqs.client import SqsClient
 from sinks.sqs.lag import SENT_AT, measure, note_received
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, account_and_name, emulator_of, is_queue
@@ -238,7 +238,7 @@ class SqsSource(Source):
             note_received(messages, self._owner.observer)
             if response and messages:
                 # SQS may have chosen the messages at once, however late the response has come.
-                lease = Lease(started + self._lease_s, response["at"] - HANDOVER_S)
+                lease = Lease(started + LEASE_SHARE * self._lease_s, response["at"] - HANDOVER_S)
                 handles = {message["ReceiptHandle"] for message in messages}
                 self._receipts[lease] = _Receipt(lease, handles, started + self._lease_s / 3)
                 self._fetched += [self._record_of(message, lease) for message in messages]
@@ -280,7 +280,7 @@ class SqsSource(Source):
         renewed = {handles[int(one["Id"])] for one in (response or {}).get("Successful", ())}
         # An entry also fails if its message was deleted meanwhile, and that one needs no lease.
         if receipt.handles <= renewed:
-            receipt.lease.renew(max(receipt.lease.until, started + self._lease_s))
+            receipt.lease.renew(max(receipt.lease.until, started + LEASE_SHARE * self._lease_s))
         else:
             receipt.renew_at = min(receipt.renew_at, time.monotonic() + RENEW_AGAIN_S)
 
