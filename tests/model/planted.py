@@ -230,7 +230,7 @@ PLANTS: Mapping[str, Plant] = {
         [("relay/delivery/consuming/store.py", "keys_at < lease.keys_since or keys is None or key in keys", "False")],
         frozenset({"out of order"}),
         ("stream_consumer_skip", "stream_consumer_block"),
-        ("look",),
+        ("vacuum",),
     ),
 }
 
