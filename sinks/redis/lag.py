@@ -111,7 +111,7 @@ class StreamLag:
                 return int(total)
             most = min(PAGE_BYTES * found // size + 1, 4 * most, PAGE)
         counted_ms = _ms_of(after) - _ms_of(first)
-        return max(total, total * (_ms_of(last) - _ms_of(first)) // counted_ms) if counted_ms else length
+        return max(total, 1 + (total - 1) * (_ms_of(last) - _ms_of(first)) // counted_ms) if counted_ms else length
 
 
 def _ms_of(position: bytes) -> int:

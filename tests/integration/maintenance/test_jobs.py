@@ -536,5 +536,5 @@ def test_what_others_say_is_heard_for_half_a_minute(relay: Relay) -> None:
         "insert into relay.relays (worker, sinks, seen_at) values ('gone', %s::jsonb, now() - interval '31 seconds')",
         said,
     )
-    assert [tuple(rival) for rival in other_relays(relay.database, "me")] == [("main", "another", "there", 5.0, None)]
+    assert other_relays(relay.database, "me") == [("main", "another", "there", 5.0, None, False)]
     assert {rival.worker for rival in other_relays(relay.database, "another")} == {"me"}
