@@ -3,8 +3,9 @@
 librdkafka hides the answers to its heartbeats. But Kafka takes a commit only from a member, so that is the usual proof.
 
 In the classic protocol, no commit is answered while a member waits for the others to join a rebalance. If one of them
-has died, that takes a whole session. Kafka expels no member that waits so. The proof is then the group's description,
-which comes over another connection.
+has died, that takes a whole session. Kafka expels no member that waits so. The proof is then that Kafka lists the
+group as rebalancing, over another connection. The group's description would also name the members, but librdkafka
+aborts the process if the coordinator's connection fails during that request.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ HEARTBEAT_SHARE: Final = 1 / 6
 """The part of that session that may pass between two heartbeats. By default it is a ninth."""
 PROOFS: Final = 6
 """The fewest commits in the time of one lease."""
-DESCRIBE_INTERVAL_S: Final = 0.25
+LISTING_INTERVAL_S: Final = 0.25
 
-_REBALANCING: Final = (ConsumerGroupState.PREPARING_REBALANCING, ConsumerGroupState.COMPLETING_REBALANCING)
+_REBALANCING: Final = {ConsumerGroupState.PREPARING_REBALANCING, ConsumerGroupState.COMPLETING_REBALANCING}
 
 
 def is_classic(options: Mapping[str, Any]) -> bool:
@@ -76,8 +77,8 @@ class Membership:
         self._proved_at = -math.inf
         self._has_left = False
         self._admin: AdminClient | None = None
-        self._description: Future[Any] | None = None
-        self._described_at = -math.inf
+        self._listing: Future[Any] | None = None
+        self._listed_at = -math.inf
 
     @property
     def needs_proof(self) -> bool:
@@ -93,23 +94,22 @@ class Membership:
             self._on_commit(error_of(error), offsets)
 
     def watch_rebalance(self) -> None:
-        """Ask for the group's description while the commits prove nothing. It does not block."""
-        if self._description is not None and self._description.done():
+        """Ask whether the group is rebalancing while the commits prove nothing. It does not block."""
+        if self._listing is not None and self._listing.done():
             with suppress(KafkaException):
-                group, own_id = self._description.result(), self.consumer.memberid()
-                if group.state in _REBALANCING and any(member.member_id == own_id for member in group.members):
-                    self._prove(self._described_at)
-            self._description = None
+                groups = self._listing.result().valid
+                if any(group.group_id == self._group and group.state in _REBALANCING for group in groups):
+                    self._prove(self._listed_at)
+            self._listing = None
         now = time.monotonic()
         is_overdue = now > self._proved_at + 2 * self._lease_s / PROOFS > -math.inf and is_classic(self._login)
-        if is_overdue and self._description is None and now > self._described_at + DESCRIBE_INTERVAL_S:
-            self._described_at = now
+        if is_overdue and self._listing is None and now > self._listed_at + LISTING_INTERVAL_S:
+            self._listed_at = now
             with suppress(KafkaException):
                 if self._admin is None:
                     self._admin = AdminClient({**self._login, "log_level": 2}, logger=library_log)
                 self._admin.poll(0)  # With OAUTHBEARER this fetches the token.
-                asked = self._admin.describe_consumer_groups([self._group], request_timeout=self._lease_s / 2)
-                self._description = asked[self._group]
+                self._listing = self._admin.list_consumer_groups(states=_REBALANCING, request_timeout=self._lease_s / 2)
 
     def leave(self, wait_s: float) -> None:
         """Close the client once its commits are answered. Without a broker that takes long, so a thread does it."""
@@ -121,8 +121,8 @@ class Membership:
     def _close(self) -> None:
         with suppress(KafkaException):
             self.consumer.close()
-        if self._description is not None:
-            wait([self._description])
+        if self._listing is not None:
+            wait([self._listing])
         self._admin = None
 
     def _on_commit(self, error: Any, partitions: list[TopicPartition]) -> None:
