@@ -92,6 +92,7 @@ def test_a_cancelled_job_does_not_run_again_if_its_relay_dies_first(outbox, cli)
 
 def test_a_job_from_a_broker_is_listed_stopped_and_acknowledged(request, outbox, cli):
     shop = Shop(outbox, new_broker(request, "redis"), concurrency=1)
+    outbox.sql("alter function relay.store_failure rename to away")  # Otherwise the outbox would take the job over.
     shop.write({"n": 0, "until": "never"}, {"n": 1})
     with outbox.relay():
         shop.wait_for(1, "begun")

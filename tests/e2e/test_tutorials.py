@@ -54,5 +54,6 @@ def test_jobs_move_to_kafka_and_a_second_service_replays_them(database_url, post
         if command.startswith("relay run"):
             assert sorted(output.splitlines()) == sorted(expected.splitlines())
         else:
-            assert set(expected.splitlines()) <= {line.strip() for line in output.splitlines()}, command
+            wanted, found = (re.sub(r"oldest \S+ old", "oldest", text).splitlines() for text in (expected, output))
+            assert set(wanted) <= {line.strip() for line in found}, command
     assert waiting == [("events", "order.review", 8)]
