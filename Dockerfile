@@ -39,7 +39,7 @@ RUN cd /opt/relay/lib/python3*/site-packages/botocore/data \
 
 FROM ${BASE}
 LABEL org.opencontainers.image.title="outbox-relay" org.opencontainers.image.licenses="Apache-2.0"
-LABEL org.opencontainers.image.version="1.7.5"
+LABEL org.opencontainers.image.version="1.8.0"
 # tini is the first process: signals reach the relay from its first moment, and orphans are reaped.
 RUN apt-get update -qq \
  && apt-get install -qq -y --no-install-recommends ca-certificates python3 tini \
