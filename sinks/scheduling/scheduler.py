@@ -20,7 +20,6 @@ from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
 from sinks.key_order import AFTER_FAILURE
 from sinks.scheduling.jobs import CANCELLED, GATHER_S, PREFETCH_S, RESERVATION_S, Feed, Job, ScheduledCall
 from sinks.scheduling.judge import RECENT_S, Judge, Record
-from sinks.scheduling.lock import PollingLock
 
 
 class _Pace:
@@ -80,7 +79,7 @@ class Scheduler:
         self._judge = judge
         self._most_messages = messages
         self._most_bytes = size
-        self._lock = PollingLock()
+        self._lock = threading.Lock()
         self._starting = threading.local()
         self._destinations: dict[str | None, _Destination] = {}
         self._startable: dict[_Destination, None] = {}
