@@ -291,7 +291,6 @@ class Service:
         collection = Interval(FULL_COLLECTION_INTERVAL_S)
         while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
             MAIN_THREAD.run_pending()
-            MAIN_THREAD.allow_for(self._claimed_messages())
             if collection.fire():
                 gc.collect()
             idle = (

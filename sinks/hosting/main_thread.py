@@ -20,8 +20,6 @@ T = TypeVar("T")
 APPLICATION_THRESHOLD: Final = 2000
 """The garbage collector's threshold once an application is imported: Python 3.13's default. The relay's own is far
 higher, which suits its many small objects. An application's garbage may be few and large ones."""
-OBJECTS_PER_MESSAGE: Final = 10
-"""About the container objects of a claimed message. They are no garbage, so they are added to that threshold."""
 
 
 class MainThread:
@@ -30,8 +28,7 @@ class MainThread:
     def __init__(self) -> None:
         self._wake: Callable[[], None] | None = None
         self._signals: Collection[int] = ()
-        self._threshold: int | None = None
-        """The garbage collector's threshold as it was last set here; None until an application is imported."""
+        self._has_application = False
         self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._lock = threading.Lock()
         self.is_lent = False
@@ -69,21 +66,13 @@ class MainThread:
         """Run the calls that wait. Only the main thread may call this."""
         while self._pending:
             function, result = self._pending.popleft()
-            if self._threshold is None:
-                self._set_threshold(0)
+            if not self._has_application:  # Only once, because the application may set its own.
+                self._has_application = True
+                gc.set_threshold(APPLICATION_THRESHOLD)
             try:
                 result.set_result(self._run(function))
             except BaseException as error:  # noqa: BLE001 - passed on through the future
                 result.set_exception(error)
-
-    def allow_for(self, messages: int) -> None:
-        """Adjust the garbage collector to the number of claimed messages, unless the application has tuned it."""
-        if gc.get_threshold()[0] == self._threshold:
-            self._set_threshold(messages)
-
-    def _set_threshold(self, messages: int) -> None:
-        self._threshold = APPLICATION_THRESHOLD + OBJECTS_PER_MESSAGE * messages
-        gc.set_threshold(self._threshold)
 
     def _run(self, function: Callable[[], T]) -> T:
         handlers = {number: signal.getsignal(number) for number in self._signals}

@@ -2,7 +2,6 @@
 
 import gc
 import weakref
-from concurrent.futures import Future
 from unittest.mock import Mock, patch
 
 import pytest
@@ -14,7 +13,6 @@ from relay.process import service as module
 from relay.process.processes import Child, Report
 from relay.process.service import Service
 from relay.telemetry.http import HealthResult
-from sinks.hosting.main_thread import MainThread
 
 
 @pytest.fixture
@@ -67,28 +65,6 @@ def test_a_relay_that_drains_asks_for_no_notifications(service):
     assert service._can_listen()
     service._drain = True
     assert not service._can_listen()
-
-
-@pytest.mark.parametrize(("own", "expected"), [(None, [52_000, 2000]), (500, [500, 500])])
-def test_claimed_messages_raise_the_collector_s_threshold_unless_the_application_has_set_it(
-    service, monkeypatch, own, expected
-):
-    main_thread, leases, seen = MainThread(), [Mock(claim=Mock(messages=range(2500)))] * 2, []
-    main_thread._pending.append((lambda: own and gc.set_threshold(own), Future()))
-    monkeypatch.setattr(module, "MAIN_THREAD", main_thread)
-    service._context.leases = Mock(active=lambda: leases)
-
-    def signals():
-        yield False
-        seen.append(gc.get_threshold()[0])
-        leases.clear()
-        yield False
-        seen.append(gc.get_threshold()[0])
-        yield True
-
-    service._signalled = Mock(side_effect=signals())
-    service._wait_for_stop()
-    assert seen == expected
 
 
 def test_a_running_relay_frees_old_garbage(service, monkeypatch):
