@@ -4,16 +4,11 @@ from __future__ import annotations
 
 import threading
 import time
-from bisect import bisect_right
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from importlib.metadata import version
-from itertools import accumulate
-from operator import add
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Info
-from prometheus_client.core import HistogramMetricFamily
-from prometheus_client.registry import Collector
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
 
 from relay.claims.settlement import Settlement
 from relay.database.connection import EPOCH_2000_US
@@ -26,11 +21,8 @@ OUTCOMES = ("delivered", "arrived_before", "retried", "held", "dead", "expired")
 STEP_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 
 
-class SinkCounters(Collector):
-    """Sums this process's delivery `Counters` by sink, and exports them as `relay_delivery_latency_seconds`.
-
-    The library's histogram takes one value a call, which would cost a microsecond for each message.
-    """
+class SinkCounters:
+    """This process's delivery `Counters` by sink, for the statistics in the database."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -44,45 +36,6 @@ class SinkCounters(Collector):
         with self._lock:
             return dict(self._sinks)
 
-    def collect(self) -> Iterator[HistogramMetricFamily]:
-        text = (
-            "Time from the insert of a message to the broker's acknowledgement, by the database's clock. For a "
-            "scheduled message that has had no failed attempt, the time starts at `run_at`."
-        )
-        family = HistogramMetricFamily("relay_delivery_latency_seconds", text, labels=["sink"])
-        for sink, counters in self.totals().items():
-            family.add_metric([sink], _buckets(BOUNDS_S, accumulate(counters.latencies)), counters.seconds)
-        yield family
-
-
-class StepDurations(Collector):
-    """The histogram of one step's seconds, by sink. Unlike the library's, it takes many values in one call."""
-
-    def __init__(self, step: str) -> None:
-        self._name, self._text = f"relay_{step}_seconds", f"Time that it took to {step} one batch."
-        self._lock = threading.Lock()
-        self._sinks: dict[str, tuple[list[int], float, float]] = {}
-        """The cumulative counts of the buckets, the sum, and the time of the first call in seconds since 1970."""
-
-    def add(self, sink: str, seconds: list[float]) -> None:
-        """Count some durations, and sort their list in place."""
-        seconds.sort()
-        counts = [*[bisect_right(seconds, bound) for bound in STEP_BOUNDS_S], len(seconds)]
-        with self._lock:
-            before, total, created = self._sinks.get(sink) or ([0] * len(counts), 0.0, time.time())
-            self._sinks[sink] = list(map(add, before, counts)), total + sum(seconds), created
-
-    def collect(self) -> Iterator[HistogramMetricFamily]:
-        family = HistogramMetricFamily(self._name, self._text, labels=["sink"])
-        for sink, (counts, total, created) in self._sinks.copy().items():
-            family.add_metric([sink], _buckets(STEP_BOUNDS_S, counts), total)
-            family.add_sample(f"{self._name}_created", {"sink": sink}, created)
-        yield family
-
-
-def _buckets(bounds: Iterable[float], cumulative: Iterable[int]) -> list[tuple[str, int]]:
-    return list(zip([*(str(float(bound)) for bound in bounds), "+Inf"], cumulative, strict=True))
-
 
 class Metrics:
     """The Prometheus metrics of one relay process, in `registry`. `took` and `settled` also report to `traces`."""
@@ -93,7 +46,13 @@ class Metrics:
         counter, gauge = partial(Counter, registry=self.registry), partial(Gauge, registry=self.registry)
         sink = ["sink"]
         self.counters = SinkCounters()
-        self.registry.register(self.counters)
+        histogram = partial(Histogram, labelnames=sink, registry=self.registry)
+        self._latency = histogram(
+            "relay_delivery_latency_seconds",
+            "Time from the insert of a message to the broker's acknowledgement, by the database's clock. For a "
+            "scheduled message that has had no failed attempt, the time starts at `run_at`.",
+            buckets=BOUNDS_S,
+        )
         self._messages = counter(
             "relay_messages",
             "Messages by outcome: `delivered`, `arrived_before` (the broker already had the message), `retried`, "
@@ -116,9 +75,10 @@ class Metrics:
         )
         self.observers: dict[str, SourceObserver] = {}
         """By the name of each sink that has consumed a broker."""
-        self._steps = {step: StepDurations(step) for step in ("claim", "send", "settle")}
-        for durations in self._steps.values():
-            self.registry.register(durations)
+        self._steps = {
+            step: histogram(f"relay_{step}_seconds", f"Time that it took to {step} one batch.", buckets=STEP_BOUNDS_S)
+            for step in ("claim", "send", "settle")
+        }
         self.ready = gauge("relay_ready", "1 while /readyz answers 200.")
         self.stuck = gauge(
             "relay_stuck_threads", "Threads that have overrun their time limit, which makes /livez fail."
@@ -155,8 +115,8 @@ class Metrics:
             self._messages.labels(sink, outcome)
         for metric in (self.lost, self.reaped, self.clients_replaced, self.messages_dropped, self.unsettled):
             metric.labels(sink)
-        for durations in self._steps.values():
-            durations.add(sink, [])
+        for histogram in (self._latency, *self._steps.values()):
+            histogram.labels(sink)
         self.counters.add(sink, Counters())
 
     def observer(self, sink: str) -> SourceObserver:
@@ -173,12 +133,14 @@ class Metrics:
         """Record the time since `began` (a `time.monotonic()` value) as the duration of a batch's `claim`, `send` or
         `settle` step: in that step's histogram, and as a trace span."""
         seconds = time.monotonic() - began
-        self._steps[step].add(sink, [seconds])
+        self._steps[step].labels(sink).observe(seconds)
         self.traces.step(step, seconds)
 
     def took_calls(self, sink: str, calls: Collection[ScheduledCall]) -> None:
         """Record a `send` step for each of these calls, which have ended."""
-        self._steps["send"].add(sink, [call.ended - call.started for call in calls])
+        durations = self._steps["send"].labels(sink)
+        for call in calls:
+            durations.observe(call.ended - call.started)
         for call in calls if type(self.traces) is not Traces else ():
             seconds, ago = call.ended - call.started, time.monotonic() - call.ended
             call.origin.context.copy().run(self.traces.step, "send", seconds, ago)
@@ -224,6 +186,9 @@ class Metrics:
         for outcome, count in counts.items():
             if count:
                 self._messages.labels(sink, outcome).inc(count)
+        latency = self._latency.labels(sink)
+        for began in began_us:
+            latency.observe(max(ended_us - began, 0) / 1e6)
         self.counters.add(sink, count_batch(began_us, ended_us, counts.get("retried", 0) + counts.get("dead", 0)))
 
     def expired(self, sink: str, messages: int) -> None:

@@ -25,8 +25,6 @@ class Counters(NamedTuple):
     """Messages that were retried or made dead. Held messages have not failed."""
     latencies: Sequence[int] = (0,) * _BUCKETS
     """The number of delivered messages in each bucket of `BOUNDS_S`; not cumulative."""
-    seconds: float = 0.0
-    """The sum of the latencies of the delivered messages, from insert (or `run_at`) to acknowledgement."""
     rounded: Mapping[int, int] = MappingProxyType({})
     """The number of delivered messages by latency in microseconds, rounded down to `SIGNIFICANT_BITS`. Percentiles come
     from these: within a bucket of `BOUNDS_S`, 6 minutes cannot be told from 15."""
@@ -35,13 +33,13 @@ class Counters(NamedTuple):
         rounded = dict(self.rounded)
         for latency, messages in other.rounded.items():
             rounded[latency] = rounded.get(latency, 0) + messages
-        latencies, seconds = tuple(map(add, self.latencies, other.latencies)), self.seconds + other.seconds
-        return Counters(self.delivered + other.delivered, self.failed + other.failed, latencies, seconds, rounded)
+        latencies = tuple(map(add, self.latencies, other.latencies))
+        return Counters(self.delivered + other.delivered, self.failed + other.failed, latencies, rounded)
 
     def minus(self, other: Counters) -> Counters:
         rounded = {us: more for us, messages in self.rounded.items() if (more := messages - other.rounded.get(us, 0))}
-        latencies, seconds = tuple(map(sub, self.latencies, other.latencies)), self.seconds - other.seconds
-        return Counters(self.delivered - other.delivered, self.failed - other.failed, latencies, seconds, rounded)
+        latencies = tuple(map(sub, self.latencies, other.latencies))
+        return Counters(self.delivered - other.delivered, self.failed - other.failed, latencies, rounded)
 
     def latency(self, quantile: float) -> float | None:
         """Return a latency quantile (above 0, up to 1) in seconds, rounded down; None if nothing was delivered."""
@@ -77,9 +75,8 @@ def count_batch(began_us: list[int], acknowledged_us: int, failed: int) -> Count
     began_us.sort()
     delivered = len(began_us)
     slower = [delivered, *[bisect_left(began_us, acknowledged_us - bound) for bound in _BOUNDS_US], 0]
-    seconds = max(acknowledged_us * delivered - sum(began_us), 0) / 1e6
     buckets = [more - fewer for more, fewer in pairwise(slower)]
-    return Counters(delivered, failed, buckets, seconds, _rounded(began_us, acknowledged_us))
+    return Counters(delivered, failed, buckets, _rounded(began_us, acknowledged_us))
 
 
 def _rounded(began_us: list[int], acknowledged_us: int) -> dict[int, int]:

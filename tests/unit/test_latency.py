@@ -40,3 +40,14 @@ def test_held_messages_have_not_failed():
     metrics.settled("main", settlement, 0)
     assert metrics.counters.totals()["main"].failed == 0
     assert metrics.registry.get_sample_value("relay_messages_total", {"sink": "main", "outcome": "held"}) == 3
+
+
+def test_a_bucket_includes_its_bound_and_a_clock_that_is_behind_gives_no_negative_latency():
+    metrics = Metrics()
+    metrics.count("main", {"delivered": 4}, [500, -2500, -2501, -4_000_000_000], 0)
+
+    def sample(suffix, **labels):
+        return metrics.registry.get_sample_value(f"relay_delivery_latency_seconds_{suffix}", {"sink": "main", **labels})
+
+    assert [sample("bucket", le=le) for le in ("0.001", "0.0025", "0.005", "3600.0", "+Inf")] == [1, 2, 3, 3, 4]
+    assert sample("sum") == pytest.approx(4000.005001, abs=1e-7)
