@@ -14,6 +14,8 @@ PREFETCH_S: Final = 0.25
 """About as many jobs as were delivered in this many seconds may wait for a slot."""
 GATHER_S: Final = 0.003
 """The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
+BACKLOG_GATHER_S: Final = 0.05
+"""The same while enough jobs wait to keep the slots busy. A crash repeats the deliveries of that time."""
 RESERVATION_S: Final = 2.0
 """The seconds for which a feed's reservation of a slot outlasts its owner's last look for room."""
 CANCELLED: Final = Reject("cancelled by an operator")
@@ -89,7 +91,7 @@ class Feed:
 
     def due_at(self) -> float:
         """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
-        gathered = self.first_end + (PREFETCH_S / 2 if self.waiting > self.low_water else GATHER_S)
+        gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
         return gathered if gathered < self.collect_at else self.collect_at
 
     def return_now(self, job: Job) -> None:

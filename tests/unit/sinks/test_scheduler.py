@@ -12,7 +12,7 @@ import pytest
 from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
 from sinks.concurrency import Capacity, Concurrent, Doubt, Origin
 from sinks.scheduling import judge
-from sinks.scheduling.jobs import CANCELLED, PREFETCH_S, jobs_of, link_lanes
+from sinks.scheduling.jobs import CANCELLED, jobs_of, link_lanes
 from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
 from sinks.scheduling.scheduler import Scheduler
 from sinks.testing import message
@@ -163,7 +163,7 @@ def test_a_delivery_is_collected_although_many_jobs_wait(skip):
     sink = ByHand(Capacity(1, 1))
     sink.add(some(100))
     sink.end()
-    skip(PREFETCH_S / 2)
+    skip(0.05)
     assert len(sink.scheduler.collect(sink.feed)) == 1
 
 
