@@ -9,11 +9,12 @@ import asyncio
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 T = TypeVar("T")
 
@@ -86,10 +87,16 @@ class EventLoop:
 
     Args:
         on_error: called with an exception that has stopped the loop, such as `SystemExit` in a task. The loop goes on.
+        loop: a new loop to run, instead of the default kind.
     """
 
-    def __init__(self, name: str, on_error: Callable[[BaseException], None] = lambda error: None) -> None:
-        self.loop = asyncio.new_event_loop()
+    def __init__(
+        self,
+        name: str,
+        on_error: Callable[[BaseException], None] = lambda error: None,
+        loop: asyncio.AbstractEventLoop | None = None,
+    ) -> None:
+        self.loop = loop or asyncio.new_event_loop()
         self._on_error = on_error
         self._inbox: deque[Callable[[], object]] = deque()
         self._is_woken = self._is_closing = False
@@ -111,12 +118,16 @@ class EventLoop:
             self._is_woken = True
             self.loop.call_soon_threadsafe(self._take_inbox, context=Context())
 
+    def submit(self, work: Coroutine[Any, Any, T]) -> Future[T]:
+        """Run a coroutine as a task of the loop, from any thread. It goes on if a wait for its result times out."""
+        return asyncio.run_coroutine_threadsafe(work, self.loop)
+
     def close(self) -> None:
         """Stop and close the loop. Only its own thread may call this."""
         self._is_closing = True
         self.loop.stop()
 
-    def join(self, seconds: float) -> None:
+    def join(self, seconds: float | None = None) -> None:
         if threading.get_ident() != self._thread.ident:
             self._thread.join(seconds)
 

@@ -87,7 +87,7 @@ class HttpClient:
     def close(self) -> None:
         """Close the connections as soon as the running requests have ended, without waiting for them."""
         is_idle = not self._running
-        asyncio.run_coroutine_threadsafe(self._close(), self._events.loop)
+        self._events.submit(self._close())
         if is_idle:
             self._events.join(BODY_WAIT_S)
 

@@ -45,7 +45,7 @@ def shared_loop() -> SharedLoop:
 
 
 def wait_on_shared_loop(work: Coroutine[Any, Any, BaseException | None]) -> BaseException | None:
-    return asyncio.run_coroutine_threadsafe(work, shared_loop().loop).result()
+    return shared_loop().submit(work).result()
 
 
 def wait_in_this_thread(

@@ -96,7 +96,7 @@ class Transfer:
 
 
 class Connection(ABC, Generic[EncodedT]):
-    """One connection to one server. It is never reopened, and its coroutines run in one `LoopThread`.
+    """One connection to one server. It is never reopened, and its coroutines run in one `ConnectionLoop`.
 
     They raise `SinkUnavailable` once it has failed.
     """

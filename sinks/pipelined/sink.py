@@ -31,7 +31,7 @@ from sinks.base import (
     Unsendable,
 )
 from sinks.pipelined.connection import Connection, EncodedT, Paused, Transfer
-from sinks.pipelined.loop_thread import LoopThread
+from sinks.pipelined.connection_loop import ConnectionLoop
 from sinks.pipelined.options import Address, BrokerOptions
 from sinks.wire import check_not_apart
 
@@ -51,7 +51,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         if config.client:
             raise BadClient(dict.fromkeys(config.client, "no client options: this type has its own keys instead"))
         config.options.tls_context()
-        self._link: tuple[LoopThread, ConnectionT] | None = None
+        self._link: tuple[ConnectionLoop, ConnectionT] | None = None
         self._connected_at = 0.0
         addresses = config.options.location.addresses
         self._addresses = deque(random.sample(addresses, len(addresses)))
@@ -111,7 +111,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         end = end or time.monotonic() + self.config.send_timeout
         loop, connection = self._connected()
         try:
-            return loop.run(work(connection), end - time.monotonic())
+            return loop.submit(work(connection)).result(max(end - time.monotonic(), 0.0))
         except TimeoutError:
             self.close()
             raise SinkUnavailable(f"no answer within {self.config.send_timeout:g} s", unknown=False) from None
@@ -122,7 +122,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
     def close(self) -> None:
         link, self._link = self._link, None
         if link is not None:
-            link[0].close(link[1].close)
+            link[0].end(link[1].close)
 
     def _leave_server(self) -> None:
         """Close the connection, so that the next one goes to another server. One that is cut off from its cluster still
@@ -133,7 +133,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
         if len(self._addresses) > 1 and time.monotonic() - self._connected_at >= self.config.send_timeout / 2:
             self.close()
 
-    def _connected(self) -> tuple[LoopThread, ConnectionT]:
+    def _connected(self) -> tuple[ConnectionLoop, ConnectionT]:
         if self._link is not None and self._link[1].failure is None:
             return self._link
         self.close()
@@ -145,9 +145,9 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
                 connection = self.new_connection(address)
             except ValueError as error:  # A file of credentials has changed since the constructor checked it.
                 raise SinkUnavailable(str(error), unknown=False) from None
-            loop = LoopThread(f"connection {self.config.name}")
+            loop = ConnectionLoop(f"connection {self.config.name}")
             try:
-                loop.run(connection.open(), seconds)
+                loop.submit(connection.open()).result(seconds)
                 self._link, self._connected_at = (loop, connection), time.monotonic()
                 return self._link
             except TimeoutError:
@@ -156,7 +156,7 @@ class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
                 reasons.append(f"{address}: {error.reason}")
             finally:
                 if self._link is None:
-                    loop.close(connection.close)
+                    loop.end(connection.close)
         raise SinkUnavailable("; ".join(sorted(reasons)), unknown=False)
 
 

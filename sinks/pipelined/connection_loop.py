@@ -1,4 +1,4 @@
-"""An asyncio event loop in its own thread, so that a connection answers heartbeats while its worker is idle."""
+"""The event loop of one connection. It has its own thread, so that it answers heartbeats while the worker is idle."""
 
 from __future__ import annotations
 
@@ -6,49 +6,31 @@ import asyncio
 import os
 import selectors
 import socket
-import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sinks.events import Events
+from sinks.executors import EventLoop
 
 log = Events("sinks.pipelined")
 
-T = TypeVar("T")
-
 CLOSE_STEP_S: Final = 0.25
-"""The time for each of the three steps of `LoopThread.close`."""
+"""The time for each of the three steps of `ConnectionLoop.end`."""
 
 
-class LoopThread:
-    """A running event loop for one connection."""
+class ConnectionLoop(EventLoop):
+    """An event loop that can be ended together with its connection."""
 
     def __init__(self, name: str) -> None:
         self._selector = selectors.DefaultSelector()
-        self._loop = asyncio.SelectorEventLoop(self._selector)
-        self._loop.set_exception_handler(_log_error)
-        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
-        self._thread.start()
+        super().__init__(name, loop=asyncio.SelectorEventLoop(self._selector))
+        self.loop.set_exception_handler(_log_error)
 
-    def run(self, work: Coroutine[Any, Any, T], seconds: float) -> T:
-        """Run a coroutine in the loop, and return its result.
-
-        Raises:
-            TimeoutError: it has not ended after `seconds`. It goes on until `close`.
-        """
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(max(seconds, 0.0))
-
-    def close(self, disconnect: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    def end(self, disconnect: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `disconnect`, and end the loop, its tasks and its sockets, even if the peer does not respond."""
-        asyncio.run_coroutine_threadsafe(self._end(disconnect), self._loop)
-        self._thread.join()
-
-    def _serve(self) -> None:
-        try:
-            self._loop.run_forever()
-        finally:
-            self._loop.close()
+        self.submit(self._end(disconnect))
+        self.join()
 
     async def _end(self, disconnect: Callable[[], Coroutine[Any, Any, None]]) -> None:
         try:
@@ -61,7 +43,7 @@ class LoopThread:
                     task.cancel()
                 await asyncio.wait(others, timeout=CLOSE_STEP_S)
         finally:
-            self._loop.stop()
+            self.close()
 
     def _shut_sockets_down(self) -> None:
         """Make the client library see a lost connection. Neither pika nor nats-py can drop one whose peer is silent."""
