@@ -1,4 +1,4 @@
-"""The running jobs of a process, whichever sink and worker started them, and the thread that tells them to stop."""
+"""The keeper of time limits: one thread that stops the running jobs of a process, and gives up its blocking calls."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import threading
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Hashable
-from contextlib import suppress
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager, suppress
 from enum import IntEnum
 from typing import Final
 
 TICK_S: Final = 0.1
-"""Seconds between two checks of each running job."""
+"""Seconds between two checks of each running job, and of each time limit."""
 KILL_DELAY_S: Final = 0.5
 """The most seconds by which a job's end is put off, so that its queries can be cancelled."""
 
@@ -57,7 +57,7 @@ class Watched(ABC):
 
 
 class Watcher:
-    """The register of running jobs. Its thread runs from `start` until `finish`, and the last job's end."""
+    """The register of running jobs and time limits. Its thread runs from `start` until `finish`, and their end."""
 
     def __init__(self) -> None:
         self.runs: dict[Hashable, Watched] = {}
@@ -68,12 +68,14 @@ class Watcher:
         """The most seconds that any sink gives a job, or a function of `at_exit`, to clean up."""
         self.previous_check = time.monotonic()
         """The `now` of the check before the current one."""
+        self._deadlines: dict[Callable[[], None], float] = {}
+        """The `time.monotonic()` at which each function of `time_limit` is due."""
         self._phase = Phase.RUNNING
         self._thread: threading.Thread | None = None
         self._finished = threading.Event()
         self._lock = threading.Lock()
 
-    def start(self, cleanup_s: float) -> None:
+    def start(self, cleanup_s: float = 0.0) -> None:
         """Start the thread, unless it runs. Raises `RuntimeError` if that fails."""
         with self._lock:
             self.longest_cleanup_s = max(self.longest_cleanup_s, cleanup_s)
@@ -82,6 +84,16 @@ class Watcher:
                 self.previous_check = time.monotonic()
                 self._thread = threading.Thread(target=self._serve, name="job watcher", daemon=True)
                 self._thread.start()
+
+    @contextmanager
+    def time_limit(self, seconds: float, expire: Callable[[], None]) -> Iterator[None]:
+        """Call `expire` once if the block takes longer than `seconds`. The block goes on, and may end meanwhile."""
+        self._deadlines[expire] = time.monotonic() + seconds
+        try:
+            self.start()
+            yield
+        finally:
+            self._deadlines.pop(expire, None)
 
     def enter(self, phase: Phase) -> None:
         """Begin a phase of the shutdown."""
@@ -126,6 +138,10 @@ class Watcher:
                 # A step can fail for lack of a thread or a file descriptor. The next check repeats it.
                 with suppress(RuntimeError, OSError):
                     run.check(now, self._phase)
+            for expire in [one for one, deadline in self._deadlines.copy().items() if deadline <= now]:
+                with suppress(RuntimeError):  # It gets a thread, because it may block.
+                    threading.Thread(target=expire, name="time limit", daemon=True).start()
+                    self._deadlines.pop(expire, None)
             self.previous_check = now
 
     def _serve(self) -> None:
@@ -133,7 +149,7 @@ class Watcher:
             if self._finished.wait(TICK_S):
                 # Under the lock, so that `start` never relies on a thread that is about to end.
                 with self._lock:
-                    if self._finished.is_set() and not self.runs:
+                    if self._finished.is_set() and not (self.runs or self._deadlines):
                         self._thread = None
                         return
                 time.sleep(TICK_S)
