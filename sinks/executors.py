@@ -6,6 +6,7 @@ All threads are daemons. The standard library's pool would delay the exit of the
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import time
 from collections import deque
@@ -74,7 +75,10 @@ class ThreadPool:
                     report = partial(on_error, error)
                 if is_kept := generation == self._generation:
                     self._idle.append(this)
-                report()
+                try:
+                    report()
+                except BaseException:  # noqa: BLE001 - the next work may already be in this thread's inbox
+                    sys.excepthook(*sys.exc_info())
                 del task, work, on_error, report  # An idle thread must not keep a payload alive.
                 if not is_kept:
                     return
