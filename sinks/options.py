@@ -1,4 +1,4 @@
-"""The base class of a sink's options, errors about options, and the files that options name.
+"""The base class of a sink's options, errors about options, and what the connections of sinks have in common.
 
 Import the classes from `sinks.base`.
 """
@@ -8,9 +8,12 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict
+
+MAX_AGE_S: Final = 30.0
+"""The age in seconds from which a connection gets no further request, so that a busy sink follows a change of DNS."""
 
 
 class SinkOptions(BaseModel):

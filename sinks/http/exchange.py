@@ -18,8 +18,8 @@ import aiohttp
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.connector import Connection
 
-MAX_AGE_S: Final = 30.0
-"""The age in seconds from which a connection gets no further request, so that a busy sink follows a change of DNS."""
+from sinks.options import MAX_AGE_S
+
 NO_REUSE_S: Final = 60.0
 """Seconds after a malformed response in which each request gets a new connection. Stray bytes that come late would
 spoil the response to the next request."""

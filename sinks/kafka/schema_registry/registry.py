@@ -10,10 +10,9 @@ from confluent_kafka.schema_registry import RegisteredSchema, Schema, SchemaRegi
 
 from sinks.kafka.client import Deadline
 from sinks.kafka.schema_registry.options import RegistryOptions
+from sinks.options import MAX_AGE_S
 
 MAX_REFERENCES: Final = 1000
-MAX_AGE_S: Final = 30.0
-"""The age in seconds from which a connection gets no further request, so that a busy sink follows a change of DNS."""
 IDLE_S: Final = 5.0
 """Seconds without a request after which httpx uses a new connection by itself."""
 _CONTEXT: Final = re.compile(r":\.[^:]*:")
