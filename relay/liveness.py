@@ -35,7 +35,7 @@ class MonitoredThread(threading.Thread):
 
 def expect_progress_within(within: float) -> None:
     """Announce that the calling thread will call this function again within `within` seconds; if it is much later,
-    `/livez` reports it as stuck. Does nothing outside a `MonitoredThread`.
+    `/livez` reports a stuck thread. Does nothing outside a `MonitoredThread`.
     """
     thread = threading.current_thread()
     if isinstance(thread, MonitoredThread):

@@ -25,20 +25,20 @@ class Capacity(NamedTuple):
     call_bytes: int = sys.maxsize
     """The most bytes of data in a call with several messages."""
     reserved: int = 0
-    """The number of `calls` that only a destination without a running call may use."""
+    """How many of the `calls` are kept for destinations that have no running call."""
     has_rivals: bool = False
     """True if the sink has further destinations, which this one must not keep waiting."""
     is_apart: bool = False
     """True if the destination's calls do not count towards `calls`."""
     keeps_order: bool = False
     """True if the destination needs its lanes in order although the sink is unordered. A call then takes several
-    messages of a lane, a failure does not stop the lane, and no message is set aside.
+    messages of a lane, a failure does not stop the lane, and no message is parked as a surplus.
     """
 
 
 @dataclass(frozen=True, slots=True)
 class Doubt:
-    """A failure whose cause one response does not show. The judge turns it into an outcome."""
+    """A failure that may be the message's fault or the destination's. The `Judge` turns it into an outcome."""
 
     reason: str
     after: float = 0.0
@@ -46,7 +46,7 @@ class Doubt:
     outage: Defer | None = None
     """The outcome if the destination is at fault; None if this failure never stops a destination."""
     may_count: bool = False
-    """True if it uses up an attempt once the message is known to be at fault."""
+    """True if the failure uses up an attempt, once the message is known to be at fault."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ Result = Outcome | Doubt
 
 @dataclass(slots=True, eq=False)
 class Origin:
-    """What the messages that were fetched together have in common."""
+    """One claim, or one fetch from a broker: the facts that all its messages share."""
 
     claimed_us: int
     """The time of the fetch, in microseconds since 1970."""
@@ -80,7 +80,7 @@ class Origin:
     max_attempts: int = field(default=sys.maxsize, kw_only=True)
     """The sink's limit of attempts."""
     own_max_attempts: Mapping[int, int] = field(default_factory=dict, kw_only=True)
-    """The limits of the messages that have their own, by id."""
+    """The `max_attempts` of the messages that have their own, by id."""
     unstarted: int = field(default=0, init=False)
 
 
@@ -105,7 +105,7 @@ class Call:
         self.end([failed(error)] * len(self.messages))
 
     def release_slot(self) -> None:
-        """Report that the call is stuck, from any thread, also repeatedly. It keeps its messages until it ends, but no
+        """Report a stuck job, from any thread, also repeatedly. Its call keeps its messages until it ends, but no
         longer counts against any limit.
         """
         self.on_stuck(self)
@@ -138,9 +138,7 @@ class Concurrent(ABC):
         """
 
     def lane(self, message: Message, destination: str | None) -> str | None:
-        """In an unordered sink, return the name of the messages that a destination with `keeps_order` needs in order
-        with this one.
-        """
+        """Return the name of a message's lane, for a destination with `keeps_order` in an unordered sink."""
         return None
 
 

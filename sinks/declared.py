@@ -28,7 +28,7 @@ Declared = Mapping[str, Any]
 class Rewrite(Retry):
     """The outcome of a message that has not run, and is to be written again with `options` where it has none.
 
-    To all but the settle it is a retry without an attempt. A consumer stores it, and a worker meets it again.
+    Only the settle tells it from an uncounted `Retry`. A fetcher stores the message, and a worker then rewrites it.
     """
 
     reason: str = "not started: it lacks options that its job declares"
@@ -55,5 +55,5 @@ def missing(declared: Declared, sink: str, key: str | None, headers: Mapping[str
     if MARK not in headers:
         is_complete = declared.get("queue", sink) == sink and is_evident(declared, sink, key, headers)
         return {} if is_complete else declared
-    # During a deployment, old and new code may name different queues. The first hand-on then decides.
+    # During a deployment, old and new code may name different queues. A message that was moved here once stays here.
     return {} if declared.get("queue", sink) == sink or headers[MARK] == sink else {"queue": declared["queue"]}

@@ -20,16 +20,16 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from sinks.base import BadOption, Message, SinkOptions
 
 JOB: Final = "relay.job"
-"""The header with what a handler needs, and a broker's format lacks. `ForHandlers.for_handlers` writes it."""
+"""The header for facts that a handler needs and a broker's format lacks. `ForHandlers.for_handlers` writes it."""
 
 UNREADABLE: Final = "relay.unreadable"
 """The kind of the dead message that stands for a record which cannot be read."""
 
 NO_HANDLER: Final = "no handler for this kind"
-"""The reason of a `Defer` that is no outage: such a message waits in the outbox."""
+"""The reason of the `Defer` for a kind without a handler. That is no outage, and the message waits in the outbox."""
 
 LEASE_SHARE: Final = 0.9
-"""The part of a broker's promise on which a consumer relies. In the rest, it stops the jobs of a lost lease."""
+"""The fraction of a broker's lease that a consumer relies on. The rest is the time to stop the jobs of a lost lease."""
 
 Names = Annotated[
     tuple[Annotated[str, Field(min_length=1)], ...],
@@ -93,7 +93,7 @@ class Subscription:
 
 
 class Lease:
-    """A consumer's hold on some records, such as those of one partition. Once it is lost, it stays lost."""
+    """A broker's promise that only this consumer has some records, such as a partition's. Once lost, it stays lost."""
 
     __slots__ = ("is_ending", "keys_since", "until")
 
@@ -101,7 +101,7 @@ class Lease:
         self.until = until
         """The `time.monotonic()` from which another consumer may have the records."""
         self.keys_since = keys_since
-        """The `time.monotonic()` by which other consumers had stored all failures that precede these records."""
+        """Waiting keys that were read after this `time.monotonic()` include all failures that precede these records."""
         self.is_ending = False
         """True once none of the records may start, because they are about to go to another consumer."""
 
@@ -123,14 +123,14 @@ class Record:
     message: Message
     lease: Lease
     position: Any
-    """What the source needs to acknowledge it."""
+    """What the source needs to acknowledge the record, such as its offset."""
     crashes: int = 0
-    """The number of consumers that had it before, and did not end it."""
+    """The number of consumers that had the record before, and neither acknowledged nor released it."""
     max_attempts: int | None = None
     problem: str | None = None
-    """The reason why it cannot be read. `message` then has its raw content."""
+    """The reason why the record cannot be read. `message` then has its raw content."""
     may_be_passed_over: bool = False
-    """True if `crashes` also counts the consumers that did not want it."""
+    """True if `crashes` may also count consumers that only passed the record over, as they do not run its kind."""
     may_be_repeated: bool = False
     """True if another consumer may have stored it in the outbox, and could not tell the broker."""
     is_foreign: bool = False
@@ -150,11 +150,11 @@ class Measurement(NamedTuple):
     retention_seconds: float | None = None
     """The age at which the broker deletes a message, even an unread one. None without a known limit."""
     group_retention_seconds: float | None = None
-    """The time after which the broker forgets a group without members. None as above."""
+    """The time after which the broker forgets a group without members. None without a known limit."""
 
 
 class Observer:
-    """Takes what a consumer learns about the broker's backlog while it reads. This one ignores it."""
+    """Receives what a source learns about the broker's backlog while it reads. This base class ignores it."""
 
     def note_loss(self, messages: int) -> None:
         """Note that the broker has deleted messages before the group ran them. A loss of unknown size counts as 1."""
@@ -167,10 +167,10 @@ class Observer:
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The consumer, as its source sees it."""
+    """The fetcher, as its source sees it."""
 
     wake: threading.Event = field(default_factory=threading.Event)
-    """Set when the consumer has something to do. A source may wait for it, and its own threads may set it."""
+    """Set when the fetcher has something to do. A source may wait for it, and its own threads may set it."""
     wind_down: Callable[[Collection[Lease]], None] = lambda leases: None
     """Lets the running jobs of these leases end, for a limited time. It calls `acknowledge`, but never `fetch`."""
     observer: Observer = field(default_factory=Observer)
@@ -235,7 +235,7 @@ class Source(ABC):
     def conflict_with(self, other: Source) -> str | None:
         """Return the cause and the remedy if each message would reach only one of the two sources; else None.
 
-        It goes by the configuration alone, and does not connect. The text goes on from 'sink "OTHER" also reads'.
+        It compares the configurations, and does not connect. The text continues the words 'sink "OTHER" also reads'.
         """
         return None
 
@@ -252,7 +252,7 @@ class ForHandlers:
 
     @classmethod
     def for_handlers(cls, message: Message, max_attempts: int | None) -> Message:
-        """Return the message with the header `JOB`, unless it arrives whole without that."""
+        """Return the message with the header `JOB`, unless the broker's format carries all its facts anyway."""
         job: dict[str, Any] = {}
         if max_attempts is not None:
             job["max_attempts"] = max_attempts

@@ -21,7 +21,7 @@ from sinks.sources import ForHandlers
 NO_HEADERS: Mapping[str, Any] = {}
 
 SURPLUS_MARK = " (surplus: "
-"""Follows a slow destination's name where its messages are parked by priority and group."""
+"""The text after a slow destination's name, in the names under which its messages are parked by priority and group."""
 
 EXHAUSTED = "its last attempt was not finished: the relay that held it was gone for longer than the lease"
 
@@ -55,7 +55,7 @@ class Row(NamedTuple):
     unread_bytes: int | None = None
     """The size in bytes of a message that was claimed alone and without its data. Otherwise None."""
     destination: str | None = None
-    """The unavailable destination that this message is a probe of."""
+    """If the message is a probe, the unavailable destination that it tests."""
     hold: int | None = None
     """The id of an operator's hold that matches the message."""
     expired: bool | None = None
@@ -67,7 +67,7 @@ class Row(NamedTuple):
     send_limit: int | None = None
     """If the key is stuck, the highest message id of that key that may be sent (`upto` in `relay.stuck_keys`)."""
     info: bytes | None = None
-    """The column `facts`, which is None in a message. See `ClaimResult.info`."""
+    """The column `facts`. Only the last row of a result has it, and that row is no message: see `ClaimInfo`."""
 
     @property
     def attempts(self) -> int:
@@ -112,7 +112,7 @@ class Settled(TypedDict):
 
 
 class ClaimInfo(TypedDict):
-    """The last row of a claim function's result. Only `relay.claim_shards` has the keys after `seconds`."""
+    """The last row of a claim function's result. Only `relay.claim_shards` gives `each` and `has_switch`."""
 
     settled: Settled | None
     """The result of a settle in the same call."""
@@ -189,7 +189,7 @@ class NextShares(NamedTuple):
     text: str | None
     """None leaves the stored shares as they are."""
     after: int | None
-    """The turn that must still be the stored one, or else the claim is refused. None if any will do."""
+    """The claim is refused unless the stored shares are still at this turn. With None, it is never refused."""
 
 
 @dataclass(slots=True)
@@ -216,9 +216,9 @@ class Claim:
     is_inferred: bool = False
     """True if the response to its settle was lost, and only the absence of its messages shows that it committed."""
     sources: Sequence[Mapping[str, Any]] = ()
-    """If its messages have yet to move here from other claims, the argument `sources` of `settle/regroup`."""
+    """For a regrouped claim that is not stored yet, the claims that its messages come from. See `regrouping.py`."""
     for_handlers: Callable[[Message, int | None], Message] | None = None
-    """Adds to a message what handlers behind the broker need, given its `max_attempts`; None if there are none."""
+    """`ForHandlers.for_handlers` of the sink, if a local sink reads its broker. Otherwise None."""
     ordered: bool = False
     """True for a claim of an ordered sink, which owns whole shards. The fields below are used only then."""
     shards: tuple[int, ...] = ()
@@ -255,7 +255,7 @@ class Claim:
         self.describe_jobs()
 
     def describe_jobs(self) -> None:
-        """Apply `for_handlers` to the messages."""
+        """Add to each message the header that a local sink behind the broker needs."""
         if self.for_handlers is not None:
             self.messages[:] = map(self.for_handlers, self.messages, map(attrgetter("max_attempts"), self.rows))
 
@@ -277,7 +277,7 @@ def claim_of(answer: ClaimResult, token: UUID, settings: SinkSettings) -> Claim:
     unsent: dict[int, str] = {}
     if any(map(attrgetter("deaths"), rows)):
         unsent = {row.id: EXHAUSTED for row in rows if row.is_exhausted(settings.max_attempts)}
-    # What is larger than a batch comes unread: `large_messages.read` checks its size.
+    # A message that is larger than a batch comes without its data, and `large_messages.read` checks its size.
     if settings.message_bytes < settings.batch_bytes:
         limit = settings.message_bytes
         unsent.update((row.id, too_large(row.size, limit)) for row in rows if row.size > limit)

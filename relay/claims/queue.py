@@ -46,7 +46,7 @@ from sinks.scheduling.judge import Judge
 UPKEEP_MESSAGES = 1024
 """The number of messages after which a worker advances the bounds behind which its claims skip dead rows."""
 CLAIM_MESSAGES = 32
-"""The number of messages that each claim counts as, towards `UPKEEP_MESSAGES`."""
+"""Each claim counts as this many further messages towards `UPKEEP_MESSAGES`."""
 
 
 class Mismatch(NamedTuple):
@@ -74,11 +74,11 @@ class SharedState:
         self.mismatch: Mismatch | None = None
         """Set while no worker may claim, because the schema would refuse its settle."""
         self.source_problems: dict[object, str] = {}
-        """For each consumer that cannot read its broker, the reason."""
+        """For each fetcher that cannot read its broker, the reason."""
         self.source_is_drained: list[Callable[[], bool]] = []
-        """For each consumer, a function that asks the broker whether the group has acknowledged all messages."""
+        """For each fetcher, a function that asks the broker whether the group has acknowledged all messages."""
         self.passed_over: list[list[float]] = []
-        """For each consumer, the `time.monotonic()` until which each message that it has left to others is hidden."""
+        """For each fetcher, the `time.monotonic()` until which each message that it has left to others is hidden."""
         self.last_settles: dict[float, float] = {}
         """The time of the last committed settle, by the start time of its server; both in seconds since 1970."""
 
@@ -122,15 +122,15 @@ class Queue(ABC):
         self._watermarks = self.shared.watermarks
         self._scheduler = PriorityScheduler(database, settings, self._bounds, self._watermarks)
         self._until_upkeep = 0
-        """The messages that are left of `UPKEEP_MESSAGES`."""
+        """The number of messages until the bounds are next advanced."""
         self.in_flight: dict[UUID, Claim] = {}
-        """This worker's claims that are being sent, by token. A claim of shards skips only their keys."""
+        """This worker's unsettled claims, by token. It may claim their shards again, and then skips their keys."""
         self._unconfirmed_token: UUID | None = None
-        """The token of the last claim that a single call tried to settle. A lost response leaves no transaction id."""
+        """The token of the last one-call settle. If its response is lost, there is no transaction id to ask about."""
         self._last_settle_try: tuple[UUID, str] | None = None
         """The claim token and the transaction id of the last try to end a claim."""
         self._settle_time_by_server: dict[float, float] = {}
-        """When the last settle ran. It shows whether a failover lost it."""
+        """The time of the last settle, by its server's start time. It shows whether a failover has lost it."""
         self._has_history = settings.history is not None
         """True if `relay.sinks` gave the sink a history at the last settle."""
 
@@ -199,7 +199,7 @@ class Queue(ABC):
 
     @abstractmethod
     def _claim_oldest(self, limit: int, token: UUID, settle: dict[str, Any], delivered: Claim | None) -> ClaimResult:
-        """Claim the oldest messages. The same call first runs the `settle` of a claim that was all `delivered`."""
+        """Claim the oldest messages. The same call first settles `delivered`, with the parameters `settle`."""
 
     def _call(self, name: str, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None) -> ClaimResult:
         """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
@@ -294,7 +294,7 @@ class Queue(ABC):
         return self._take(answer, limit, token)
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
-        self._count_for_upkeep(len(claim.rows))  # Here it sees at least this claim.
+        self._count_for_upkeep(len(claim.rows))  # Before the settle, so that the bounds see at least this claim.
         return settle_params(claim, settlement.delivered, has_history=self._has_history) | self._regroup_params(claim)
 
     def _require_end(self, claim: Claim, settled: Settled | None) -> None:
@@ -317,7 +317,7 @@ class Queue(ABC):
                 park_on_hold(conn, lock_rows(conn, claim.sink, rows), hold)
             if settlement.stuck or settlement.waiting:
                 write_stuck_keys(conn, claim.sink, settlement, self._settings)
-            # After the keys: a destination that works again is forgotten unless it sees what waits for it.
+            # This must follow the keys. A destination that works again is forgotten if nothing is seen to wait for it.
             write_destinations(conn, claim.sink, settlement.destinations, settlement.unknown)
             if settlement.progressed:
                 unpark_keys(conn, claim.sink, settlement.progressed)
@@ -360,7 +360,7 @@ class Queue(ABC):
         return row | moved | {"sources": Jsonb(claim.sources)}
 
     def shares_of(self, claim: Claim) -> dict[int, Share]:
-        """Return the level and the group, by id, of the claim's messages that have either."""
+        """Return the priority level and the group, by id, of the claim's messages that have either."""
         rows = self._database.query(statement("claims/shares"), {"ctids": Ctids([row.ctid for row in claim.rows])})
         return {number: (PRIORITIES.index(priority), group) for number, priority, group in rows}
 
@@ -394,7 +394,7 @@ class Queue(ABC):
             was_committed = conn.execute(statement("settle/was_committed"), {"transaction": self._last_settle_try[1]})
             is_done = was_committed.fetchone() == (True,)
         else:
-            # If the claim was reaped instead, and another relay dealt with the messages, they are done all the same.
+            # If the messages are gone, either the first try has committed or another relay has settled them.
             is_done = self._unconfirmed_token == claim.token and not lock_rows(conn, claim.sink, claim.rows)
             claim.is_inferred = is_done
         if not is_done:

@@ -134,7 +134,7 @@ class _Decision:
 
     def message(self, row: Row, outcome: Outcome) -> None:
         if isinstance(outcome, Defer) and outcome.destination in (None, self._sole):
-            # This holds also where an earlier message decides what becomes of this one.
+            # Note the outage even if an earlier message of the key decides what becomes of this one.
             reason = named(outcome.destination or "", outcome.reason)
             self.settlement.unavailable = self.settlement.unavailable or reason
         # In an unordered sink, the key orders nothing.

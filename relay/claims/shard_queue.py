@@ -54,7 +54,7 @@ class ShardQueue(Queue):
         self._shards_per_claim = settings.shards
         """The number of shards that the next claim takes."""
         self._busy_shards: set[int] = set()
-        """Shards that other workers had claimed during the last choice. Once free, they are kept for the next."""
+        """The shards that other workers had at the last choice by priority. They are left free for the next."""
         self._asked_at = 0.0
         self._narrowed: dict[UUID, list[_Held]] = {}
         """The messages of other workers' narrowed claims, by token."""
@@ -115,7 +115,7 @@ class ShardQueue(Queue):
         # Take the watermarks before the read, which may or may not see what commits from here on.
         self._asked_at, snapshot = time.monotonic(), self._watermarks.snapshot
         if delivered is not None and delivered.snapshot is not None:
-            # The claim is made only if that settle succeeds.
+            # The settled messages can be skipped, because the claim is made only if their settle succeeds.
             snapshot = snapshot.raised(delivered.snapshot, _last_ids(delivered))
         which = {
             "wanted": min(self._shards_per_claim, limit),
@@ -126,7 +126,7 @@ class ShardQueue(Queue):
         if self._narrowed:
             self.look_for_narrowed()  # Their keys must not be skipped for longer than they run.
         own = self._running(delivered) | self._narrowed
-        # A choice by priority needs free shards, so then our own must come to an end.
+        # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
         skipped = _describe(own) if own and not self._scheduler.is_choosing else None
         answer = self._claim_shards(limit, token, snapshot, settle | which | {"max_id_by_key": skipped})
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(own and answer.rows)
@@ -134,7 +134,7 @@ class ShardQueue(Queue):
         if not deep:
             self._shards_per_claim = self._settings.shards
         else:
-            # If a few shards hold most of what waits, every other claim takes only so many, and more of each.
+            # If a few shards hold most of the backlog, the next claim takes only that many shards, and more of each.
             self._shards_per_claim = (
                 share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
             )

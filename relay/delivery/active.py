@@ -16,7 +16,7 @@ from sinks.base import Cancellation, Outcome
 from sinks.concurrency import Origin
 
 LONGEST_WAIT_S = 1.0
-"""The seconds after its claim at which a message is given back if it has not started."""
+"""A message that has not started this many seconds after its claim is given back."""
 
 
 class Purpose(NamedTuple):
@@ -41,10 +41,10 @@ class ActiveClaim:
     """The `time.monotonic()` of its arrival."""
     lease: Lease
     context: Context
-    """The context that has its trace span."""
+    """The context in which the claim's trace span is the current one."""
     resources: ExitStack
     is_scheduled: bool = False
-    """True once the scheduler has its messages, which then end in parts."""
+    """True once the scheduler has the messages. They are then settled as they end, and not all at once."""
 
 
 @dataclass(slots=True, eq=False)
@@ -70,17 +70,17 @@ class Sent:
 
     active: ActiveClaim
     claim: Claim
-    """The messages that it is about."""
+    """A claim with only the messages that this result covers."""
     outcomes: Sequence[Outcome]
-    """One for each of these messages."""
+    """The outcome of each message of `claim`."""
     answers: Sequence[Outcome] = ()
     """The outcomes of the messages that the sink got."""
     error: BaseException | None = None
-    """The exception of the sink. The answers are then stand-ins."""
+    """The exception that the sink raised. `answers` then has a `Defer` for each message in place of the sink's."""
     purpose: Purpose = USUAL
     certain: bool = True
     """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""
     is_overlapped: bool = False
-    """True if the worker went on meanwhile, so that a later send may have opened the circuit."""
+    """True if other sends ran beside this one, so that a later one may have opened the circuit."""
     surplus: Collection[str] = ()
-    """The destinations that are only slow. The settle leaves their messages parked."""
+    """The destinations that work but are slow. The settle leaves their messages parked."""

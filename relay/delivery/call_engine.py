@@ -1,4 +1,4 @@
-"""The round of a worker whose messages end one by one. It connects the outbox to a `sinks.scheduling` scheduler."""
+"""The round of a worker whose messages end one by one: it feeds the outbox's messages to a `Scheduler`."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ from sinks.scheduling.jobs import CANCELLED, PREFETCH_S, Job, jobs_of, link_lane
 from sinks.scheduling.scheduler import Scheduler
 
 MOST_BATCHES = 3
-"""The batches' worth of bytes at which a worker stops claiming. One of them is kept for idle destinations. The worker's
-two largest claims do not count, so that huge, slow messages do not stop the others. Nor do those of stuck jobs.
+"""A worker stops claiming once its claims have this many times `batch_bytes`. The last batch is kept for idle
+destinations. Stuck jobs and the two largest claims do not count, so that huge, slow messages do not stop the others.
 """
 LEAST_AHEAD_S = 0.005
-"""The seconds' worth of jobs that a worker fetches ahead without a backlog: about the time of a claim."""
+"""Without a backlog, a worker claims ahead only the jobs for this many seconds, which is about the time of a claim."""
 QUICK_TURN_S = 0.002
-"""If a slot becomes free more often than every so many seconds, claims cannot keep up without fetching far ahead."""
+"""If slots become free at shorter intervals than these seconds, a worker must claim far ahead to keep them busy."""
 
 
 class CallEngine(Engine):
-    """Settles what has ended, claims for the free slots, and hands the new messages to the scheduler. If all that has
-    ended was delivered, one call to the database does the first two steps.
+    """Each round settles the jobs that have ended, claims for the free slots, and gives the new jobs to the scheduler.
+    If all ended jobs were delivered, the settle and the claim share one round trip to the database.
     """
 
     def __init__(self, queue: Queue, sink: Sink, **arguments: Any) -> None:
@@ -54,11 +54,11 @@ class CallEngine(Engine):
         self._endings = Endings()
         self._unsettled_endings: deque[Ending] = deque()
         self._ahead_s = PREFETCH_S
-        """The seconds' worth of jobs to fetch ahead."""
+        """The worker claims ahead as many jobs as it finishes in this many seconds."""
         self._call_s = 0.0
-        """The mean seconds of the calls that have ended last."""
+        """The mean duration, in seconds, of the calls that were collected last."""
         self._split: tuple[Sequence[Job], Sequence[Job]] | None = None
-        """The lanes of the newest claim, and its jobs that must be given back before those start."""
+        """The lanes of the newest claim, and the last attempts that must be given back before these lanes start."""
         self._scheduled: list[ActiveClaim] = []
         """In an ordered sink, the claims that still own their whole shards."""
         self._suspects = Suspects(queue.in_flight)
@@ -70,7 +70,7 @@ class CallEngine(Engine):
         return self._scheduler
 
     def link_consumer(self) -> ConsumerLink:
-        """Return the link through which a consumer of a broker shares this worker's sink. Call it before any round."""
+        """Return the link through which a fetcher shares this worker's sink. Call it before the first round."""
         self._link = ConsumerLink(self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._shutdown)
         return self._link
 
@@ -101,13 +101,13 @@ class CallEngine(Engine):
     def until_due(self) -> float | None:
         if self.has_claims:
             return 0.0 if self._unsettled_endings else min(self._scheduler.until_due(self._feed), LONGEST_WAIT_S)
-        # The consumer's jobs may have made room.
+        # The fetcher's jobs may have freed a slot.
         return 0.0 if self._link is not None and not self._scheduler.until_due(self._feed) else None
 
     # Settle.
 
     def _settle_ended(self) -> None:
-        # If a claim follows anyway, the settle costs no round trip of its own.
+        # If a claim follows anyway, collect at once: the settle can share that claim's round trip.
         jobs = self._scheduler.collect(self._feed, early=not self._claimer.knows_next and self._room() > 0)
         if self._link is not None:
             self._link.receive(jobs)
@@ -124,7 +124,7 @@ class CallEngine(Engine):
             self._claimer.look_again()
 
     def _delete_cancelled(self, job: Job) -> None:
-        """The operator has left the message if it has a `dedupe_key`, or if it was still the broker's."""
+        """Delete a cancelled job's message. The operator's command leaves one with a `dedupe_key`, or a broker's."""
         claim, number = cast(ClaimOrigin, job.origin).active.claim, job.message.id
         shard = next(row.shard or 0 for row in claim.rows if row.id == number)
         self.queue.database.run(statement("running/delete_message"), {"sink": claim.sink, "shard": shard, "id": number})
@@ -146,7 +146,7 @@ class CallEngine(Engine):
         for active, taken in ids.items():
             if is_written:
                 active.lease.renewed(asked_at)
-            elif len(ids) > 1:  # Only some of them may be gone.
+            elif len(ids) > 1:  # Perhaps only some of the claims are lost, so settle each alone.
                 self._write(
                     Ending([job for job in ending.jobs if cast(ClaimOrigin, job.origin).active is active]),
                     {active: taken},
@@ -171,7 +171,7 @@ class CallEngine(Engine):
         if not self._may_claim():
             return 0
         if self._surplus.is_parking and not self._recovery.is_testing:
-            return self._scheduler.space(self._feed)  # The messages of other destinations may be far behind.
+            return self._scheduler.space(self._feed)  # Other destinations' messages may lie far behind.
         ahead_s = 0.0 if self._recovery.is_testing else self._ahead_s
         return self._scheduler.room(self._feed, ahead_s=ahead_s, slow=self._surplus.rooms(), top_up=top_up)
 
@@ -187,7 +187,7 @@ class CallEngine(Engine):
         return sum(sizes[:-2]) < MOST_BATCHES * self._settings.batch_bytes
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
-        """Narrow the claims of long jobs to their keys. Return True if other workers have newly done so."""
+        """Narrow the claims of long jobs to their keys. Return True if other workers' narrowing has freed keys."""
         long_since = time.monotonic() - LONGEST_WAIT_S
         self._scheduled = [one for one in self._scheduled if one.claim.token in self.queue.in_flight]
         long = [one.claim for one in self._scheduled if one.received_at < long_since and not one.claim.waiting]
@@ -220,9 +220,9 @@ class CallEngine(Engine):
                 self._start_lanes(active, lanes)
 
     def _ahead_after(self, claim: Claim) -> float:
-        """Return the seconds' worth of jobs to fetch ahead after this claim.
+        """Return the value of `_ahead_s` after this claim.
 
-        If its newest message has hardly waited, some relay keeps up, and may have a free slot for the next ones.
+        If the claim's newest message has hardly waited, there is no backlog, and another relay may have a free slot.
         """
         if not self._settings.runs_jobs or self._call_s < QUICK_TURN_S * self._scheduler.slots():
             return PREFETCH_S
@@ -236,7 +236,7 @@ class CallEngine(Engine):
         self._scheduled += [active] if active.claim.ordered else []
 
     def _start_split(self, active: ActiveClaim) -> None:
-        """Give the waiting last attempts of a claim back, and only then start its other jobs: one may be the crash."""
+        """Give back the last attempts that would wait, and only then start the other jobs: one may crash the relay."""
         if self._split is None:
             return
         (lanes, waiting), self._split = self._split, None
@@ -250,7 +250,7 @@ class CallEngine(Engine):
                 self._scheduler.reserve_slot(self._feed)
 
     def _postpone(self, active: ActiveClaim) -> None:
-        # The settle needs its key. Its data must not be read if that could be what kills the relay.
+        # The settle needs the suspect's key. Large data stays unread, because reading it may be what kills the relay.
         if self._read(active, self._settings.batch_bytes):
             active.claim.unsent.clear()
             self._settler.settle(Sent(active, active.claim, [self._suspects.postponement()] * len(active.claim.rows)))
@@ -283,7 +283,7 @@ class CallEngine(Engine):
 
 
 def _is_fragile(claim: Claim, last: Collection[int]) -> bool:
-    """Return whether a crash would make most of a claim's messages dead or suspect. It would do that to the waiting
-    ones too, so then none is fetched ahead.
+    """Return whether a crash would make most of a claim's messages dead or suspect. Messages that only wait for a slot
+    would share that fate, so the worker then claims none ahead.
     """
     return 2 * sum(1 for row in claim.rows if row.deaths or row.id in last) > len(claim.rows)

@@ -1,4 +1,4 @@
-"""The claims of one worker: how large they may be, their leases, and the claim that a settle makes in the same call."""
+"""Makes the claims of one worker, decides their size, and has their leases renewed."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ from relay.telemetry.metrics import Metrics
 from relay.timers import Interval, period_s
 
 SLOW_CLAIM_SHARE = 0.1
-"""The fraction of the lease from which a claim is too slow to share a call with a settle. Its time-out would undo the
-settle, and no heartbeat renews the lease meanwhile.
+"""A claim that takes more than this fraction of the lease gets a round trip of its own. If it shared one with a settle,
+its time-out would undo the settle, and no heartbeat renews the new lease meanwhile.
 """
 SLOW_SKIP_S, SKIP_SHARE = 0.02, 0.2
-"""An empty claim beside running sends may read a key's whole backlog in order to skip it. From this many seconds on,
-such claims take at most this fraction of the time.
+"""While keys are being sent, a claim may read their whole backlog only to skip it, and find nothing. If that takes
+longer than `SLOW_SKIP_S`, the worker pauses, so that such claims take at most `SKIP_SHARE` of its time.
 """
 
 
@@ -47,7 +47,7 @@ class Claimer:
         self._leases = leases
         self._metrics = metrics
         self.knows_next = False
-        """True if the result of the next `claim` is known already: it is `_next`."""
+        """True if the next `claim` returns `_next` without asking the database."""
         self._next: ActiveClaim | None = None
         self._unconfirmed: UUID | None = None
         """The token of a claim that was requested, and whose response was lost."""
@@ -89,9 +89,7 @@ class Claimer:
         return active
 
     def settle(self, claim: Claim, settlement: Settlement, room: int) -> None:
-        """Settle a claim, and raise as `Queue.settle` does. In the usual case, the same call makes the next claim, of
-        up to `room` messages.
-        """
+        """Settle a claim, and raise as `Queue.settle` does. Usually the same round trip claims `room` more messages."""
         if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
             asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
             with self._queue.database.held():
@@ -100,11 +98,11 @@ class Claimer:
             return
         with self._queue.database.held():
             self._queue.settle(claim, settlement)
-        with suppress(RelayError):  # The next claim tries again, but a shutdown or an open circuit makes none.
+        with suppress(RelayError):  # A next claim would do this, but a stop or an open circuit makes none.
             self._abandon_unconfirmed()
 
     def begin(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
-        """Do `hold`, and count the claim among the worker's own."""
+        """Call `keep_alive`, and add the claim to the worker's `in_flight`."""
         active = self.hold(claim, purpose, asked_at)
         self._queue.in_flight[claim.token] = claim
         return active
@@ -125,17 +123,17 @@ class Claimer:
         active.context.run(active.resources.close)
 
     def expect_nothing(self) -> None:
-        """Note that a claim right now would find nothing."""
+        """Let the next `claim` return None at once, because the last one has left nothing."""
         self.knows_next = True
 
     def look_again(self) -> None:
-        """Forget that the next claim was known to find nothing."""
+        """Undo `expect_nothing`, because messages may have become due."""
         self.knows_next = self._next is not None
 
     @contextmanager
     def removing(self, ids: Mapping[ActiveClaim, Collection[int]]) -> Iterator[None]:
         """After the block, forget these messages of each claim, and end the claims that have no others."""
-        self.look_again()  # The block may make messages due.
+        self.look_again()
         try:
             yield
         finally:

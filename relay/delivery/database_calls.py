@@ -92,8 +92,7 @@ class DatabaseCalls:
     def read(self, message: int, read: Callable[[], None]) -> ReadFailure | None:
         """Call `read`, which fetches the data of the message with this id. Return None on success.
 
-        The message is blamed if the read times out, or fails twice in a row although claims succeed. It then runs out
-        of attempts.
+        The failure costs the message an attempt if the read times out, or fails twice in a row although claims succeed.
         """
         try:
             read()

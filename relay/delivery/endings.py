@@ -1,4 +1,4 @@
-"""Sorts the jobs that have ended into settles, and describes each settle as the result of one claim."""
+"""Sorts the jobs that have ended into settles. Only the jobs of a probe wait for each other."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ class Ending(NamedTuple):
 
     jobs: Sequence[Job]
     active: ActiveClaim | None = None
-    """Their claim, if they are one piece of evidence, as the messages of a probe are. Otherwise each call is one."""
+    """Their claim, if the jobs are judged together, as those of a probe are. With None, each call is judged alone."""
     error: BaseException | None = None
     """The unexpected exception of their call."""
 
 
 @dataclass(slots=True, eq=False)
 class _Group:
-    """Jobs that wait for each other's end."""
+    """Jobs that are settled together. `left` is the number of those that have not ended."""
 
     ending: Ending
     left: int
 
 
 class Endings:
-    """Keeps the jobs of a group back until all of them have ended."""
+    """Keeps the jobs of a probe back until all have ended, because only together do they show an outage."""
 
     def __init__(self) -> None:
         self._groups: dict[Job, _Group] = {}
@@ -50,7 +50,7 @@ class Endings:
         return self._probe is not None and self._probe.left > 0
 
     def expect_probes(self, active: ActiveClaim, lanes: Sequence[Job], unavailable: Collection[str]) -> None:
-        """Make a group of a probe of the circuit, of a search, or of each probe of an unavailable destination."""
+        """Group the jobs of each probe in a claim. It may test the circuit, a search, or unavailable destinations."""
         if active.purpose != USUAL:
             group = self.expect(active, lanes)
             self._probe = group if active.purpose.is_probe else self._probe
@@ -71,7 +71,7 @@ class Endings:
         return group
 
     def of(self, ended: Sequence[Job], stuck: Collection[Job] = ()) -> list[Ending]:
-        """Return the settles that are due now that these jobs have ended. No group waits for `stuck` jobs alone."""
+        """Return the settles that the end of these jobs makes due. A group does not wait for its stuck jobs."""
         endings = [Ending([job for job in ended if job not in self._groups] if self._groups else ended)]
         for job in ended if self._groups else ():
             if (group := self._groups.pop(job, None)) is not None:
@@ -87,7 +87,7 @@ class Endings:
 
 
 def _without_crashes(ending: Ending) -> list[Ending]:
-    """Return an ending without the calls that raised an unexpected exception, and then one for each of these."""
+    """Give each call that raised an unexpected exception a settle of its own, after that of the other jobs."""
     crashes: dict[object, Ending] = {}
     for job in [job for job in ending.jobs if job.outcome is not DELIVERED]:
         if isinstance(job.outcome, Failed) and not isinstance(job.outcome.error, SinkUnavailable):
@@ -107,7 +107,7 @@ def ids_by_claim(jobs: Iterable[Job]) -> dict[ActiveClaim, set[int]]:
 
 
 def pool_refused(ending: Ending, recovery: Recovery) -> None:
-    """Pass the evidence of each call or probe to `recovery`, and give refused jobs the pools in which they wait."""
+    """Tell `recovery` what each call or probe was refused. The outcomes of refused jobs then say where to park them."""
     if ending.error or (
         recovery.is_untroubled and ending.active is None and all(job.outcome is DELIVERED for job in ending.jobs)
     ):
@@ -128,14 +128,14 @@ def pool_refused(ending: Ending, recovery: Recovery) -> None:
 
 
 def sent_of(ending: Ending, ids: dict[ActiveClaim, set[int]]) -> Sent:
-    """Return an ending as the result of one claim. That is a new one, unless the jobs are all that is left of theirs.
+    """Return the result of ended jobs as a `Sent`. They move to a new claim, unless they are all the rest of their own.
 
     Args:
-        ids: the message ids of its jobs, by claim.
+        ids: the message ids of the jobs, by claim.
     """
     first = next(iter(ids))
     claim = first.claim
-    # The history would copy the mark of a narrowed claim.
+    # A narrowed claim is replaced too, or the history would show its mark "(keys only)" in the worker's name.
     if len(ids) > 1 or len(ids[first]) < len(claim.rows) or claim.is_narrowed:
         claim = regroup([(active.claim, taken) for active, taken in ids.items()], uuid4())
     others = {job.message.id: job.outcome or UNSENT for job in ending.jobs if job.outcome is not DELIVERED}

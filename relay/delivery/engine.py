@@ -1,7 +1,7 @@
 """The steps that all workers share: a claim, the checks before a send, and the send of a whole batch.
 
 `claimer.py` sizes and keeps the claims, `sender.py` calls the sink, and `settler.py` writes the outcomes. `recovery.py`
-has all that follows from a failing broker or destination.
+reacts to a broker or a destination that fails.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class Engine(ABC):
         self.claimed = 0
         """The number of non-empty claims so far."""
         self.waited_s = 0.0
-        """The age of the last claim's oldest message at that claim, in seconds."""
+        """The seconds for which the oldest message of the last claim had waited for it."""
         self.is_finishing = False
         """True once the worker has seen the stop, and only waits for its running calls."""
         self.on_backlog: Callable[[], None] = lambda: None
@@ -82,12 +82,10 @@ class Engine(ABC):
 
     @abstractmethod
     def _room(self) -> int:
-        """Return the most messages that a settle may claim in the same call."""
+        """Return the most messages that a settle may claim in its own round trip to the database."""
 
     def _claim(self, room: int) -> ActiveClaim | float | None:
-        """Return the claim that the last settle has made, or else one of up to `room` messages. Otherwise, return as
-        `run_once` does.
-        """
+        """Claim up to `room` messages, and count the claim. The result is that of `Claimer.claim`."""
         active = self._claimer.claim(room)
         if isinstance(active, ActiveClaim):
             claim = active.claim
@@ -128,7 +126,7 @@ class Engine(ABC):
         self._settler.settle(sent, self._room)
 
     def _decided(self, active: ActiveClaim) -> dict[int, Outcome]:
-        """Return the outcomes, by position, of the messages that the sink does not get."""
+        """Return the outcomes, by position, of the messages that must not be sent, such as expired ones."""
         skipped = self.queue.shared.destinations.skip_unavailable(active.claim)
         return not_sent(active.claim, skipped, fenced=self._sender.sink.fenced)
 
@@ -187,13 +185,13 @@ class Engine(ABC):
         return self._calls.schema_fits
 
     def until_due(self) -> float | None:
-        """Return the most seconds until the next round, for the sake of its claims; None if there are none."""
+        """Return the seconds until the worker's claims need the next round; None if it has no claims."""
         return 0.0 if self.has_claims else None
 
     def ping(self) -> bool:
         """Return whether the connection still leads to a writable server. If not, the next claim connects again.
 
-        An empty claim would cost more than this, because each vacuum makes PostgreSQL plan it again.
+        A ping is cheaper than an empty claim, which PostgreSQL plans again after each vacuum.
         """
         with suppress(RelayError):
             if self.queue.database.query(statement("process/ping")):

@@ -17,8 +17,8 @@ def last_attempts(claim: Claim, max_attempts: int) -> set[int]:
 
 
 def split_off_waiting(lanes: Sequence[Job], last: Collection[int], free_slots: int) -> tuple[list[Job], list[Job]]:
-    """Take each job of `last` that would have to wait out of its lane, with those behind it. Return the lanes that
-    remain, and the jobs that were taken out.
+    """Take each job out of its lane that would have to wait and whose id is in `last`, with the jobs behind it. Return
+    the lanes that remain, and the jobs that were taken out.
     """
     kept, taken = list[Job](), list[Job]()
     for first in lanes:

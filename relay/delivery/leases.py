@@ -26,7 +26,7 @@ from relay.statements import statement
 POLL_INTERVAL_S: Final = 0.25
 """Seconds between checks whether a reload has shortened the lease."""
 REMEMBERED_LEASES: Final = 10
-"""The time for which a lease that ran out is remembered, as a multiple of its length."""
+"""The number of lease lengths for which the process remembers that a lease ran out."""
 
 
 class Lease:
@@ -38,7 +38,7 @@ class Lease:
         self._valid_until = asked_at + seconds
         self._lost = False
         self.ran_out_at: float | None = None
-        """The `time.monotonic()` at which it ended for lack of a renewal, if it has."""
+        """The `time.monotonic()` at which the lease ran out for lack of a renewal; None if it has not."""
 
     def renewed(self, asked_at: float) -> None:
         """Restart the lease at `asked_at`, the `time.monotonic()` from before the renewal was requested."""
@@ -84,7 +84,7 @@ class Leases:
                     self._note_run_out(claim.sink, lease.ran_out_at, seconds)
 
     def _note_run_out(self, sink: str, at: float, seconds: float) -> None:
-        # One outage ends all leases within their length. Only a later lease shows that the fault repeats.
+        # A single outage ends many leases within one lease length. Only a later loss shows that the fault repeats.
         before, remembered_s = self._ran_out_at.get(sink, -math.inf), REMEMBERED_LEASES * seconds
         if at >= before + seconds:
             self._ran_out_at[sink] = at
@@ -134,7 +134,7 @@ class Heartbeat:
         self._failing = False
 
     def run(self) -> None:
-        # Graceful stop or not: what is still being sent still needs its lease.
+        # A graceful stop does not end the loop, because the running sends still need their leases.
         while not self._wait():
             self.beat()
         self._database.close()
@@ -178,7 +178,7 @@ class Heartbeat:
         for lease in leases:
             renewed = ours.get(lease.claim.token)
             if renewed is None:
-                # Settled a moment ago, or taken away: nothing of it may be sent any more.
+                # The claim was settled a moment ago, or was taken away. None of its messages may be sent any more.
                 lease.lose()
             elif renewed:
                 lease.renewed(asked_at)

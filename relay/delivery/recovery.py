@@ -18,7 +18,7 @@ from sinks.base import Outcome, SinkUnavailable
 
 
 class Recovery:
-    """The engine's one way to the handling of failures. While all is delivered, it changes nothing."""
+    """The engine reports each send here. While all messages are delivered, that changes nothing."""
 
     def __init__(self, queue: Queue, sender: Sender, shutdown: Shutdown) -> None:
         self._queue = queue
@@ -35,7 +35,7 @@ class Recovery:
 
     @property
     def is_untroubled(self) -> bool:
-        """True if a delivery is no evidence, because nothing is refused."""
+        """True if no destination or message is being refused, so that a delivery need not be reported."""
         return not (self._destinations.unavailable or self._destinations.refusals.selective)
 
     def next_purpose(self) -> Purpose:
@@ -54,7 +54,7 @@ class Recovery:
         return claim
 
     def pooled(self, sent: Sent) -> Sequence[Outcome]:
-        """Note which messages of one send were refused. Return its outcomes, with the pools in which these wait."""
+        """Note which messages of a send were refused. Return its outcomes, which say where to park those."""
         # At a stop, a sink defers messages without any fault.
         if self._shutdown.is_set() or not sent.answers or not isinstance(sent.error, SinkUnavailable | None):
             return sent.outcomes
@@ -66,14 +66,14 @@ class Recovery:
     def note(self, sent: Sent, settlement: Settlement) -> None:
         """Open or close the circuit after a send, and plan a search if one is due."""
         search, is_probe = sent.purpose
-        # A send that began before the circuit opened is no news. Only a probe shows whether the outage is over.
+        # Ignore a send that began before the circuit opened. Only a probe shows whether the outage is over.
         if not sent.answers or (sent.is_overlapped and self._circuit.reason is not None and not is_probe):
             return
         if settlement.unavailable is not None:
             reason = sent.error.reason if isinstance(sent.error, SinkUnavailable) else settlement.unavailable
             self._record_outage(sent, reason, len(settlement.delivered))
         elif sent.error is not None and len(sent.answers) > 1:
-            # Refusals depend on the message. Batches start over at one, until the cause is alone and can be parked.
+            # One message may be the cause. Batches start again at one message, until it is alone and can be parked.
             self._sender.timer.start_over()
         else:
             self._sender.answered(sent.answers)

@@ -25,7 +25,7 @@ REPORT_INTERVAL_S: Final = 1.0
 VALID_S: Final = 10.0
 """The seconds after which the jobs of a relay that has died are no longer listed."""
 LONGEST_TEXT: Final = 2000
-"""The characters of a kind or a key that are reported."""
+"""The most characters of a kind or a key that are reported."""
 
 
 class RunningJobs:
@@ -42,7 +42,7 @@ class RunningJobs:
         self._timer = Interval(REPORT_INTERVAL_S)
         self._counter = count(1)
         self._numbers: dict[ScheduledCall, int] = {}
-        """The number of each job that the last report had."""
+        """For each job of the last report, the number by which `relay.running_jobs` knows it."""
         self._is_failing = False
 
     def report(self, database: Database) -> None:
@@ -66,7 +66,8 @@ class RunningJobs:
         owners = {
             call: (sink, scheduler)
             for sink, scheduler in self._schedulers()
-            for call in scheduler.stoppable_calls(since)
+            if scheduler.can_cancel
+            for call in scheduler.old_calls(since)
         }
         if not (owners or self._numbers):
             return

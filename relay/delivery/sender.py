@@ -69,7 +69,7 @@ class Sender:
         self._secrets_timer.restart()
         self._secrets_failed = False
         self._replaced: Sink | None = None
-        """The sink before the last change of secrets. A call that started during the change has opened it again."""
+        """The sink with the previous secrets. It is closed once more, as a starting call may have reopened it."""
 
     @property
     def is_open(self) -> bool:
@@ -148,7 +148,7 @@ class Sender:
                 certain = certain and not error.unknown
                 if certain:
                     raise
-                # The broker can say later what became of it, as long as nobody else asks under another token.
+                # The broker can still tell whether it has the batch, as long as nobody asks under another token.
                 if is_too_large or lease.lost() or self._shutdown.is_set() or time.monotonic() > ask_until:
                     raise SinkUnavailable(error.reason, unknown=True) from error
                 self.close()
@@ -267,6 +267,6 @@ class Sender:
             self._shared.could_open = False
             return False
         if self._shared.could_open is False and isinstance(self.sink, Concurrent) and not self.sink.has_broker:
-            self.worked()  # Its jobs are imported at last, and there is no broker whose answer would show that.
+            self.worked()  # The jobs are imported at last. No broker could answer a probe, so close the circuit.
         self._open = self._shared.could_open = True
         return True

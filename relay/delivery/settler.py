@@ -39,13 +39,13 @@ class Settler:
         self._metrics = metrics
 
     def settle(self, sent: Sent, room: Callable[[], int] = lambda: 0) -> bool:
-        """Write the result of a send. In the usual case, the same call claims up to `room()` further messages."""
+        """Write the result of a send. Usually the same round trip claims up to `room()` further messages."""
         if sent.error is not None:
             return self._settle_error(sent, sent.error)
         settlement = self._queue.decide(sent.claim, sent.outcomes)
         self._recovery.note(sent, settlement)
         is_written = self._write_outcomes(sent, settlement, room)
-        # Where an answer was unknown, a copy of the request may still be under way: its fence record must stay.
+        # After an unknown outcome, a copy of the request may still be under way, so its fence record must stay.
         if is_written and sent.answers and sent.certain and not (sent.claim.is_inferred or sent.is_overlapped):
             self._sender.settled.append(sent.claim.token)
         return is_written
@@ -84,7 +84,7 @@ class Settler:
         )
         log_settlement(self._name, settlement, self._queue.shared.destinations)
         if settlement.on_hold and self._sender.limiter is not None:
-            with suppress(RelayError):  # Later claims park them too.
+            with suppress(RelayError):  # After an error, later claims park the held messages.
                 park_ahead(self._queue.database, self._settings, claim.rows[0].id)
         return True
 
@@ -103,7 +103,7 @@ class Settler:
         self._recovery.note(sent, settlement)
         if settlement.unavailable is not None or len(sent.answers) > 1:
             return self.release(claim, unknown=error.unknown, reason=error.reason)
-        settlement.unknown = claim.token if error.unknown else None  # The message itself is refused, and is parked.
+        settlement.unknown = claim.token if error.unknown else None  # The broker refuses only this message.
         return self._write_outcomes(sent, settlement, lambda: 0)
 
     def _settle_crash(self, claim: Claim, error: BaseException) -> bool:

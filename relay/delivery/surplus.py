@@ -1,4 +1,4 @@
-"""The backlog of a destination that works but is slow. It is parked, so that claims reach the other destinations.
+"""Parks the *surplus* of a slow destination, the messages that it has no room for, so that claims reach the others.
 
 Each priority and group is parked under a name of its own, so that they still take turns.
 """
@@ -20,7 +20,7 @@ from sinks.scheduling.scheduler import Scheduler
 
 SLOW = "it is slow, so this message waits for its turn"
 MOST_NAMES = 100
-"""The number of names of one destination from which further groups share one."""
+"""Once a destination has this many names, further groups are parked under a shared one."""
 ORDINARY: Share = (NORMAL, NO_GROUP)
 
 
@@ -29,7 +29,7 @@ class Surplus:
 
     def __init__(self) -> None:
         self.levels: dict[str, int] = {}
-        """The level of each name. The name that has waited longest for its turn comes first."""
+        """The priority level of each name. The name that has waited longest for its turn comes first."""
         self._credit = Shares().credit
 
     def name_for(self, destination: str, share: Share) -> str:
@@ -59,7 +59,7 @@ class SurplusParking:
         self._scheduler = scheduler
         self._parked: dict[str, Surplus] = {}
         self._unparked: set[int] = set()
-        """The ids of the last refill. They have had their turn, and would lose it if they were parked again."""
+        """The ids that `refill` unparked last. They have waited for their turn, and are not parked again."""
         self.is_parking = False
         """True if the last claim had a surplus."""
 
@@ -73,10 +73,10 @@ class SurplusParking:
         return {name for slow, surplus in self._parked.items() if slow not in unavailable for name in surplus.levels}
 
     def set_aside(self, claim: Claim, lanes: Sequence[Job]) -> None:
-        """Give an outcome that parks it to each lane for which a slow destination has no room."""
+        """Mark each lane for which a slow destination has no room, with an outcome that makes the settle park it."""
         rooms, unavailable, surplus = self.rooms(), self._queue.shared.destinations.unavailable, []
         sources = {row.id: row.destination for row in claim.rows} if rooms else {}
-        # Unparked messages have waited for their turn already.
+        # Messages that were parked before get the room first, because they have waited for their turn already.
         for job in sorted(lanes if rooms else (), key=lambda job: sources[job.message.id] is None):
             name = job.destination or ""
             if name in rooms and job.outcome is None and sources[job.message.id] not in unavailable:
@@ -85,7 +85,7 @@ class SurplusParking:
                     surplus.append((name, job))
         self.is_parking = bool(surplus)
         self._unparked.difference_update(sources)
-        with suppress(RelayError):  # Then they wait for a slot, and are given back if none comes.
+        with suppress(RelayError):  # After an error the jobs wait for a slot, and are given back if none comes.
             shares = self._queue.shares_of(claim) if surplus else {}
             for name, job in surplus:
                 parked = self._parked.get(name) or self._parked.setdefault(name, Surplus())

@@ -1,7 +1,7 @@
-"""Suspects: messages with which relays have died twice, in a worker whose messages end one by one.
+"""A *suspect* is a message that was claimed by two relays when they died. This module decides when a suspect may run.
 
 A suspect runs beside no other suspect, so that a further death shows which one is the cause. It does run beside long
-jobs, because waiting for them would stop the sink. Quick jobs keep clear of it during a short quiet time.
+jobs, because waiting for them would stop the sink. Around its start, the worker briefly claims nothing.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from relay.delivery.active import LONGEST_WAIT_S, ActiveClaim
 from sinks.base import Retry
 
 SPACING_S = 0.05
-"""The seconds between the returns of postponed suspects. Each takes a claim of its own, before all newer messages."""
+"""Postponed suspects become due this many seconds apart, because each needs a claim of its own, ahead of newer jobs."""
 POSTPONED = "not started: relays have died with it, and another such message is running"
 
 
 class Suspects:
-    """The one suspect of a worker, whose claims have the tokens `in_flight`."""
+    """Admits one suspect at a time to a worker. `in_flight` has the tokens of the worker's claims."""
 
     def __init__(self, in_flight: Collection[UUID]) -> None:
         self._in_flight = in_flight
@@ -45,12 +45,12 @@ class Suspects:
         if self.current is not None:
             return False
         self._admitted = active
-        if active.received_at > self._quiet_until + LONGEST_WAIT_S:  # New messages get at least half of the time.
+        if active.received_at > self._quiet_until + LONGEST_WAIT_S:  # At most half of the time is quiet.
             self._quiet_until = active.received_at + LONGEST_WAIT_S
         return True
 
     def dismiss(self, stuck: Collection[UUID]) -> None:
-        """Let the next suspect start if the current one has one of the `stuck` tokens. It may never end."""
+        """Let the next suspect start if the current one is a stuck job. `stuck` has the claim tokens of such jobs."""
         if self._admitted is not None and self._admitted.claim.token in stuck:
             self._admitted = None
 
@@ -62,7 +62,7 @@ class Suspects:
         return left_s if left_s > 0 and len(self._in_flight) > 1 else current
 
     def postponement(self) -> Retry:
-        """Return the outcome of a suspect that was not admitted. In a claim, it would share the current one's death."""
+        """Return the outcome of a suspect that was not admitted. A crash would count against it if it stayed."""
         now = time.monotonic()
         self._postponed_until = max(self._postponed_until, now) + SPACING_S
         return Retry(POSTPONED, self._postponed_until - now, counted=False)

@@ -21,7 +21,7 @@ CALL_LASTS_S: Final = 3.0
 
 
 class CallForHelp:
-    """The calls of one worker of `sink`, in the relay with the name `relay`."""
+    """Sends the call for help of one worker, at most every `CALL_INTERVAL_S`. `relay` and `sink` are names."""
 
     def __init__(self, database: Database, relay: str, sink: str) -> None:
         self._database = database

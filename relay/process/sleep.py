@@ -1,7 +1,7 @@
 """The sleep of a worker that has found nothing to claim.
 
-A worker sleeps until it is told of a message. If it finds one that nobody told it of, notifications are not to be had,
-and it polls: at once, and then ever more slowly. The slowest poll is made by the scheduler, for all sinks together.
+A worker sleeps until it is notified. If it finds a message without a notification, notifications do not work, so it
+polls: at once, and then ever more slowly. The maintenance thread makes the slowest poll, for all sinks together.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Sleep:
     def __init__(self) -> None:
         self.watch = Watch.POLLS
         self.quiet_until = 0.0
-        """The `time.monotonic()` until which the scheduler's last poll stands in for the worker's own."""
+        """The `time.monotonic()` until which the worker need not poll, because the maintenance thread has."""
         self.is_asleep = False
         """True while the worker waits for messages, and for nothing else."""
         self.woken_at = -math.inf
@@ -83,7 +83,7 @@ class Sleep:
             self._polled_at = self._worked_at
 
     def begin(self) -> float:
-        """Call this before `wait` or `until_work`. Return the time of the last `wake` that will not end them."""
+        """Forget earlier calls of `wake`, and return the time of the last. Call this before `wait` or `until_work`."""
         self._begun_at = time.monotonic()
         self._wake.clear()
         return self.woken_at

@@ -1,4 +1,4 @@
-"""One worker of a sink: a thread that runs the rounds of its `Engine`, and sleeps between them."""
+"""A worker, which is one thread of a sink, and the choice of its queue and its engine."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def new_engine(queue: Queue, sink: Sink, **arguments: Any) -> Engine:
 
 
 class Worker:
-    """The thread body of one worker: runs its `Engine` until the shutdown, and sleeps while there is no work.
+    """Runs the rounds of an `Engine` until the shutdown, and sleeps while there is no work.
 
     Args:
         call_for_help: in a sink that runs jobs, tells another relay that this worker has no free slot.
@@ -51,10 +51,9 @@ class Worker:
         self.idle = False
         """True if the last round claimed nothing."""
         self.worked_s = 0.0
-        """The seconds of all rounds that had a batch."""
+        """The total seconds of the rounds that claimed messages."""
 
     def wake(self) -> None:
-        """End the worker's sleep: there may be work."""
         self.sleep.wake()
 
     def run(self) -> None:

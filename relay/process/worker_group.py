@@ -1,4 +1,4 @@
-"""The threads that serve one sink: its workers, their consumers of a broker, and the watchers of its broker."""
+"""The threads of one sink: its workers, their fetchers, and the threads that measure its broker."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ class WorkerGroup:
         self.workers = workers
         self.consumers: list[Consumer] = []
         self.is_paused = False
-        """True while the database has the sink paused. Workers learn that from their claims, and consumers here."""
+        """True while the sink is paused. Fetchers read it here, whereas workers learn it from their claims."""
         for worker in workers:
             worker.engine.on_backlog = self._wake_sleepers
         self._shutdown = shutdown
-        # Any of them may call the broker, twice within a lease.
+        # A worker may wait for the broker for as long as a lease, so `/livez` allows it that much more time.
         self._threads = [shutdown.thread(f"sink {worker.engine.name}", worker.run, slack=lease) for worker in workers]
 
     def add(self, name: str, run: Callable[[], None]) -> None:
@@ -95,7 +95,7 @@ class SecretRenewal:
         if written == self._written:
             return current
         sink = reload_sink(self._settings, self._path[1])
-        # The watchers of a window and of consumers have the broker's own class, without a wrapper.
+        # The threads that only measure the broker use the sink's own class, without a wrapper.
         renewed = sink.sink_class(sink.config) if type(current) is sink.sink_class else sink.new_sink()
         current.close()
         self._written = written
@@ -110,7 +110,7 @@ def new_worker_group(
     Args:
         settings: the configuration that `sink` is part of.
         destination: the sink's `fingerprint`.
-        mark: ends the workers' names, which must differ from those of workers that are still finishing.
+        mark: a suffix for the workers' names, to tell them from earlier workers that are still finishing.
     """
     shared = context.sinks[sink.name] = SharedState(sink)
     shutdown = context.shutdown.child()

@@ -42,7 +42,7 @@ class Progress:
         self.unfinished: dict[int, None] = {}
         """The offsets of the records that were fetched and not acknowledged, in their order."""
         self.released = 0
-        """The number of those that are known not to have started."""
+        """The number of unfinished records that were given back without having started."""
         self.committed: tuple[int, str] | None = None
         """The offset and the note that were last sent; None if Kafka has refused them."""
         self.is_new = True

@@ -41,7 +41,7 @@ _FIELDS: Final = frozenset({MESSAGE_ID, KIND, CREATED_AT})
 
 
 class KafkaSource(Source):
-    """One consumer. `options` are those of the sink's producers."""
+    """One consumer of a group. `options` are the librdkafka options of the sink's producers."""
 
     def __init__(
         self, config: SinkConfig[KafkaOptions], options: Mapping[str, Any], subscription: Subscription, owner: Owner
@@ -58,9 +58,9 @@ class KafkaSource(Source):
         self._owned: dict[Partition, Progress | None] = {}
         """The assigned partitions. One has no progress until its first record."""
         self._items: dict[Partition, list[Any]] = {}
-        """What the client has handed out, and no fetch has had room for yet."""
+        """The messages that librdkafka has returned, and that no fetch has had room for yet."""
         self._withheld: list[Record] | None = None
-        """The records that wait for the answer to a commit. One that kills the process must have left its trace."""
+        """The records that wait until Kafka confirms a commit, whose note tells the next owner about a crash."""
         self._refusal = NO_ANSWER
         self._problem: str | None = None
         self._is_denied = False
@@ -168,7 +168,7 @@ class KafkaSource(Source):
         if member is not None:
             member.leave(wait_s)
 
-    # A client that is being closed calls these three from another thread, when it has no partitions here any more.
+    # A client that is being closed also calls these three, from another thread. They ignore that client.
 
     def _on_assign(self, consumer: Consumer, partitions: list[TopicPartition]) -> None:
         if consumer is self._consumer:
@@ -264,7 +264,7 @@ class KafkaSource(Source):
         return taken
 
     def _records_of(self, items: dict[Partition, list[Any]]) -> tuple[list[Record], bool]:
-        """Return the records, and whether they need a commit before they run."""
+        """Return the records, and whether a commit must precede their run, as for a new partition or after a crash."""
         records, is_risky, foreign_kind = [], False, self._subscription.foreign_kind
         for one, found in items.items():
             progress = self._checked(one, found[0].offset())
@@ -349,7 +349,7 @@ class KafkaSource(Source):
         self._commit(self._owned, is_running=True, repeats=member.needs_proof)
 
     def _commit(self, partitions: Iterable[Partition], *, is_running: bool, repeats: bool = False) -> None:
-        """Send what has changed, or with `repeats` all. The next commit makes up for a failure."""
+        """Commit the offsets that have changed, or with `repeats` all. The next commit makes up for a failure."""
         offsets = []
         for one in partitions:
             if (progress := self._owned.get(one)) and progress.next >= 0 and not progress.lease.is_lost():

@@ -53,7 +53,7 @@ class Child:
 
     def run(self) -> None:
         """Import the application. Then run each message that the parent sends and reply, until it sends None."""
-        # A signal for the whole group is handled by the relay: the running handler may finish. Not SIG_IGN: programs
+        # The relay decides what a stop signal means, so the running handler goes on. SIG_IGN would not do: programs
         # that a handler starts would inherit it.
         for number in (signal.SIGINT, signal.SIGTERM):
             signals.handle(number, lambda number, frame: STOP_SIGNAL.note())
@@ -114,7 +114,7 @@ class Child:
             if stop is not None and stop.outcome is not None:
                 cancel_all(KILL_DELAY_S)  # The job may have left threads behind.
             self._inbox.put(None)
-            self._connection.recv()  # Neither such threads nor an `on_stop` that hangs may outlive the relay.
+            self._connection.recv()  # Wait for the relay's end: no thread or `on_stop` may outlive it.
         except (EOFError, OSError):
             self._abandon()
 
@@ -124,7 +124,7 @@ class Child:
         The current message will be run again, so neither its handler nor its queries may go on.
         """
         try:
-            # The job must not begin another query meanwhile.
+            # Make the job sleep at its next step, so that it cannot begin another query.
             stack = stacks(self._main.ident)[self._main.ident]
             self._main.watch([one for one in stack if not is_ours(one)], lambda *step: time.sleep(2 * KILL_DELAY_S))
             cancel_all(KILL_DELAY_S)
@@ -141,7 +141,7 @@ def _run(application: Application, failures: Failures, work: Work, execution: Ex
 
 
 def _wake_main_thread(execution: Execution) -> None:
-    """Interrupt a job that has found no safe place by itself. That harms no other: the process runs no further job."""
+    """Signal a job that has reached no safe place in time. That harms no other job, as the child is then replaced."""
     interrupter = execution.interrupter
     if interrupter is not None and interrupter.waited_s() >= TICK_S / 2:
         signal.pthread_kill(threading.main_thread().ident or 0, INTERRUPT_SIGNAL)

@@ -45,9 +45,9 @@ class Declarations:
 
 
 def _needs_own_limit(call: Call, max_attempts: int) -> bool:
-    """Return whether a crash in this attempt would be judged by the sink's limit, and so otherwise than by the job's.
+    """Return whether the sink's `max_attempts` and the job's disagree on whether this attempt is the last.
 
-    Only the row tells the relay that finds the crash. A message that comes straight from a broker has none.
+    After a crash, another relay knows only the row, so that needs the job's limit. A broker's message has no row.
     """
     message, origin = call.messages[0], call.origin
     is_judged_otherwise = (message.attempts >= max_attempts) != (message.attempts >= origin.max_attempts)

@@ -25,7 +25,7 @@ class Misfit(JobFailure):
     """A payload is for another version of its job. The message waits for a relay that has that version.
 
     Args:
-        group: a number that the payloads share which the same version would take.
+        group: a hash of the mismatch. Payloads with the same hash wait together.
     """
 
     def __init__(self, reason: str, group: int = 0) -> None:
@@ -39,10 +39,10 @@ class Limits(NamedTuple):
     timeout_s: float | None = None
     max_attempts: int | None = None
     backoff: Sequence[float] | None = None
-    """The fields of a `Backoff`. A child process reports its limits as JSON."""
+    """The fields of a `JobBackoff`. They are a plain sequence, because a child process reports its limits as JSON."""
     has_reject_on: bool = False
     declared: Mapping[str, Any] | None = None
-    """The options of its messages, as `sinks.declared.Declared`. None for a handler that is no job."""
+    """The options that the job declares, as `sinks.declared.Declared`. None for a plain handler."""
 
 
 class Backoff(NamedTuple):
@@ -66,7 +66,7 @@ class JobDefinition:
     reject_on: tuple[type[BaseException], ...] = ()
     """The exceptions that make the job dead at once."""
     typed: bool | None = None
-    """Whether all annotated arguments are converted, or none. With None, those that the writer has converted are."""
+    """Which annotated arguments get their types back: all, none, or with None those that the writer converted."""
 
     def __init__(self, function: Callable[..., Any], kind: str, limits: Limits) -> None:
         self.function = function
@@ -78,7 +78,7 @@ class JobDefinition:
         self._inner = unwrap(function)
 
     def run(self, message: Message) -> Any:
-        """Call the function. An object holds its arguments by name, and an array by position."""
+        """Call the function. A JSON object gives the arguments by name, and an array by position."""
         by_position, by_name = self._read(message)
         try:
             result = self.function(*by_position, **by_name)
@@ -108,7 +108,7 @@ class JobDefinition:
         if message.body is not None:
             raise Reject("expected a JSON payload with the job's arguments, got bytes")
         is_typed = TYPED in message.headers if self.typed is None else self.typed
-        # Not `message.payload`, which the job's changes to its arguments would reach. This is also twice as fast.
+        # Parse anew: the job may change its arguments, and that must not change `message.payload`. It is also faster.
         payload = (parse_exactly if is_typed else _parse)(message.data.decode())
         by_position: Sequence[Any]
         by_position, by_name = (
@@ -132,7 +132,7 @@ class JobDefinition:
                 )
             except Mismatch as error:
                 reason = f"{MISFIT}: {error.path}: {error}"
-                # A writer has checked what it has converted, so its version of the job takes this value.
+                # The writer has checked the values that it converted, so it must have another version of the job.
                 if error.is_other_version or name in written:
                     raise Misfit(reason, crc32(reason.encode())) from None
                 raise JobFailure(reason) from None

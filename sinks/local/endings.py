@@ -49,7 +49,7 @@ class Failures(NamedTuple):
     """None where the application is not imported."""
 
     def conclude(self, error: BaseException, message: Message, stop_outcome: base.Outcome | None = None) -> Ending:
-        """Return the ending of a run that has raised `error`, after calling the hooks. The error is then used up.
+        """Call the hooks, and return the ending of a run that has raised `error`. This clears the error's frames.
 
         Args:
             stop_outcome: the outcome of a job that was stopped. Only the job's own `Reject` overrides it.
@@ -68,11 +68,11 @@ class Failures(NamedTuple):
 
     def _conclude(self, error: BaseException, message: Message) -> Ending:
         if isinstance(error, Misfit) and not self._rejects_misfits(message.kind):
-            # With a destination of their own, these messages share no probes with the other ones of their kind.
+            # A destination of their own parks these messages, while the others of their kind go on.
             return Ending(base.Defer(str(error), f"{message.kind} (arguments {error.group:08x})"))
         request = _request_in(error)
         outcome = _requested_outcome(request or error, message.kind)
-        # `raise Retry(…) from error` reports an error. A mere `raise Retry(…)` has dealt with what it was handling.
+        # `raise Retry(…) from error` reports that error to the log and the hooks. A plain `raise Retry(…)` does not.
         unexpected = error if request is None or outcome is None else request.__cause__
         if outcome is None:
             outcome = (base.Reject if self._is_fatal(error, message.kind) else base.Retry)(describe_error(error))
@@ -88,7 +88,7 @@ class Failures(NamedTuple):
                 tracebacks.append(f"{key} failed too. {self._for_log(second)}")
                 release_frames(second)
         if isinstance(outcome, base.Retry | base.Reject) and outcome.traceback is not None:
-            # Like a log, a span cannot be erased. The level `debug` allows the text in the log alone.
+            # A span cannot be erased later, so it gets the error's text only with `log_error_text`.
             with_text = outcome.traceback_with_text if self.options.log_error_text else None
             fail_span(message, outcome.reason, type(error).__name__, with_text or outcome.traceback)
         release_frames(error)
@@ -99,7 +99,7 @@ class Failures(NamedTuple):
         return handler is not None and _is_one_of(error, handler.reject_on)
 
     def _rejects_misfits(self, kind: str) -> bool:
-        """Return whether a job names `JobFailure` itself. With `reject_on=Exception`, no deployment may kill it."""
+        """Return whether `reject_on` names `JobFailure` itself. A mere `Exception` must not reject misfits."""
         handler = None if self.handlers is None else self.handlers.handler(kind)
         return handler is not None and JobFailure in handler.reject_on
 

@@ -1,4 +1,4 @@
-"""One call of a handler, which another thread can interrupt. Threads, tasks and child processes all use it."""
+"""The part of a `Run` in which the handler's own code runs, and in which another thread can interrupt it."""
 
 from __future__ import annotations
 
@@ -25,31 +25,31 @@ _NOTHING: Final = object()
 
 @dataclass(slots=True, eq=False)
 class Execution(Running):
-    """The call of a handler for one message. It gets at most one interrupt, so that its cleanup runs undisturbed."""
+    """Calls a handler in a thread, a task or a child process. It interrupts it at most once, to let it clean up."""
 
     packages: Collection[str] = ()
     """The application's packages."""
     must_stop: bool = False
-    """True once the interrupt is on its way, or waits for the handler's start."""
+    """True once the handler is to be interrupted, even if it has not started yet."""
     stop_outcome: Outcome | None = None
     """The outcome if the handler now ends with an exception."""
     programs: Programs = field(default_factory=Programs)
     """The programs that the job has started, as far as they are known."""
     task: asyncio.Task[Any] | None = None
-    """The task while the handler runs in it."""
+    """The task of an async handler; None before and after its run."""
     interrupter: Interrupter | None = None
     """Set once a plain handler has to stop, or an async one that blocks its loop."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
     _thread: TracedThread | None = None
-    """The thread while a plain handler runs in it."""
+    """The thread of a plain handler; None before and after its run."""
     _wake: Callable[[], None] | None = None
 
     def stop(self, outcome: Outcome | None, *, by_force: bool) -> None:
-        """Tell the job to stop, and interrupt it. A job that polls `should_stop` is only interrupted `by_force`. Call
-        this repeatedly until the job has ended.
+        """Make `should_stop` return True, and interrupt the job. A job that polls `should_stop` is interrupted only
+        `by_force`. Call this repeatedly until the job has ended.
 
         Args:
-            outcome: the new `stop_outcome`. With None the job is only told.
+            outcome: the new `stop_outcome`. With None, the job is not interrupted.
         """
         self.stop_outcome, self.is_asked_to_stop = outcome, True
         if outcome is None or not (by_force or not self.polls or self.must_stop):
@@ -69,7 +69,7 @@ class Execution(Running):
                 helper.interrupter.advance()
 
     def unblock(self, thread: TracedThread, task: asyncio.Task[Any]) -> None:
-        """Interrupt a task of an async job that has to stop, and that keeps its loop's thread from cancelling it."""
+        """Interrupt an async job that has to stop but blocks its event loop, which therefore cannot cancel the task."""
         with self._lock:
             if self.task is None or not self.must_stop or (base := getattr(task.get_coro(), "cr_frame", None)) is None:
                 return
@@ -79,7 +79,7 @@ class Execution(Running):
                 self.interrupter.advance()
 
     def end_queries(self) -> bool:
-        """Cancel the queries of the job's cleanup too. Return True while one is left."""
+        """Cancel all of the job's queries, even those of its cleanup. Return True while one still runs."""
         interrupters = [helper.interrupter for helper in list(self.programs.threads.values())]
         interrupters += [self.interrupter] if self.interrupter is not None else []
         return sum(one.advance(is_overdue=True) for one in interrupters) > 0
@@ -114,7 +114,7 @@ class Execution(Running):
             if result is not None and not isawaitable(result):
                 _refuse_unstarted(result)
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a job must not end the relay
-            self._enter(None, None)  # A signal may have interrupted the first call.
+            self._enter(None, None)  # A signal may have interrupted the `_enter` above.
             if result is _NOTHING or not isinstance(error, Interrupted):
                 return self._missed(Interrupted, error) or error
         if result is not None and isawaitable(result):
@@ -172,8 +172,8 @@ class Execution(Running):
         return Interrupted() if task is None else asyncio.CancelledError()
 
     def _missed(self, kind: type[BaseException], error: BaseException | None = None) -> BaseException | None:
-        """Return the interrupt of a job that has ended before a safe place. Its query or program may have been cut
-        short, so neither its return nor its `error` counts.
+        """Return an interrupt for a job that had to stop, but ended before it could be interrupted; else None. Its
+        query or program may have been cut short, so neither its return nor its `error` counts.
         """
         if self.is_interrupted or self.interrupter is None or self.interrupter.traceback is None:
             return None

@@ -31,7 +31,7 @@ SHARING: Final = tuple(
         *("urllib3.connectionpool", "urllib3.poolmanager", "urllib3._collections", "httpcore", "redis.connection"),
     )
 )
-"""The modules that keep locks or pools for all jobs. A job under a decorator of theirs would never stop."""
+"""The modules whose locks or pools all jobs use. No job is interrupted inside one, so list none that wraps jobs."""
 
 _OURS: Final = tuple(f"{Path(__file__).parents[2] / name}{os.sep}" for name in ("sinks", "relay"))
 _STANDARD: Final = ("<", sysconfig.get_path("stdlib") + os.sep)

@@ -20,7 +20,7 @@ from sinks.local.tracebacks import describe_error, with_stack
 
 
 class InChild(Run):
-    """Any function, in the child process of a pool's thread. After a stop, the child is replaced."""
+    """The run of a function in a child process. Each thread of the pool has a child, and replaces it after a stop."""
 
     def __init__(
         self, call: Call, runner: Runner, identity: Hashable, child_of_thread: Callable[[], InProcess]
@@ -68,7 +68,7 @@ class InChild(Run):
                 self._child, self._is_sent, self._is_abandoned = None, False, False
 
     def _after_death(self, child: InProcess, message: Message, reason: str) -> Ending:
-        """Return the ending of a job whose child is gone. A new child calls the hooks, and knows `reject_on`."""
+        """Return the ending of a job whose child is gone. A new child calls the hooks and applies `reject_on`."""
         options, stop_outcome = self._runner.options, self._stop_outcome
         if isinstance(stop_outcome, base.Retry) and stop_outcome.counted:
             failure: JobFailure = with_stack(TimedOut(stop_outcome.reason), child.last_stack)

@@ -27,10 +27,10 @@ log = Events("sinks.local")
 
 
 class InRelay(Run):
-    """A run in the relay's own process."""
+    """What the runs in a thread and in a task share: both stop their job through an `Execution`."""
 
     _execution: Execution | None = None
-    """None until the job's turn: the garbage collector would scan the objects of all that wait for the loop."""
+    """None until the handler starts. Building it earlier would give the garbage collector more objects to scan."""
 
     def __init__(self, call: Call, runner: Runner, identity: Hashable, handler: Handler) -> None:
         super().__init__(call, runner, identity)
@@ -47,7 +47,7 @@ class InRelay(Run):
         block, execution = shared_loop().watch.look(now) if self._is_on_loop() else None, self._execution
         is_culprit = block is not None and execution is not None and block.culprit is execution
         if block is not None and not is_culprit:
-            # The time for which another job blocks the loop is not this one's.
+            # The time for which another job blocks the loop does not count towards this job's timeout.
             self._deadline = min(self._deadline + block.lost_s, now + self._timeout_s())
         super().check(now, phase)
         if is_culprit and execution is not None and block is not None and block.task is not None:
@@ -81,9 +81,9 @@ class InRelay(Run):
             stuck[self] = None
             if WATCHER.runs.get(self._identity) is self:
                 log.warning("job does not stop, and keeps its message", code="handler_stuck", **self._log_fields())
-            else:  # It has ended this moment.
+            else:  # The job has ended just now.
                 stuck.pop(self, None)
-        # Further stuck jobs keep their slots, so that threads have a bound. `/livez` fails then.
+        # Only `concurrency` stuck jobs release their slots, which limits the threads. With more, `/livez` fails.
         if self in list(stuck)[: self._runner.options.concurrency]:
             self.call.release_slot()
 
@@ -101,7 +101,7 @@ def _will_time_out(block: Block | None) -> bool:
 
 
 class InThread(InRelay):
-    """A plain function. It gets `Interrupted` at the next safe place."""
+    """The run of a plain function in a thread of the pool. A stop raises `Interrupted` at the next safe place."""
 
     def start(self) -> None:
         # A new context, or the job would see the variables of the thread's last job.
@@ -115,7 +115,7 @@ class InThread(InRelay):
         return self._conclude(execution, error, self._runner.failures)
 
     def _wake(self, native_id: int, programs: Programs) -> None:
-        """A thread that waits for a program gets its interrupt when that has ended."""
+        """Terminate the job's programs. A thread that waits for one cannot be interrupted until it has ended."""
         programs.add_of_thread(native_id, time.monotonic() - self._deadline + self._timeout_s())
         programs.signal(signal.SIGTERM)
 
@@ -124,7 +124,7 @@ class InThread(InRelay):
 
 
 class InTask(InRelay):
-    """An async function. It needs a thread only for what may block after its end."""
+    """The run of an async function on the shared loop. Only its hooks and its cleanup need a thread."""
 
     _task: asyncio.Task[None] | None = None
 
@@ -133,7 +133,7 @@ class InTask(InRelay):
         self._events.call(self._create_task)
 
     def _create_task(self) -> None:
-        # A new context, or the job would see the variables of the one whose end has started it.
+        # A new context, or the job would see the variables of the previous job, whose end has started this one.
         self._task = self._events.loop.create_task(self._run(), context=Context())
 
     async def _run(self) -> None:
@@ -141,7 +141,7 @@ class InTask(InRelay):
         self._done(execution, await execution.run_async(self._handler, self._task))
 
     def check(self, now: float, phase: Phase) -> None:
-        # Another job has cancelled all tasks, and this one before its first step, so it could not report its end.
+        # If another job cancels all tasks, a task that has not begun never runs, and cannot report its own end.
         if (task := self._task) is not None and task.cancelled() and self._execution is None:
             self._events.call(partial(self._done, self._new_execution(), asyncio.CancelledError()))
         super().check(now, phase)

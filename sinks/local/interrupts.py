@@ -20,16 +20,16 @@ from sinks.local.queries import Query, may_be_anothers, query_of, start_cancel
 from sinks.local.tracing import TracedThread, stack_from, stacks
 
 PATIENCE_S: Final = 0.25
-"""The seconds for which a library's loop may go on, and so may cleanup that was under way at the stop."""
+"""The seconds after which a library's loop is interrupted, and so is cleanup that began before the stop."""
 PATIENCE_CALLS: Final = 10_000
-"""The calls after which a library that recurses is interrupted, although it is in no loop."""
+"""A library that recurses without a loop is interrupted after this many calls."""
 
 
 class Interrupter:
-    """The stop of the work that a thread does above `base`, which is a frame or a function's code.
+    """Stops the *work* of a thread: all that it does in calls from `base`, which is a frame or a function's code.
 
     Args:
-        error: builds the exception. It returns None if the job has had its interrupt, or gets none.
+        error: builds the exception. It returns None after the job's interrupt. Without it, only queries are cancelled.
         packages: the application's packages.
     """
 
@@ -42,23 +42,22 @@ class Interrupter:
     ) -> None:
         self._thread, self.base, self._error, self._packages = thread, base, error, packages
         self.has_moved = False
-        """True once the thread has been back in Python code."""
+        """True once the thread has run Python code since the stop, so it is not in the same blocking call."""
         self.is_spared = False
-        """True if the thread was last in a query, or in cleanup that must not be disturbed."""
+        """True if the last `advance` found the thread in a query, or in cleanup that must not be disturbed."""
         self.traceback: TracebackType | None = None
-        """Where the work was at first."""
+        """The stack of the work at the first `advance`."""
         self._is_closed = self._is_overdue = self._began_in_cleanup = False
         self._seen: dict[FrameType, float] = {}
-        """The frames of the latest stack, each with the `time.monotonic()` since when."""
+        """The frames of the latest stack, each with the `time.monotonic()` at which it was first seen."""
         self._cleanup_since = self._waits_since = math.inf
         self._calls = 0
         self._lock = threading.Lock()
         self._cancelling = threading.Lock()
-        """Held while a cancel is on its way. The thread waits for it, or the cancel could hit the connection's next
-        user."""
+        """Held during a query's cancel. The thread waits for it, or the cancel could hit the connection's next user."""
 
     def advance(self, *, is_overdue: bool = False) -> bool:
-        """Follow the thread to where it is now, and return whether it is in a query. Another thread repeats this.
+        """Watch the thread's current frames, cancel its query, and return whether it has one. Call this repeatedly.
 
         Args:
             is_overdue: True if the time to clean up is over.
@@ -111,7 +110,7 @@ class Interrupter:
             return
         is_started = False
         try:
-            # The thread may have moved on until this moment, but it cannot any more.
+            # Look again: the thread may have left the query before the lock was taken, but now it waits for the lock.
             if query_of(self.stack()) == query and not may_be_anothers(query):
                 start_cancel(query, self._cancelling.release)
                 is_started = True
@@ -120,7 +119,7 @@ class Interrupter:
                 self._cancelling.release()
 
     def _may_disturb(self, *, in_cleanup: bool) -> bool:
-        """Cleanup that begins after the stop may be the stop's own effect, so it gets all of its time."""
+        """Return whether to interrupt now. Cleanup that began after the stop gets its full time."""
         if not in_cleanup:
             self._cleanup_since, self._began_in_cleanup = math.inf, False
             return True
@@ -151,7 +150,7 @@ class Interrupter:
         if is_sharing(stack):
             self._calls = 0
             return False
-        # For a clause, what counts is the place in the `try` block that has raised.
+        # At an `except` clause, judge by the place in the `try` block that has raised the exception.
         raised = sys.exc_info()[2] if offset in places.clauses else None
         in_cleanup = is_cleaning_up(stack, raised.tb_lasti if raised else offset)
         # Cleanup is interrupted only in a loop, so that it gets to release what it holds.

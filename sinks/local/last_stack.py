@@ -1,4 +1,4 @@
-"""The place where a child process is, for a job that has to be killed and so leaves no traceback.
+"""The stack of a child process, for a job that has to be killed and so leaves no traceback.
 
 The stack is written by a signal handler in C, so it needs neither the GIL nor the job's help.
 """

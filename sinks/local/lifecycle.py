@@ -40,7 +40,7 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
 
 
 def _hosted(application: Application) -> Application:
-    """Return the application as a relay calls it. `run_jobs` does without this: a test owns its connections."""
+    """Wrap the functions so that they get working Django connections. `run_jobs` leaves those to the test."""
     handlers = {
         kind: one._replace(run=with_sound_connections(one.run, is_async=one.is_async))
         for kind, one in application.handlers.by_kind.items()

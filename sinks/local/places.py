@@ -21,7 +21,7 @@ class Places(NamedTuple):
     """Offsets of a function's instructions."""
 
     calls: frozenset[int]
-    """An interrupt looks as if the called function had raised it."""
+    """The calls. An interrupt there looks as if the called function had raised it."""
     loops: frozenset[int]
     """The start of a loop's round."""
     clauses: frozenset[int]
@@ -29,9 +29,9 @@ class Places(NamedTuple):
     cleanup: frozenset[int]
     """All that is in a `finally` or `except` block, and the exit of a `with` block."""
     steps: frozenset[int]
-    """All places, and all calls. A function can give nothing back to a pool without passing one of them."""
+    """The offsets at which a thread checks for its stop. It passes one before it can return anything to a pool."""
     handlers: frozenset[int]
-    """Where it goes on after an exception."""
+    """The offsets at which the function goes on after an exception."""
 
 
 @lru_cache(maxsize=1024)

@@ -38,7 +38,7 @@ _OUTCOMES: Final[dict[str, type[Outcome]]] = {kind.__name__: kind for kind in (R
 
 
 class Work(NamedTuple):
-    """A message for a child."""
+    """A job that the relay sends to a child."""
 
     message: Message
     failure: JobFailure | None = None
@@ -53,12 +53,11 @@ class Stop(NamedTuple):
 
 
 class Abandon:
-    """The order to a child to cancel its queries, and then to kill itself."""
+    """Tells a child to cancel its queries, and then to kill itself."""
 
 
 def dump_ending(ending: Ending) -> bytes:
-    """Encode an ending as JSON for the way from the child to the relay, so that no object of the application leaves
-    the child."""
+    """Encode an ending as JSON. Unlike a pickle, that brings none of the application's objects into the relay."""
     return json.dumps([type(ending.outcome).__name__, asdict(ending.outcome), ending.traceback]).encode()
 
 
@@ -93,7 +92,7 @@ class _Child(NamedTuple):
 
 
 class InProcess:
-    """Runs one handler at a time in a child process. The child is reused for later messages, and replaced if it dies.
+    """The relay's handle on a child process, which runs one job at a time. A child that dies is replaced.
 
     The child gets pickles over a socket: the sink's options, then `Work` and `Stop`, and last None or `Abandon`.
     It replies in JSON.
@@ -107,15 +106,14 @@ class InProcess:
         self.limits = HandlerMap[Limits]({})
         """The kinds that the child can run."""
         self.last_stack: last_stack.Stack = []
-        """Where the last child was when its job was stopped by force."""
+        """The stack of the last child at the moment when its job was stopped by force."""
 
     @property
     def is_used_up(self) -> bool:
         return self._jobs == self._options.jobs_per_process
 
     def prepare(self) -> _Child:
-        """Return a live child that has imported the handlers, starting one if needed. Raises `SinkUnavailable` if that
-        fails."""
+        """Return a child that has imported the handlers, and start one if needed. Raises `SinkUnavailable`."""
         if self._child is not None and self._child.process.poll() is not None:
             self._discard(self._child)
         if self._child is None:
@@ -123,7 +121,7 @@ class InProcess:
         return self._child
 
     def run(self, work: Work, on_sent: Callable[[], None]) -> Ending:
-        """Run a job in the prepared child. From the call of `on_sent` on, `stop` reaches that job.
+        """Run a job in the prepared child, and call `on_sent` once `stop` can reach the job.
 
         Raises:
             ProcessDied: the child has ended, or has given an invalid answer.

@@ -1,7 +1,7 @@
-"""The programs that a job in the relay's own process has started. They must not run on beside the job's next attempt.
-Neither may the threads of an async job, which go on when its task is cancelled.
+"""The programs that a job in the relay's own process has started, and the threads that work for an async job. They
+outlast an interrupt, but must not run beside the job's next attempt.
 
-Only Linux can tell the programs, in /proc. Elsewhere none are found. A child process has a process group instead.
+The programs are found in /proc, so only on Linux. A job in a child process has a process group instead.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ class Helper(NamedTuple):
     since: float
     """Its start, as a `time.monotonic()`."""
     interrupter: Interrupter
-    """It cancels the work's queries, and raises nothing."""
+    """Cancels the thread's queries. It raises no exception in the thread."""
     is_cleanup: bool
-    """True if the job has asked for it after its interrupt."""
+    """True if the job started this work after its interrupt."""
 
 
 class Programs:

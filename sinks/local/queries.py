@@ -62,7 +62,7 @@ def _query_of(stack: Sequence[FrameType]) -> Query | None:
 
 
 def may_be_anothers(query: Query) -> bool:
-    """Return whether another thread may use a query's connection too. psycopg2 does not tell whose turn it is."""
+    """Return whether a query may be another thread's. psycopg2 does not tell which user of a connection runs it."""
     if not _is_psycopg2(query.connection, "connection"):
         return False
     with suppress(Exception):
@@ -118,7 +118,7 @@ def _psycopg2_connections(stack: Sequence[FrameType]) -> list[Any] | None:
         return None
     variables = frame.f_locals
     values: list[Any] = [variables.get(name, frame.f_globals.get(name)) for name in (*names, "self")]
-    for _ in range(2):  # As in `self.database.cursor`. Unlike `getattr`, this runs none of the application's code.
+    for _ in range(2):  # Follow two attributes. Unlike `getattr`, this runs none of the application's code.
         values += [getattr_static(value, name, None) for value in values if value is not None for name in names]
     found = [value.connection for value in values if _is_psycopg2(value, "cursor")]
     found = found or [value for value in values if _is_psycopg2(value, "connection")]

@@ -29,7 +29,7 @@ class Interrupted(BaseException):
 
     def __init__(self) -> None:
         super().__init__()
-        # The job's own thread builds the exception, once it is back from a blocking call.
+        # This runs in the job's own thread, so it shows that the thread is back from any blocking call.
         if (running := RUNNING.get()) is not None:
             running.is_interrupted = True
 

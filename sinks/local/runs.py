@@ -3,10 +3,10 @@
 A run reports its own end, and only when the handler has ended. Until then its message stays claimed, so neither it nor
 a later message of its key can start anywhere. The watcher's thread stops a run in steps:
 
-1. At once, `should_stop` returns True. A job that never asks that is interrupted, and its query is cancelled.
-2. After half of `cleanup_timeout`, that happens to any job.
+1. At once, `should_stop` returns True. A job that has never called it is interrupted, and its query is cancelled.
+2. After half of `cleanup_timeout`, a job that does call it is interrupted too.
 3. After `cleanup_timeout`, the queries of its cleanup are cancelled, and its processes are killed. A job that still
-   runs is *stuck*, and gives up its slot.
+   runs is a *stuck job*, and gives up its slot.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Runner:
     threads: ThreadPool
     failures: Failures
     stuck: dict[Run, None] = field(default_factory=dict)
-    """The stuck runs, oldest first."""
+    """The runs of stuck jobs, oldest first."""
     packages: frozenset[str] = field(init=False)
     """The application's packages."""
 
@@ -59,10 +59,10 @@ class Runner:
 
 
 class Run(Watched):
-    """The run of a call's one message.
+    """One job from the start of its call until it has an outcome: its time limit, its stop, and its log lines.
 
     Args:
-        identity: its place in `WATCHER.runs`.
+        identity: the run's key in `WATCHER.runs`.
     """
 
     _limits = Limits()
@@ -76,7 +76,7 @@ class Run(Watched):
 
     @abstractmethod
     def start(self) -> None:
-        """Raises `RuntimeError` if no thread can be started."""
+        """Start the handler without blocking. Raises `RuntimeError` if no thread can be started."""
 
     @abstractmethod
     def _stop(self, outcome: base.Outcome | None, *, by_force: bool) -> None:
@@ -127,7 +127,6 @@ class Run(Watched):
         self._deadline = self._started_at + self._timeout_s()
 
     def _message(self) -> Message:
-        """Return the message for the job's handler."""
         row, origin = self.call.messages[0], self.call.origin
         most = origin.own_max_attempts.get(row.id) or self._limits.max_attempts or origin.max_attempts
         return Message(row, row.attempts >= most)

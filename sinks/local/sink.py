@@ -39,7 +39,7 @@ from sinks.scheduling.batches import ScheduledSink
 log = Events("sinks.local")
 
 PREFETCHED: Final = 1000
-"""The most quick jobs that a worker fetches ahead by default."""
+"""The default for the most jobs that a worker claims ahead. It claims that many only if they are quick."""
 STILL_RUNNING: Final = base.Retry("not started: an earlier run in this process has not ended", counted=False)
 
 
@@ -71,7 +71,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         return self._capacity
 
     def fingerprint(self) -> str:
-        # Without `jobs`, so that a relay with a new module of jobs starts beside the old relays.
+        # The option `jobs` is left out, so that a relay with a new module of jobs can start beside the old relays.
         return "local " + ",".join(f"{kind}={name}" for kind, name in sorted(self._options.handlers.items()))
 
     def examine(self, backlog: Backlog, seconds: float) -> Iterator[Finding]:

@@ -72,7 +72,7 @@ class StreamSource(Source):
         self._lease: Lease | None = None
         """None until this member has joined, and in an ordered sink has the turn."""
         self._held: dict[bytes, int] = {}
-        """The entries that it has, each with the number of its deliveries."""
+        """The entries that this member has, each with the number of its deliveries."""
         self._ended: list[bytes] = []
         self._released: dict[bytes, str] = {}
         """The entries to give back, each with the consumer name that it gets."""
@@ -127,7 +127,7 @@ class StreamSource(Source):
         if not self._plain("EXISTS", self._stream):
             raise CannotRewind(f"Redis has no stream {self._stream}")
         self._create_group()
-        # The id of an entry, because one in the future would hide all entries until then.
+        # Start at an existing entry's id. An id in the future would hide all entries until that time.
         before = self._plain("XREVRANGE", self._stream, f"({max(to_ms, 1)}-0", "-", "COUNT", 1)
         start = [before[0][0]] if before else self._lag.start_at_oldest()
         self._plain("XGROUP", "SETID", self._stream, self._group, *start)
@@ -159,7 +159,7 @@ class StreamSource(Source):
         return self._lease
 
     def _create_group(self) -> None:
-        # Asked first, because the connection is dropped after a refusal.
+        # Check before creating the group, because an error reply would cost the connection.
         if not self._plain("EXISTS", self._stream) or self._group_info() is None:
             try:
                 self._plain("XGROUP", "CREATE", self._stream, self._group, *self._lag.start_of_new_group(), "MKSTREAM")
@@ -220,7 +220,7 @@ class StreamSource(Source):
             # After a rewind or a fail-over, entries that this member still has come again.
             held = self._held
             return [self._record_of(lease, one, flat, 1) for one, flat in _unpacked(*reply) if one not in held]
-        # A script cannot wait, so a command that takes nothing does.
+        # A script cannot block, so wait with a plain XREAD, which takes no entry from the group.
         if (block_s := min(wait_s, self._longest_block_s)) >= SHORTEST_BLOCK_S:
             self._plain("XREAD", "COUNT", 1, "BLOCK", round(1000 * block_s), "STREAMS", self._stream, reply)
         else:
@@ -241,7 +241,7 @@ class StreamSource(Source):
             self._abandoned_after = tried[-1]
         else:
             self._abandoned_after = pending[-1][0] if len(pending) == most else None
-        # The others are another member's by now, or gone. Redis 7 drops those from the group, and Redis 6 does not.
+        # The missing entries are another member's by now, or deleted. Redis 6 keeps deleted ones pending until an XACK.
         self._ended += self._lag.report_gone({*tried} - entries.keys())
         records = []
         for position, flat in entries.items():

@@ -29,7 +29,7 @@ class ScheduledSink(Sink[OptionsT_co], Concurrent):
         return type(self).send is ScheduledSink.send
 
     def send(self, batch: Batch) -> Sequence[Outcome]:
-        """Return when all calls have ended. Raise the exception of a call, unless that would hide a final outcome."""
+        """Return when all calls have ended. Raise a call's exception, unless an outage would hide a final outcome."""
         self._judge.recent_from = time.monotonic()  # By the contract, a batch that fails whole is an outage.
         cancellation, checks = batch.cancellation, count()
         if self.capacity().messages > 1:  # Like a sink with whole batches, it always makes its first request.

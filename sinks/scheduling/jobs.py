@@ -1,4 +1,4 @@
-"""Jobs, which are messages on their way through the scheduler, their feeds, and the lanes in which they wait."""
+"""The scheduler's jobs, calls and feeds. A *lane* is a chain of jobs that must run in order."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from sinks.base import Message, Outcome, Reject, Sink
 from sinks.concurrency import Call, Concurrent, Origin, Result, Uploading
 
 PREFETCH_S: Final = 0.25
-"""About as many jobs as were delivered in this many seconds may wait for a slot."""
+"""Jobs are fetched ahead: about as many may wait for a slot as were delivered in this many seconds."""
 GATHER_S: Final = 0.003
 """The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
 BACKLOG_GATHER_S: Final = 0.05
 """The same while enough jobs wait to keep the slots busy. A crash repeats the deliveries of that time."""
 RESERVATION_S: Final = 2.0
-"""The seconds for which a feed's reservation of a slot outlasts its owner's last look for room."""
+"""A feed's reservation of a slot ends this many seconds after its owner last asked for `room`."""
 CANCELLED: Final = Reject("cancelled by an operator")
 """The `cause` of a job that an operator has cancelled while it ran. Its owner neither retries nor stores it."""
 
 
 class Job:
-    """One message, from its fetch until its owner has collected it."""
+    """One message, from its claim or fetch until the owner of its feed has collected it."""
 
     __slots__ = ("call", "cause", "destination", "feed", "message", "next", "origin", "outcome")
 
@@ -37,9 +37,9 @@ class Job:
         self.next: Job | None = None
         """The next job of its lane."""
         self.outcome: Outcome | None = None
-        """None for a job that was given back. If the owner sets it beforehand, the job needs no call."""
+        """The job's result; None if it was given back. A job whose owner sets this beforehand needs no call."""
         self.cause: Outcome | None = None
-        """The failure because of which the job was given back, if any."""
+        """If the job was given back because of a failure, such as an earlier job's, that failure."""
         self.call: ScheduledCall | None = None
 
     def lane(self) -> Iterator[Job]:
@@ -53,7 +53,7 @@ class Job:
 
 @dataclass(slots=True, eq=False)
 class ScheduledCall(Call):
-    """A call with the scheduler's notes. Times are those of `time.monotonic`."""
+    """A call with its size, its times and its results. Times are those of `time.monotonic`."""
 
     size: int
     """The bytes of its messages' data."""
@@ -65,8 +65,8 @@ class ScheduledCall(Call):
 
 @dataclass(slots=True, eq=False)
 class Feed:
-    """One source of jobs, such as the outbox or a broker. Its owner adds and collects jobs in a thread of its own.
-    Only the scheduler changes it. Times are those of `time.monotonic`.
+    """The jobs from one place: the outbox or a broker. The feed's *owner*, a worker or a fetcher, adds and collects
+    them in its own thread. Only the scheduler changes a feed. Times are those of `time.monotonic`.
     """
 
     on_due: Callable[[], None]
@@ -77,9 +77,9 @@ class Feed:
     behind: int = 0
     """The number of its jobs that wait behind another of their lane."""
     low_water: int = 0
-    """Half of the jobs that waited at the last collection, or were added since."""
+    """The value of `waiting` at which the owner should collect and fetch: half of what was last fetched or left."""
     wants_room: bool = False
-    """True if the owner has found no room, while another feed may have the slots."""
+    """True if the owner found no room, and must be woken when the other feed's jobs free a slot."""
     reserved_until: float = 0.0
     """The time until which the other feeds leave a slot free for this one."""
     ended: list[Job] = field(default_factory=list)
@@ -87,10 +87,10 @@ class Feed:
     """The earliest end of a call that has not been collected."""
     collect_at: float = math.inf
     announced: float = math.inf
-    """The time of the next collection, as the owner knows it."""
+    """The time of the next collection that the owner was last told."""
 
     def due_at(self) -> float:
-        """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
+        """Return when the owner should collect. While enough jobs wait, that is put off until the next fetch."""
         gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
         return gathered if gathered < self.collect_at else self.collect_at
 
@@ -101,7 +101,6 @@ class Feed:
 
 
 def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[Job]:
-    """Return a job for each message."""
     sole = sink.sole_destination
     if (sole and not isinstance(sink, Uploading)) or type(sink).destination is Sink.destination:
         return [Job(message, origin, sole) for message in messages]

@@ -12,9 +12,9 @@ from sinks.base import Defer, Outcome, Retry, SinkUnavailable
 from sinks.concurrency import Doubt, Failed, Result
 
 RECENT_S: Final = 1.0
-"""The seconds before a failed call's start in which an accepted call shows that the destination works."""
+"""A destination counts as working if it accepted a call at most this many seconds before a failed call's start."""
 FAILURES_IN_A_ROW: Final = 5
-"""The number of failed calls from which a destination is at fault, however recently it has accepted one."""
+"""After this many failed calls in a row, a destination is at fault, however recently it has accepted one."""
 LONGEST_DELAY_S: Final = 300.0
 """The most seconds before a retry that counts no attempt, unless the destination asks for more."""
 REMEMBERED: Final = 10_000
@@ -29,14 +29,14 @@ class Record:
     """The recent calls of one destination. Times are those of `time.monotonic`."""
 
     accepted_start: float = -math.inf
-    """The latest start of a call that it accepted."""
+    """The start of the newest call that the destination has accepted."""
     accepted_end: float = -math.inf
     failures: int = 0
-    """The calls since then that may have failed through its fault."""
+    """The number of calls since the last accepted one that may have failed through the destination's fault."""
 
 
 class _Failures(NamedTuple):
-    """The times of a message's failures."""
+    """When a message has failed, in `time.monotonic()`."""
 
     first: float | None
     """The start of its current series of uncounted retries."""
@@ -52,7 +52,7 @@ class Judge:
         self._failures: dict[int, _Failures] = {}
         self._accepted_start = -math.inf
         self.recent_from = -math.inf
-        """The `time.monotonic()` before which no accepted call counts as recent."""
+        """Calls that were accepted before this `time.monotonic()` do not show that a destination works."""
 
     def record(self, destination: str | None) -> Record:
         with self._lock:
@@ -95,7 +95,7 @@ class Judge:
 
     def _first_failure(self, before: _Failures | None, now: float) -> float:
         if before is None and len(self._failures) >= REMEMBERED:
-            # It may have been forgotten. If so many fail, their retries must still slow down.
+            # This message may have been forgotten. Go by the oldest entry, so that its retries still slow down.
             before = next(iter(self._failures.values()))
         if before is None or before.first is None or now - before.last > 2 * LONGEST_DELAY_S:
             return now

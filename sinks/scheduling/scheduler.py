@@ -23,7 +23,7 @@ from sinks.scheduling.judge import RECENT_S, Judge, Record
 
 
 class _Pace:
-    """The deliveries of about the last `PREFETCH_S`. Long calls count for less, so that their jobs are not hoarded."""
+    """Counts the deliveries of about the last `PREFETCH_S`. Long calls count less, so that few are fetched ahead."""
 
     __slots__ = ("_at", "_count")
 
@@ -50,15 +50,15 @@ class _Destination:
     running: int = 0
     """The number of its slots that are in use."""
     doubted: list[ScheduledCall] = field(default_factory=list)
-    """Failed calls that wait for the others to show whose fault it was. They keep their slots, so that an outage costs
-    one round of calls.
+    """The failed calls that wait until the destination's other calls show whether it is down. They keep their slots, so
+    that an outage costs only one round of calls.
     """
     is_halted: bool = False
-    """True if nothing starts until `collect` has given back the waiting jobs: all, so that none overtakes another."""
+    """True if no call may start until `collect` has given back all waiting jobs, so that none overtakes another."""
     cause: Defer | None = None
-    """The refusal that halted it."""
+    """The outcome that halted the destination; None if its jobs were overdue."""
     origin: Origin | None = None
-    """The origin of the jobs in its latest call."""
+    """The origin of the jobs in the destination's latest call."""
     message_bytes: int = 0
     """The mean size of the messages in its latest call."""
     full_since: float = math.inf
@@ -70,8 +70,8 @@ class Scheduler:
 
     Args:
         sink: returns that instance, which its owner may replace.
-        messages: the most jobs that run, or wait for a slot in one feed. As many again may wait behind others.
-        size: the bytes in running calls from which a destination with rivals gets no further slot.
+        messages: the limit on the running jobs plus one feed's waiting ones. As many again may wait in its lanes.
+        size: once the running calls have this many bytes, only idle destinations get a slot, if there are several.
     """
 
     def __init__(self, sink: Callable[[], Concurrent], judge: Judge, messages: int, size: float) -> None:
@@ -87,13 +87,13 @@ class Scheduler:
         self._calls: dict[ScheduledCall, list[Job]] = {}
         """The calls that have started and are not closed, oldest first, with their jobs."""
         self._stuck: set[ScheduledCall] = set()
-        """Those of them that have released their slots."""
+        """The calls of stuck jobs. They are still in `_calls`, but have released their slots."""
         self._slots = self._running = self._running_bytes = 0
-        """The slots in use, and the jobs and bytes in them."""
+        """The number of slots in use, the number of jobs in them, and the bytes of those jobs."""
         self._pace = _Pace()
         self._feeds: list[Feed] = []
         self._latest: Feed | None = None
-        """The feed of the latest call."""
+        """The feed whose job got the latest slot. If all slots are in use, the other feed gets the next."""
 
     def new_feed(self, on_due: Callable[[], None]) -> Feed:
         """Return a further feed. `on_due` is called from any thread when its `until_due` has become shorter."""
@@ -103,11 +103,11 @@ class Scheduler:
     # For the owner of a feed.
 
     def room(self, feed: Feed, *, ahead_s: float = PREFETCH_S, slow: Collection[str] = (), top_up: bool = False) -> int:
-        """Return the number of jobs to fetch now: for the free slots, and `ahead_s` seconds' worth to keep them busy.
-        The waiting jobs of `slow` destinations will not fill other slots.
+        """Return how many jobs to fetch now: enough for the free slots, and enough to keep the slots busy for `ahead_s`
+        seconds. The waiting jobs of `slow` destinations do not count, because they cannot fill other slots.
 
-        Jobs are fetched ahead once half of them have started. With `top_up` that is done at once, for a fetch that
-        costs no round trip of its own. While all slots are in use, the feeds take turns.
+        The stock is refilled once half of it has started, or at once with `top_up`, which is for a fetch that costs no
+        round trip of its own. While all slots are in use, the feeds take turns.
         """
         capacity = self._sink().capacity()
         with self._lock:
@@ -135,7 +135,7 @@ class Scheduler:
         return self.slots() - self._slots - sum(feed.waiting for feed in self._feeds)
 
     def reserve_slot(self, feed: Feed) -> None:
-        """Let no feed fetch ahead, and the others leave one slot free, until this feed next adds jobs."""
+        """Keep one slot free for this feed until it next adds jobs. No feed fetches ahead meanwhile."""
         feed.reserved_until = time.monotonic() + RESERVATION_S
 
     def space(self, feed: Feed) -> int:
@@ -143,7 +143,7 @@ class Scheduler:
         return max(0, self._most_messages - self._running - feed.waiting)
 
     def add(self, feed: Feed, lanes: Sequence[Job]) -> None:
-        """Take the lanes of one origin, each by its first job, and start as many calls as there are free slots."""
+        """Add lanes of one origin, each given by its first job, and start as many calls as there are free slots."""
         with self._lock:
             for job in lanes:
                 job.feed = feed
@@ -167,8 +167,8 @@ class Scheduler:
             return max(0.0, due - time.monotonic())
 
     def collect(self, feed: Feed, *, early: bool = False) -> list[Job]:
-        """Return the feed's jobs that have ended or may no longer start, those of a lane in their order. Unless
-        `early`, deliveries wait a little for others.
+        """Return the feed's jobs that have ended or are given back, those of a lane in their order. Delivered jobs are
+        kept for a moment, so that more share a settle, unless the caller wants them `early`.
         """
         with self._lock:
             now = time.monotonic()
@@ -198,14 +198,14 @@ class Scheduler:
         return ended
 
     def withdraw(self, feed: Feed) -> None:
-        """Let none of the jobs start that the feed has added so far. `collect` gives them back."""
+        """Keep the feed's waiting jobs from starting. `collect` gives them back."""
         with self._lock:
             for origin in feed.origins:
                 origin.start_by = -math.inf
 
     def transfer(self, job: Job, call: ScheduledCall, feed: Feed, origin: Origin, message: Message) -> None:
-        """Pass the job of a call to another feed, which knows it as `message` of `origin`. That feed collects it, also
-        if it has ended already. The rest of its lane is given back.
+        """Pass a started job to another feed, with a new `message` and `origin`. That feed collects the job, even if it
+        has ended already. The rest of its lane is given back.
         """
         with self._lock:
             self._give_back_followers(job, None)
@@ -221,14 +221,14 @@ class Scheduler:
         with self._lock:
             return next((call for call, jobs in self._calls.items() if jobs[0].feed is feed), None)
 
-    def old_calls(self, feed: Feed, started_before: float) -> dict[ScheduledCall, Job]:
-        """Return the feed's running calls that started before this `time.monotonic()`, each with its first job."""
+    def old_calls(self, started_before: float) -> dict[ScheduledCall, Job]:
+        """Return the running calls that started before this `time.monotonic()`, each with its first job."""
         with self._lock:
             old = takewhile(lambda call: call.started < started_before, self._calls)
-            return {call: self._calls[call][0] for call in old if self._calls[call][0].feed is feed}
+            return {call: self._calls[call][0] for call in old if not call.ended}
 
     def stuck_jobs(self, feed: Feed) -> list[Job]:
-        """Return the jobs that still run, although their calls have released their slots. Nothing may wait for them."""
+        """Return the feed's stuck jobs, whose calls have released their slots. Nothing may wait for them."""
         if not self._stuck:
             return []
         with self._lock:
@@ -237,8 +237,8 @@ class Scheduler:
     def slow_destinations(self, full_s: float, also: Collection[str]) -> dict[str, int]:
         """Return how many more jobs each slow destination has room for, and each of `also`.
 
-        A destination is slow if it has been short of slots for `full_s`, while the sink delivers less than its most
-        jobs in a second. A faster sink clears the way about as soon as setting jobs aside would.
+        A destination is slow if it has been short of slots for `full_s`, and the sink delivers fewer than `messages`
+        jobs a second. A faster sink works off the surplus about as quickly as the worker could park it.
         """
         with self._lock:
             now = time.monotonic()
@@ -249,13 +249,9 @@ class Scheduler:
 
     # For an operator, from any thread.
 
-    def stoppable_calls(self, started_before: float) -> list[ScheduledCall]:
-        """Return the running calls that started before this `time.monotonic()`; none if the sink cannot stop calls."""
-        if type(self._sink()).stop is Concurrent.stop:
-            return []
-        with self._lock:
-            old = takewhile(lambda call: call.started < started_before, self._calls)
-            return [call for call in old if not call.ended]
+    @property
+    def can_cancel(self) -> bool:
+        return type(self._sink()).stop is not Concurrent.stop
 
     def cancel(self, call: ScheduledCall) -> None:
         """Stop a call. Unless it succeeds all the same, its jobs are given back with the cause `CANCELLED`."""
@@ -283,7 +279,7 @@ class Scheduler:
         return due
 
     def _act(self, due: list[Feed], calls: list[ScheduledCall]) -> None:
-        """Do what a change has led to, once the lock is free."""
+        """Wake the owners of the `due` feeds, and start the calls. The caller must have released the lock."""
         for feed in due:
             feed.on_due()
         if calls:
@@ -389,7 +385,7 @@ class Scheduler:
         return size
 
     def _start(self, calls: list[ScheduledCall]) -> None:
-        # A call may end within its own start, and begin others. They join this loop, or the stack would overflow.
+        # A call may end inside `start`, and begin others. This loop starts them, because recursion could overflow.
         state = self._starting.__dict__
         if (pending := state.get("calls")) is not None:
             pending += calls
@@ -408,7 +404,7 @@ class Scheduler:
         with self._lock:
             if not isinstance(call, ScheduledCall) or call.ended:
                 return
-            if call in self._stuck:  # It is counted again, so that it closes like any other.
+            if call in self._stuck:  # Count its slot again, because `_close` frees one.
                 self._stuck.remove(call)
                 self._count_slot(call, self._destination(call.destination), 1)
             now, one = time.monotonic(), self._destinations[call.destination]
@@ -456,7 +452,7 @@ class Scheduler:
         self._pace.add(delivered, call.ended - call.started, call.ended)
         if one.capacity.has_rivals:
             one.pace.add(delivered, call.ended - call.started, call.ended)
-        if one.capacity.messages > 1:  # Only these sinks learn their limits from responses.
+        if one.capacity.messages > 1:  # Sinks with several messages in a call adjust their limits as they go.
             one.capacity = self._capacity(one.name)
         self._startable[one] = None
 
@@ -472,7 +468,7 @@ class Scheduler:
 
     def _halt(self, one: _Destination, cause: Defer | None) -> None:
         one.is_halted, one.cause = True, cause
-        for feed in self._feeds:  # Any of the owners may be busy.
+        for feed in self._feeds:  # Wake both owners, because one of them may be busy.
             feed.collect_at = 0.0
 
     def _follower(self, job: Job, *, goes_on: bool) -> Job | None:
@@ -520,7 +516,7 @@ class Scheduler:
         return capacity
 
     def _is_crowded_out(self, one: _Destination) -> bool:
-        """Return whether the calls of all destinations together leave this one no further slot."""
+        """Return whether the limits of the whole sink leave this destination no further slot."""
         capacity = one.capacity
         if capacity.is_apart:
             return False
@@ -543,7 +539,7 @@ class Scheduler:
     def _room_of(self, one: _Destination, now: float) -> int:
         free = 0 if self._is_crowded_out(one) else (one.capacity.calls_each - one.running) * one.capacity.messages
         fitting = (self._most_bytes - self._running_bytes) / max(one.message_bytes, 1)
-        # Without a running call, nothing would end and ask for the next jobs.
+        # An idle destination has room for at least one job, because only the end of a call unparks more.
         return int(max(min(free + one.pace.count(now), fitting), not one.running)) - len(one.waiting)
 
 

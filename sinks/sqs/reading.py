@@ -17,7 +17,7 @@ from sinks.sqs.lag import SENT_AT
 from sinks.wire import header_text
 
 GROUP: Final = "MessageGroupId"
-"""The attribute that a receive must ask for."""
+"""The attribute with a message's FIFO group. SQS returns it only if a receive asks for it."""
 
 _FIELDS: Final = ("message_id", "kind", "created_at")
 

@@ -2,7 +2,7 @@
 
 The messages of one response share a lease, which is their visibility timeout. A FIFO queue gives out nothing of a group
 while one of its messages is in flight, and then gives the group to any consumer. So in an ordered sink a stored failure
-stays in flight for `HANDOVER_S`, in which every busy consumer reads the waiting keys.
+stays in flight for `HANDOVER_S`. That gives every busy consumer the time to learn that its key waits.
 
 A queue has no consumer groups, so a message that this consumer does not want may be another's. It is hidden for a
 while instead of deleted. SQS counts that like a receive that ended in a crash.
@@ -33,7 +33,7 @@ from sinks.sqs.reading import GROUP, Reader
 from sinks.sqs.redrive import crashes_of, most_receives
 
 POLL_S: Final = 2
-"""The length of a long poll. A stop waits for it, or its messages would stay invisible for a lease."""
+"""The seconds of a long poll. A stop waits for the poll, or its messages would stay hidden for a lease."""
 HANDOVER_S: Final = 2.0
 SHORTEST_LEASE_S: Final = 2 * POLL_S
 """A lease counts from the start of a poll, so it must outlast that."""
@@ -58,7 +58,7 @@ class _Receipt:
 
 
 class SqsSource(Source):
-    """One consumer of a queue. Only the thread that uses it changes its state, from the results of the calls."""
+    """One consumer of a queue. Other threads make the requests, but only the fetcher's thread changes the state."""
 
     def __init__(self, config: SinkConfig[SqsOptions], subscription: Subscription, owner: Owner) -> None:
         self._config, self._owner, self._ordered = config, owner, subscription.ordered
@@ -69,13 +69,13 @@ class SqsSource(Source):
         self._reader = Reader(self._queue, _groups_are_keys(config.options), subscription.foreign_kind)
         self._fetch_bytes, self._message_bytes = subscription.fetch_bytes, 1
         self._most_receives: int | None = None
-        """The limit of the redrive policy, which any thread may set."""
+        """The `maxReceiveCount` of the queue's redrive policy. Any thread may set it."""
         self._policy_at = 0.0
         self._client: SqsClient | None = None
         self._url = ""
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[Future[Any], Callable[[Any], None]] = {}
-        """The calls under way, each with the function that takes its response, or None if it failed."""
+        """The running requests, each with its callback. That gets the response, or None after a failure."""
         self._receipts: dict[Lease, _Receipt] = {}
         self._fetched: list[Record] = []
         self._ended: list[Record] = []
@@ -84,7 +84,7 @@ class SqsSource(Source):
         self._released: list[tuple[Record, int]] = []
         """The records to give back, each with the seconds for which it stays hidden."""
         self._asked = self._receives = self._deletes = 0
-        """The messages that the running receives may bring, the number of those, and that of the running deletes."""
+        """The number of messages that the running receives ask for, and the numbers of running receives and deletes."""
         self._has_backlog = False
         self._problem: str | None = None
 
@@ -192,7 +192,7 @@ class SqsSource(Source):
             self._threads.submit(self._read_policy, self._open())
 
     def _read_policy(self, client: SqsClient) -> None:
-        # Jobs also run without the right to ask. The doctor reports that.
+        # Jobs must run even if the role may not read the policy. `relay doctor` reports that.
         with suppress(AwsError):
             self._most_receives = most_receives(client.attributes(self._url))
 
@@ -225,7 +225,7 @@ class SqsSource(Source):
     # Receiving.
 
     def _may_receive(self, wanted: int) -> bool:
-        """One poll waits for messages. Further ones run only in a backlog, and only for a whole call's worth."""
+        """Return whether to start a receive. A second one starts only in a backlog, and only for a full batch."""
         return not self._receives or (self._has_backlog and wanted >= MAX_ENTRIES and self._receives < self._in_flight)
 
     def _receive(self, most: int) -> None:
@@ -237,7 +237,7 @@ class SqsSource(Source):
             self._has_backlog = bool(messages)
             note_received(messages, self._owner.observer)
             if response and messages:
-                # SQS may have chosen the messages at once, however late the response has come.
+                # The lease counts from the request, because SQS may have hidden the messages at once.
                 lease = Lease(started + LEASE_SHARE * self._lease_s, response["at"] - HANDOVER_S)
                 handles = {message["ReceiptHandle"] for message in messages}
                 self._receipts[lease] = _Receipt(lease, handles, started + self._lease_s / 3)
@@ -287,7 +287,7 @@ class SqsSource(Source):
     def _send_endings(self, *, is_last: bool = False) -> None:
         while self._cooling and self._cooling[0][0] <= time.monotonic():
             self._ended.append(self._cooling.popleft()[1])
-        # A call that is not full waits for the running ones, and fills up meanwhile.
+        # A delete that is not full waits for the running ones, and fills up meanwhile.
         while len(self._ended) >= MAX_ENTRIES or (self._ended and (is_last or not self._deletes)):
             records, self._ended = self._ended[:MAX_ENTRIES], self._ended[MAX_ENTRIES:]
             self._deletes += 1

@@ -1,1 +1,1 @@
-"""A local sink's second source of messages: a broker. Start with `consumer.py`."""
+"""A broker as a local sink's second source of jobs. Start with `fetcher.py`."""

@@ -1,4 +1,4 @@
-"""The records that a consumer has fetched and not yet acknowledged, and the order in which they may go on."""
+"""The jobs that a fetcher has read from the broker and not yet acknowledged, in the order of their keys."""
 
 from __future__ import annotations
 
@@ -16,33 +16,33 @@ MOST_TOGETHER: Final = 100
 
 
 class Fetched(Job):
-    """A record on its way. It gets an origin when it is scheduled."""
+    """The job of a broker's record. It gets its `origin` when it goes to the scheduler."""
 
     __slots__ = ("held_since", "is_set_aside", "key", "number", "record", "refusals")
 
     def __init__(self, record: Record, number: int, key: str | None) -> None:
         self.message, self.record, self.number = record.message, record, number
         self.key = key
-        """The key whose order it keeps; None in an unordered sink."""
+        """The message's key in an ordered sink; None in an unordered one."""
         self.held_since = math.inf
-        """The `time.monotonic()` at which it was first held, as the first job of a lane."""
+        """The `time.monotonic()` at which the job was first held back at the head of a lane."""
         self.is_set_aside = False
-        """True if it is to be stored in the outbox."""
+        """True if the job is to be stored in the outbox instead of running now."""
         self.refusals = 0
-        """The number of its takeovers that the outbox has refused."""
+        """How often the outbox has refused to take the job over."""
         self.destination = self.next = self.outcome = self.cause = self.call = None
 
 
 class Backlog:
-    """A job is ready, taken, held, or behind such jobs of its key. One that is taken is with the scheduler, or with
-    the thread that uses the database.
+    """Each job is *ready* for its next step, *taken* by the scheduler or the `Store`, *held back* for a while, or
+    *behind* an earlier job of its key.
     """
 
     def __init__(self, *, ordered: bool) -> None:
         self._ordered = ordered
         self._numbers = count()
         self.messages = self.size = 0
-        """The number of all jobs, and the bytes of their data."""
+        """The number of jobs in all states, and the bytes of their data."""
         self.of_key: dict[str, dict[Fetched, None]] = {}
         """All jobs of each key, in their order."""
         self.taken: set[Fetched] = set()
@@ -68,8 +68,8 @@ class Backlog:
                 self.of_key.setdefault(job.key, {})[job] = None
 
     def take(self, way_of: Callable[[Fetched], Hashable]) -> list[list[Fetched]]:
-        """Take the ready jobs, in lanes. A lane has one job without a key, or the first jobs of one key, as far as
-        `way_of` is the same for them.
+        """Take the ready jobs, in lanes. A job without a key is a lane by itself. The first jobs of a key share a lane,
+        as long as `way_of` returns the same for them.
         """
         ready, self._ready = sorted(self._ready, key=attrgetter("number")), []
         lanes, of_key = [], dict[str, list[Fetched]]()
@@ -108,7 +108,7 @@ class Backlog:
         self.put_back(held)
 
     def not_set_aside(self, key: str) -> list[Fetched]:
-        """Return a key's jobs after the last that is set aside, in their order."""
+        """Return the jobs of a key that follow the last one that is set aside, in their order."""
         return list(takewhile(lambda job: not job.is_set_aside, reversed(self.of_key[key])))[::-1]
 
     def remove(self, jobs: Iterable[Fetched]) -> None:

@@ -1,6 +1,6 @@
-"""The round of a consumer: it fetches from a broker as far as there is room. `dispatcher.py` does the rest.
+"""The *fetcher*: a thread beside a worker that reads jobs from a broker. `dispatcher.py` decides where they go.
 
-The consumer is the second feed of a worker's scheduler, beside the outbox.
+The fetcher owns the second feed of the worker's scheduler. To the broker, it is one consumer of a group.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from sinks.sources import Consumable, Lease, Owner, Record
 IDLE_WAIT_S: Final = 0.25
 """The longest wait for a record, in seconds. A stop or a pause is noticed this late."""
 BUSY_WAIT_S: Final = 0.02
-"""The same while jobs are running, because the end of a job cannot interrupt a wait for the broker."""
+"""The longest wait for a record while jobs run, in seconds. A job's end cannot interrupt a wait for the broker."""
 WARNING_INTERVAL_S: Final = 600.0
 """The fewest seconds between two warnings about messages that are left to other consumers."""
 
@@ -75,12 +75,12 @@ class Consumer:
         self._backoff = Backoff(0.1, 1.0)
         self._fetch_at = 0.0
         self._wanted = self._fetched = 0
-        """The jobs that the scheduler had room for at the last fetch, and the records that have just been fetched."""
+        """The number of jobs that the scheduler had room for at the last fetch, and the number of records that came."""
         self._not_run = 0
-        """The records of the last fetch that filled no slot. The next fetch is larger by twice as many."""
+        """How many records of the last fetch filled no slot. The next fetch asks for twice as many in addition."""
         self._record_bytes = 1
         self._hidden_until: list[float] = []
-        """A heap, with a time for each message that this consumer has left to others."""
+        """A heap of the `time.monotonic()` until which each message is hidden that was left to other consumers."""
         self._warn_at = -math.inf
         shared.passed_over.append(self._hidden_until)
         shared.source_is_drained.append(self._is_drained)
@@ -100,7 +100,7 @@ class Consumer:
         self._store.run(self.ended.wait)
 
     def _is_drained(self) -> bool:
-        """Return whether the group has acknowledged all that it wants; False in an outage. Any thread may ask."""
+        """Return whether the broker has no wanted message left; False in an outage. Any thread may ask."""
         if self._jobs.backlog.messages:
             return False
         source = cast(Consumable, self._broker).source(self._settings.subscription, Owner())
@@ -133,7 +133,7 @@ class Consumer:
             held_s = jobs.backlog.held_until - time.monotonic() if is_dispatching else math.inf
             self._fetch(self._room() if may_start and not self._shutdown.is_set() else 0, max(held_s, 0.0))
         else:
-            # Other members take over, and the group can be rewound.
+            # Leave the group, so that other consumers get the records, and an operator can rewind the group.
             jobs.drop_waiting(lambda _: True)
             self._leave()
             self._note_broker(None)
@@ -147,7 +147,7 @@ class Consumer:
     def _wind_down(self, leases: Collection[Lease]) -> None:
         for lease in leases:
             lease.is_ending = True
-        # The other leases are not renewed meanwhile.
+        # The wait must be short, because the other leases are not renewed meanwhile.
         deadline = time.monotonic() + min(self._settings.send_timeout, self._settings.lease / 3)
         while time.monotonic() < deadline and any(job.record.lease.is_ending for job in self._jobs.backlog.taken):
             self._wake.wait(BUSY_WAIT_S)

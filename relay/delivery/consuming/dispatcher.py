@@ -35,9 +35,9 @@ from sinks.sources import Lease, Source
 TAKEOVER_S: Final = 5.0
 """The seconds after which the outbox takes a running job over, unless a third of the lease is less."""
 HURRIED_TAKEOVER_S: Final = 0.25
-"""The same for a job that holds up a rebalance, a stop, or a key that is set aside."""
+"""The seconds after which it takes over a job that delays a rebalance, a stop, or a key that is being set aside."""
 SHORTEST_HOLD_S: Final = 0.05
-"""The seconds after which a key that has just begun to wait is asked about again. This grows to `LONGEST_WAIT_S`."""
+"""The first pause, in seconds, before the outbox is asked again about a waiting key. It grows to `LONGEST_WAIT_S`."""
 
 
 class Way(Enum):
@@ -46,14 +46,14 @@ class Way(Enum):
     RUN = auto()
     STORE = auto()
     ASK = auto()
-    """Its key may wait, or the outbox may have the job already."""
+    """Ask the database first, because the job's key may wait, or the outbox may have the job already."""
     HOLD = auto()
-    """Its kind has an outage."""
+    """Hold the job back, because its kind has an outage."""
     DROP = auto()
 
 
 class Dispatcher:
-    """The jobs of one consumer, in its thread. `source` returns the current source, and `feed` is the consumer's."""
+    """Decides the `Way` of one fetcher's jobs, in its thread. `source` returns the fetcher's current source."""
 
     def __init__(
         self,
@@ -72,11 +72,11 @@ class Dispatcher:
         self.start_at = 0.0
         """The `time.monotonic()` before which the sink cannot start jobs."""
         self.is_full = False
-        """True if the consumer would fetch more, were it not for its memory."""
+        """True if only the limit on its memory keeps the fetcher from reading more."""
         self._holding = Holding(settings.name)
         link.on_delivered = self._holding.note_kinds
         self._free_keys: dict[str | None, Lease] = {}
-        """The keys that the database has just found not to wait, each with the lease for which it was asked."""
+        """The keys that the database has just found free, each with the lease for which that answer holds."""
         self._takeover: Takeover | None = None
         """The takeover that is under way."""
         self._take_over_at = 0.0
@@ -121,7 +121,7 @@ class Dispatcher:
         return scheduled
 
     def drop_waiting(self, is_leaving: Callable[[Lease], bool]) -> None:
-        """Give back the jobs of these leases that are not taken. Their next owner then need not ask about them."""
+        """Give back the jobs of leaving leases that are not taken. The next consumer then knows that they never ran."""
         backlog, kept = self.backlog, list[Fetched]()
         backlog.end_holds()
         while backlog.has_ready:
@@ -167,12 +167,12 @@ class Dispatcher:
         with self._metrics.traces.batch(claim, time.monotonic()):
             return copy_context()
 
-    # Hold, and set aside.
+    # Hold back, and set aside.
 
     def _probe_or_hold(self, kind: str, lanes: list[Lane]) -> None:
         now = time.monotonic()
         if self._holding.take_probe(kind, now):
-            # Not the oldest, because what looks like an outage may be a run of bad messages.
+            # The probe is the newest job or a random one, because the oldest may be a run of bad messages.
             probe, *rest = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
             self.backlog.put_back(rest)
             self._schedule(probe.record.lease, [[probe]])
@@ -180,27 +180,27 @@ class Dispatcher:
             self._hold(lane, self._holding.outages.get(kind, now), is_urgent=self.is_full)
 
     def _hold(self, lane: Lane, until: float, *, is_urgent: bool, is_blocked: bool = False) -> None:
-        """Hold a lane until this `time.monotonic()`, or set it aside with the rest of its key."""
+        """Hold a lane back until this `time.monotonic()`. Set it aside if it is urgent, blocked or held too long."""
         first, now = lane[0], time.monotonic()
         first.held_since = min(first.held_since, now)
         if is_blocked or is_urgent or now >= first.held_since + LONGEST_HOLD_S:
             self._set_aside(lane if first.key is None else self.backlog.not_set_aside(first.key), is_free=is_blocked)
         if first.is_set_aside:
-            if first.key is not None and not is_urgent:  # Its next jobs should not have to wait as long.
+            if first.key is not None and not is_urgent:  # Count the key as slow, to set it aside sooner next time.
                 self._holding.note_call(first.key, now - first.held_since)
             self.backlog.put_back(lane)
         else:
             self.backlog.hold(lane, until)
 
     def _set_aside(self, jobs: Lane, *, is_free: bool = False) -> bool:
-        """Mark as many of these jobs as the allowance permits, or all if that `is_free`. Return False for none."""
+        """Mark jobs for the outbox as far as the allowance goes, or all if `is_free`. Return False for none."""
         count = 0 if self._store.is_failing else len(jobs) if is_free else self._holding.spend(len(jobs))
         for job in jobs[:count]:
             job.is_set_aside = True
         return count > 0
 
     def _make_room(self) -> None:
-        """Set aside the jobs of kinds with an outage, and slow keys if there are too few keys for the slots."""
+        """Free memory: set aside the kinds with an outage, and slow keys if there are fewer keys than slots."""
         backlog = self.backlog
         if self._holding.outages:
             backlog.held_until = min(backlog.held_until, time.monotonic() + SHORTEST_HOLD_S)
@@ -214,13 +214,13 @@ class Dispatcher:
     # Take over.
 
     def take_over_long_jobs(self) -> None:
-        """Ask the outbox to take over the jobs that are due for it, unless it has yet to answer."""
+        """Ask the outbox to take over the jobs that have run too long. Only one such request is under way at a time."""
         now, longest_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
         if self._takeover is not None or now < self._take_over_at:
             return
         self._take_over_at = now + SHORTEST_HOLD_S
         due: dict[Fetched, ScheduledCall] = {}
-        for call, job in self._scheduler.old_calls(self._feed, now - HURRIED_TAKEOVER_S).items():
+        for call, job in self._scheduler.old_calls(now - HURRIED_TAKEOVER_S).items():
             if not isinstance(job, Fetched) or job not in self.backlog.taken or call.is_cancelled or job.refusals > 1:
                 continue
             if job.key is not None and now >= call.started + LONG_CALL_S:
@@ -249,7 +249,7 @@ class Dispatcher:
     def collect(self, *, early: bool = False) -> None:
         """Deal with the jobs that have ended, and with the answers of the database."""
         jobs = cast("list[Fetched]", self._scheduler.collect(self._feed, early=early))
-        if (takeover := self._takeover) is not None:  # Its answer decides whose jobs these are.
+        if (takeover := self._takeover) is not None:  # Its jobs wait here until it is known who owns them.
             takeover.ended += [job for job in jobs if job in takeover.calls]
             jobs = [job for job in jobs if job not in takeover.calls]
         self._end(jobs)
@@ -264,7 +264,7 @@ class Dispatcher:
             self._metrics.took_calls(self._settings.name, calls)
         delivered, taken = [], self.backlog.taken
         for job in jobs:
-            if job not in taken:  # It is from before a restart of this thread.
+            if job not in taken:  # The job is from before a restart of this thread.
                 continue
             if job.outcome is DELIVERED:
                 delivered.append(job)
@@ -295,7 +295,7 @@ class Dispatcher:
     def _learn_from(self, delivered: Sequence[Fetched]) -> None:
         holding, backlog, successes = self._holding, self.backlog, len(delivered)
         holding.note_kinds(job.message.kind for job in delivered)
-        # A key that fills more than its share of the memory must not earn its own way into the outbox.
+        # A key with more than its share of the memory earns no allowance, or its whole backlog would be set aside.
         share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
         for job in delivered if backlog.of_key else ():
             if job.key is not None and job.call is not None:

@@ -1,11 +1,11 @@
-"""Decides which jobs a consumer holds back in the broker, and which of those it sets aside in the outbox.
+"""Decides which jobs a fetcher holds back, and which of those it sets aside in the outbox.
 
-A job is *held* while its key waits for the outbox, or its kind has an outage. It then stays unacknowledged, in the
-consumer's memory. Once that is full, nothing behind it is read. So held jobs are *set aside*: they are stored in the
-outbox, where they hold up nobody.
+A job is *held back* while its key waits for the outbox, or its kind has an outage. It then stays unacknowledged, in the
+fetcher's memory. Once that is full, the fetcher reads no more. So such jobs are *set aside*: they are stored in the
+outbox, where they delay no others.
 
-A consumer cannot know whether jobs that would run lie further on. So setting aside draws on an allowance, which
-successes raise and failures cut. In an outage it soon is 0, and the backlog stays in the broker.
+That helps only if the broker has jobs further on that can run, which the fetcher cannot know. So an *allowance* limits
+it. Successes raise the allowance and failures cut it. In an outage it is soon 0, and the backlog stays in the broker.
 """
 
 from __future__ import annotations
@@ -21,27 +21,27 @@ from sinks.local.definition import MISFIT
 from sinks.sources import NO_HANDLER
 
 LONGEST_HOLD_S: Final = 5.0
-"""The seconds after which a held job is set aside. Most first retries have ended by then."""
+"""The seconds after which a job that is held back is set aside. Most first retries have ended by then."""
 MOST_ALLOWANCE: Final = 100_000
 """The most jobs that are set aside in a row. Each failure halves the allowance."""
 EARNED: Final = 100
-"""The jobs that each success adds to the allowance. So does each `LONGEST_HOLD_S` without one, except in an outage."""
+"""What a success adds to the allowance. Outside an outage, a used-up allowance gets as much every `LONGEST_HOLD_S`."""
 OUTAGE_FAILURES: Final = 50
-"""The failures in a row from which a kind has an outage."""
+"""A kind has an outage once this many of its jobs have failed in a row."""
 DEFER_FAILURES: Final = 5
-"""The failures that one `Defer` counts as."""
+"""One `Defer` counts as this many failures."""
 PROBE_INTERVAL_S: Final = 0.2
-"""The seconds between two probes of an outage, for each failure that the last one counted as."""
+"""The seconds between two probes of an outage. After a `Defer`, the pause is `DEFER_FAILURES` times as long."""
 SLOW_CALL_S: Final = 0.02
 SLOW_CALLS: Final = 3
-"""A key is slow after this many calls in a row that took `SLOW_CALL_S`, or during one of `LONG_CALL_S`."""
+"""A key is slow after this many calls in a row of at least `SLOW_CALL_S`, or once a call has taken `LONG_CALL_S`."""
 LONG_CALL_S: Final = 1.0
 REMEMBERED: Final = 10_000
 """The most kinds with failures, and the most slow keys, that are remembered."""
 
 
 class Holding:
-    """What one consumer has learnt from its jobs. Only `note_kinds` may be called from another thread."""
+    """One fetcher's allowance, failing kinds and slow keys. Only `note_kinds` may be called from another thread."""
 
     def __init__(self, sink: str) -> None:
         self._sink = sink
@@ -49,7 +49,7 @@ class Holding:
         self.outages: dict[str, float] = {}
         """The `time.monotonic()` of the next probe, for each kind that has an outage."""
         self._refill_at = -math.inf
-        """The `time.monotonic()` from which an allowance of 0 grows by itself. That is never after a `Defer`."""
+        """The `time.monotonic()` at which a used-up allowance is refilled. After a `Defer`, it takes a success."""
         self._failures: dict[str, int] = {}
         self._slow_calls: dict[str, int] = {}
 
@@ -82,9 +82,9 @@ class Holding:
         self._refill_at = time.monotonic() + LONGEST_HOLD_S
 
     def spend(self, jobs: int) -> int:
-        """Return how many of these jobs may be set aside."""
+        """Take up to `jobs` from the allowance, and return how many that was."""
         if not (self.allowance or self.outages) and time.monotonic() >= self._refill_at:
-            self.earn(1)  # If keys with distant retries fill the memory, no job could earn anything.
+            self.earn(1)  # If waiting keys fill the memory, no job runs that could earn an allowance.
         allowed = min(jobs, self.allowance)
         self.allowance -= allowed
         return allowed
@@ -98,7 +98,7 @@ class Holding:
         return True
 
     def note_call(self, key: str, seconds: float) -> None:
-        """Note a key's call that has taken so long, or a longer wait than `LONG_CALL_S` for one."""
+        """Note the duration of a key's call, or of its wait for one. `slow_keys` goes by these."""
         if seconds < SLOW_CALL_S:
             self._slow_calls.pop(key, None)
             return
@@ -111,7 +111,7 @@ class Holding:
 
 
 def _failures_in(outcome: Outcome) -> int:
-    """Return the failures that an outcome counts as.
+    """Return the number of failures that an outcome counts as.
 
     A `Reject`, a `Snooze`, a missing handler or a payload for another version of its job shows no outage.
     """

@@ -1,4 +1,4 @@
-"""What a worker shares with its consumer: the sink, the scheduler, and the jobs that the outbox takes over."""
+"""What a worker shares with its fetcher: the sink, the scheduler, and the jobs that the outbox takes over."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from sinks.scheduling.scheduler import Scheduler
 
 
 class ConsumerLink:
-    """The worker opens and closes the sink for both. `feed` is the worker's own."""
+    """Connects the two threads. Only the worker opens and closes the sink. `feed` is the worker's feed."""
 
     def __init__(
         self,
@@ -34,12 +34,12 @@ class ConsumerLink:
         self._claimer, self._shutdown = claimer, shutdown
         self.scheduler, self.shared, self.worker = scheduler, queue.shared, queue.worker
         self.ended = threading.Event()
-        """Set once the consumer has stopped."""
+        """Set once the fetcher has stopped."""
         self.on_delivered: Callable[[Collection[str]], None] = lambda kinds: None
         """Called in the worker's thread, with the kinds of the outbox's jobs that have succeeded."""
         self._arrived: deque[ActiveClaim] = deque()
 
-    # For the consumer's thread.
+    # For the fetcher's thread.
 
     @property
     def is_open(self) -> bool:
@@ -47,16 +47,16 @@ class ConsumerLink:
         return self._sender.is_open
 
     def note_delivery(self) -> None:
-        """Close the sink's circuit, which the outbox may have no message to probe with."""
+        """Close the sink's circuit after a success. The worker cannot, if the outbox has no message for a probe."""
         self._sender.worked()
 
     def take_over(self, takeover: Takeover, claim: Claim) -> None:
-        """Make the jobs of a takeover's claim the worker's."""
+        """Pass the running jobs of a takeover to the worker, together with their new claim."""
         active = self._claimer.hold(claim, USUAL, takeover.asked_at)
         active.is_scheduled = True
         origin = origin_of(active, self.shared.settings.max_attempts, self._shutdown.is_set)
         jobs = list(zip(takeover.taken, claim.messages, strict=True))
-        # In this order: the worker must find the claim as soon as it can collect a job, and then changes the claim.
+        # The claim goes first, because the worker needs it as soon as it can collect one of the jobs.
         self._arrived.append(active)
         for job, message in jobs:
             self.scheduler.transfer(job, takeover.calls[job], self._feed, origin, message)
@@ -69,11 +69,11 @@ class ConsumerLink:
 
     @property
     def keeps_worker(self) -> bool:
-        """True if the worker has a claim to receive, or is stopping and may still get one."""
+        """True if the worker must go on: a takeover's claim waits for it, or one may still come during the stop."""
         return (self._shutdown.is_set() and not self.ended.is_set()) or bool(self._arrived)
 
     def receive(self, ended: Sequence[Job]) -> None:
-        """Add the new claims to the worker's. Call this after each collection, with its jobs."""
+        """Add the claims of takeovers to the worker's. Call this after each `Scheduler.collect`, with its result."""
         while self._arrived:
             claim = self._arrived.popleft().claim
             self._queue.in_flight[claim.token] = claim

@@ -20,14 +20,14 @@ from sinks.declared import Rewrite
 from sinks.wire import digits_kept
 
 SUSPECT_CRASHES: Final = 2
-"""The crashes after which a message goes to the outbox untried. Workers find out there whether it is the cause."""
+"""After this many crashes of its consumers, a message goes to the outbox untried, and runs there as a suspect."""
 
 
 class StoredRows:
-    """The rows of one sink that consumes a broker."""
+    """Builds the parameters for one sink that consumes a broker."""
 
     def __init__(self, settings: SinkSettings) -> None:
-        assert settings.source is not None  # noqa: S101 - only such a sink has a consumer
+        assert settings.source is not None  # noqa: S101 - only such a sink has a fetcher
         self._settings = settings
         self._names = {"sink": settings.name, "source": settings.source.name, "group": settings.subscription.group}
 
@@ -53,7 +53,7 @@ class StoredRows:
             "after": float(after_s),
             "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
             "rejected": isinstance(outcome, Reject),
-            # If the count may be harmless, the outbox counts afresh, and still finds a message that kills its process.
+            # `crashes` may count mere pass-overs. The outbox then counts anew, and still finds a message that crashes.
             "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
             "max_attempts": max_attempts,
             "traceback": traced.traceback,

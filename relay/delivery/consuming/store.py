@@ -1,8 +1,8 @@
-"""A consumer's only use of the database, in a thread of its own: it stores jobs, and knows the keys that wait.
+"""A fetcher's only use of the database, in a thread of its own: it stores jobs, and knows the keys that wait.
 
 A key *waits* while the outbox has one of its stored messages, or a dead one blocks it. Its next messages must not run
-from the broker meanwhile. The consumer reads the waiting keys when it gets a new lease, and adds those that it stores
-itself. So it asks the database only about keys that have waited.
+from the broker meanwhile. The store reads the waiting keys when the fetcher gets a new lease, and adds the keys of the
+jobs that it stores. So the database is asked only about keys that have waited.
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ from sinks.base import Reject
 from sinks.sources import UNREADABLE, Lease
 
 MOST_STORED: Final = 100
-"""The jobs from which on a statement takes no further lane. Each job needs a place in the server's table of locks."""
+"""A statement takes no further lane once it has this many jobs. Each needs a place in the server's table of locks."""
 MOST_KEYS: Final = 10_000
-"""The most waiting keys in memory. With more, the consumer asks about the keys of each fetch."""
+"""The most waiting keys in memory. With more, the fetcher asks about the keys of each fetch."""
 KEYS_INTERVAL_S: Final = 1.0
 """The fewest seconds between two reads of the waiting keys."""
 OVERFLOW_INTERVAL_S: Final = 10.0
-"""The same, while there are too many."""
+"""The fewest seconds between two such reads while there are more than `MOST_KEYS`."""
 
 Lane = Sequence[Fetched]
 
@@ -50,23 +50,23 @@ class KeyState(StrEnum):
     FREE = "free"
     WAITING = "waiting"
     STUCK = "stuck"
-    """It waits, and its next try is more than `LONGEST_HOLD_S` away."""
+    """The key waits, and its next retry is more than `LONGEST_HOLD_S` away."""
     BLOCKED = "blocked"
-    """It waits for an operator."""
+    """The key waits for an operator."""
 
 
 class Answer(NamedTuple):
-    """What became of a lane."""
+    """The answer to `Store.store` or `Store.ask`."""
 
     lane: Lane
     stored: Collection[Fetched]
-    """Those of its jobs that are in the outbox."""
+    """The lane's jobs that are in the outbox."""
     key: KeyState | None = None
-    """None unless that was the question."""
+    """The state of the lane's key; None in an answer to `store`."""
 
 
 class Store:
-    """The consumer's thread makes the requests, and takes the `answers`.
+    """Answers requests in the thread that calls `run`. The fetcher's thread makes them, and takes the `answers`.
 
     Args:
         worker: the name of the worker that gets the takeovers.
@@ -89,7 +89,7 @@ class Store:
         self._keys: set[str] | None = set()
         """The keys that may wait; None if there are too many."""
         self._keys_at = -math.inf
-        """The `time.monotonic()` before they were read."""
+        """The `time.monotonic()` just before `_keys` was read."""
         self._wants_keys = False
 
     def store(self, lane: Lane) -> None:
@@ -111,12 +111,12 @@ class Store:
 
     def may_wait(self, key: str, lease: Lease) -> bool:
         """Return False if a key is known not to wait."""
-        # In this order: the other thread sets the time last.
+        # Read the time first. The other thread sets it last, so the keys are at least as new as the time.
         keys_at, keys = self._keys_at, self._keys
         return keys_at < lease.keys_since or keys is None or key in keys
 
     def note_lease(self, lease: Lease) -> None:
-        """Have the waiting keys read again, if they are too old for this lease, or soon will be for such leases."""
+        """Have the waiting keys read again, unless the last read was well after the lease's `keys_since`."""
         is_too_many = self._keys is None or len(self._keys) > MOST_KEYS
         if (is_too_many or lease.keys_since > self._keys_at - KEYS_INTERVAL_S) and not self._wants_keys:
             interval_s = OVERFLOW_INTERVAL_S if is_too_many else KEYS_INTERVAL_S
@@ -142,7 +142,7 @@ class Store:
         self._database.close()
 
     def _round(self) -> None:
-        """Answer some requests. One stays in its queue until it has its answer, so an error only delays it."""
+        """Answer some requests. A request stays queued until it has its answer, so an error only delays it."""
         self._wake.clear()
         if not (self._takeovers or self._questions or self._lanes or self._wants_keys):
             self._wake.wait(1.0)
@@ -207,7 +207,7 @@ class Store:
         return answers
 
     def _store(self, jobs: Lane) -> None:
-        """Store jobs in their order. One whose content the database refuses is dead, with its data as its body."""
+        """Store jobs in their order. A job whose content the database refuses is stored as dead, with raw data."""
         try:
             self._write(jobs)
         except (RelayError, ValueError, RecursionError) as error:

@@ -1,7 +1,7 @@
 """Takeovers: running jobs of a broker get rows and a claim in the outbox, and are then acknowledged.
 
-From there on they have the promises of any other claim. They no longer hold up a rebalance, a reload or the group's
-position, and a fault of the broker does not stop them.
+From then on they are like any other claimed jobs. They no longer delay a rebalance, a reload or the group's position,
+and a fault of the broker does not stop them.
 
 A takeover that has committed is never undone. Another consumer may have found its rows, and acknowledged their records.
 """
@@ -39,9 +39,9 @@ class Takeover:
     asked_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
     has_failed: bool = False
-    """True if a fault of the database has prevented it."""
+    """True if the takeover has failed through a fault of the database, and not because a job was refused."""
     ended: list[Fetched] = field(default_factory=list)
-    """The jobs that the consumer has collected before the answer."""
+    """The jobs that ended while the request was under way."""
 
 
 class _Unclaimable(Exception):
@@ -49,14 +49,14 @@ class _Unclaimable(Exception):
 
 
 class Takeovers:
-    """Makes the claims of takeovers, for one thread. `worker` is the name that they get."""
+    """Stores and claims the jobs of takeovers, for one thread. The claims get the name `worker`."""
 
     def __init__(self, database: Database, settings: SinkSettings, worker: str) -> None:
         self._database, self._settings, self._worker = database, settings, worker
         self._rows = StoredRows(settings)
 
     def claim(self, takeover: Takeover) -> None:
-        """Set the `claim` of a takeover, if it can be had.
+        """Store and claim a takeover's jobs, and set its `claim`. That stays None if the outbox does not take them.
 
         Raises:
             RelayError: it is unknown whether the claim exists. Call this again to find out.
@@ -82,7 +82,7 @@ class Takeovers:
         return [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
 
     def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> tuple[Claim, list[Fetched]]:
-        """Return the claim, and the job of each of its messages. Their ids need not have the order of the jobs."""
+        """Return the claim, and the jobs in the order of its messages, which may differ from the order of `jobs`."""
         settings, token = self._settings, uuid4()
         claimed = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
         params = self._rows.find_params(jobs) | claimed

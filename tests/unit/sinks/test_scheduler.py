@@ -225,8 +225,9 @@ def test_a_cancelled_call_keeps_its_lane_until_it_ends_and_is_no_failure(skip, r
     other.add(some(1))
     skip(2)
     sink.add([message(3, key="younger")])
-    assert other.scheduler.stoppable_calls(math.inf) == []
-    (call,) = sink.scheduler.stoppable_calls(time.monotonic() - 1)
+    assert sink.scheduler.can_cancel
+    assert not other.scheduler.can_cancel
+    (call,) = sink.scheduler.old_calls(time.monotonic() - 1)
     sink.scheduler.cancel(call)
     assert (sink.stopped, len(sink.running), sink.outcomes()) == (call, 2, [])
     sink.end(result)
@@ -275,7 +276,7 @@ def test_a_job_that_is_transferred_is_collected_by_its_new_feed_alone(ends_first
     sink = ByHand(Capacity(1, 1), ordered=True)
     other, origin = sink.scheduler.new_feed(lambda: None), Origin(0, None, NEVER, Context(), math.inf)
     sink.add([message(number, kind="a", key="k") for number in range(3)])
-    ((call, job),) = sink.scheduler.old_calls(sink.feed, math.inf).items()
+    ((call, job),) = sink.scheduler.old_calls(math.inf).items()
     sink.scheduler.withdraw(sink.feed)
     if ends_first:
         sink.end()
