@@ -20,7 +20,7 @@ from relay.database.connection import Database
 from relay.delivery.leases import Leases
 from relay.process.service import tune_garbage_collector
 from relay.process.worker import Engine, Worker, new_engine, new_queue
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.servers.postgres import migrate, new_cluster, new_database
 

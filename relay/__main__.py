@@ -39,7 +39,7 @@ def main() -> None:
     """Run the command line and exit. If a required package is missing, print the command that installs it."""
     missing = [name for name in LIBRARIES if find_spec(name) is None]
     if missing:
-        from relay.installation import OWN_ENVIRONMENT, install_command
+        from relay.basics.installation import OWN_ENVIRONMENT, install_command
 
         command = next((word for word in sys.argv[1:] if not word.startswith("-")), None)
         extra = command if command in OWN_EXTRAS else "relay"
@@ -61,7 +61,7 @@ def _limit_wait_for_threads(code: int) -> None:
 
     Python would otherwise wait forever for a thread that hangs, such as one that fetches AWS credentials.
     """
-    from sinks.hosting.watcher import WATCHER
+    from sinks.runtime.hosting.watcher import WATCHER
 
     timer = threading.Timer(STUCK_JOB_EXIT_TIMEOUT_S if WATCHER.runs else THREAD_EXIT_TIMEOUT_S, os._exit, [code])
     timer.daemon = True

@@ -313,7 +313,7 @@ def _report(error: Exception, *, debug: bool) -> Failure:
 
 def _escaped(error: click.ClickException) -> click.ClickException:
     """Return click's error with control characters escaped, since it quotes the arguments."""
-    from relay.terminal import shown
+    from relay.runtime.terminal import shown
 
     if isinstance(error, click.exceptions.NoArgsIsHelpError):
         return error
@@ -322,7 +322,7 @@ def _escaped(error: click.ClickException) -> click.ClickException:
 
 
 def _print_error(text: str) -> None:
-    from relay.terminal import shown
+    from relay.runtime.terminal import shown
 
     # An error may quote text from a message, so control characters are escaped.
     click.echo(shown(text), err=True)

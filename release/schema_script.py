@@ -12,8 +12,8 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
+from relay.basics.statements import statement
 from relay.database import migrations
-from relay.statements import statement
 
 HEADING: Final = """\
 -- outbox-relay {version}: creates the schema "relay", or upgrades it to version {schema}. It is safe to run repeatedly.

@@ -1,1 +1,1 @@
-"""Sinks: adapters from a batch of messages to one broker. Of `relay`, they import only `private_parts`."""
+"""Sinks: adapters from a batch of messages to one broker. Read `base.py`, their contract, and then `memory.py`."""

@@ -22,24 +22,24 @@ from uuid import UUID, uuid4
 
 from typing_extensions import TypeVar
 
-from sinks.deprecation import moved
-from sinks.options import BadClient as BadClient
-from sinks.options import BadOption as BadOption
-from sinks.options import MissingExtra as MissingExtra
-from sinks.options import SinkOptions as SinkOptions
-from sinks.outcomes import ARRIVED as ARRIVED
-from sinks.outcomes import DELIVERED as DELIVERED
-from sinks.outcomes import LONGEST_TRACEBACK as LONGEST_TRACEBACK
-from sinks.outcomes import ClaimRevoked as ClaimRevoked
-from sinks.outcomes import Defer as Defer
-from sinks.outcomes import Delivered as Delivered
-from sinks.outcomes import Hold as Hold
-from sinks.outcomes import Outcome as Outcome
-from sinks.outcomes import Reject as Reject
-from sinks.outcomes import Retry as Retry
-from sinks.outcomes import SinkUnavailable as SinkUnavailable
-from sinks.outcomes import Traced as Traced
-from sinks.outcomes import Unsendable as Unsendable
+from sinks.basics.deprecation import moved
+from sinks.contract.options import BadClient as BadClient
+from sinks.contract.options import BadOption as BadOption
+from sinks.contract.options import MissingExtra as MissingExtra
+from sinks.contract.options import SinkOptions as SinkOptions
+from sinks.contract.outcomes import ARRIVED as ARRIVED
+from sinks.contract.outcomes import DELIVERED as DELIVERED
+from sinks.contract.outcomes import LONGEST_TRACEBACK as LONGEST_TRACEBACK
+from sinks.contract.outcomes import ClaimRevoked as ClaimRevoked
+from sinks.contract.outcomes import Defer as Defer
+from sinks.contract.outcomes import Delivered as Delivered
+from sinks.contract.outcomes import Hold as Hold
+from sinks.contract.outcomes import Outcome as Outcome
+from sinks.contract.outcomes import Reject as Reject
+from sinks.contract.outcomes import Retry as Retry
+from sinks.contract.outcomes import SinkUnavailable as SinkUnavailable
+from sinks.contract.outcomes import Traced as Traced
+from sinks.contract.outcomes import Unsendable as Unsendable
 from sinks.receipts import Receipts
 
 if not TYPE_CHECKING:  # A type checker would take every misspelled name for a moved one.

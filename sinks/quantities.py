@@ -16,8 +16,8 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator, PlainSerializer
 
-from sinks.durations import DAY as _DAY
-from sinks.durations import LONGEST, NUMBER, SECONDS, parse_duration, parse_number, trimmed
+from sinks.basics.durations import DAY as _DAY
+from sinks.basics.durations import LONGEST, NUMBER, SECONDS, parse_duration, parse_number, trimmed
 
 __all__ = [
     "LARGEST",

@@ -1,6 +1,6 @@
 """Deprecated: the former place of `sinks.redis.stream`."""
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 __getattr__ = moved(
     __name__,

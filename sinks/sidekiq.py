@@ -1,6 +1,6 @@
 """Deprecated: the former place of `sinks.redis.sidekiq`."""
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 __getattr__ = moved(
     __name__, {"SidekiqSink": "sinks.redis.sidekiq:SidekiqSink", "SidekiqOptions": "sinks.redis.sidekiq:SidekiqOptions"}

@@ -1,5 +1,5 @@
 """Deprecated: the former place of `sinks.testing`."""
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 __getattr__ = moved(__name__, {"FencedSinkContract": "sinks.testing:FencedSinkContract"})

@@ -17,6 +17,7 @@ from psycopg import Connection
 
 from relay.admin import audit, schedules
 from relay.admin.apply_plan import Difference, difference
+from relay.basics.statements import statement
 from relay.config.settings import UNROUTED, Settings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
@@ -24,9 +25,8 @@ from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
 from relay.maintenance.rerouting import route_again
-from relay.statements import statement
-from relay.terminal import counted
-from sinks.patterns import like
+from relay.runtime.terminal import counted
+from sinks.basics.patterns import like
 
 BATCH_MESSAGES = 1000
 SCAN_PAGES = 500

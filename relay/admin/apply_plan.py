@@ -12,9 +12,9 @@ from itertools import product
 from typing import Any, Generic, LiteralString, NamedTuple, TypeVar
 
 from relay.admin.schedules import ScheduleRow
+from relay.basics.statements import statement
 from relay.config.settings import Settings
 from relay.errors import UsageError
-from relay.statements import statement
 
 Query = Callable[[LiteralString], Iterable[tuple[Any, ...]]]
 T = TypeVar("T", bound="SinkRow | RouteRow | ScheduleRow")

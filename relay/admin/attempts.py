@@ -7,9 +7,9 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.decoding import text_of
-from relay.statements import statement
 
 
 class Attempt(NamedTuple):

@@ -18,9 +18,9 @@ from uuid import UUID, uuid4
 
 from psycopg import Connection
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.decoding import Unreadable, headers_of, time_of
-from relay.statements import statement
 from sinks.quantities import format_duration
 
 _action: ContextVar[Mapping[str, Any] | None] = ContextVar("action", default=None)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from relay.basics.statements import statement
 from relay.config.settings import Settings, SinkSettings
 from relay.database.backends import SPARES
 from relay.database.connection import Database
 from relay.database.pool import RESERVED
-from relay.statements import statement
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 
 OWN_CONNECTIONS: Final = 5
 """The most connections that a process has outside its pool, apart from those of adoptions."""

@@ -16,11 +16,11 @@ from psycopg import Connection
 
 from relay.admin import audit
 from relay.admin.attempts import Attempt, failed_attempts
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.decoding import Unreadable, headers_of, text_of, time_of
 from relay.database.locks import in_pieces
 from relay.errors import DatabaseUnavailable, RelayError
-from relay.statements import statement
 
 BATCH_MESSAGES = 1000
 ISOLATE_TIMEOUT_S = 5.0

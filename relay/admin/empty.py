@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 
 class Contents(NamedTuple):

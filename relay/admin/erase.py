@@ -25,10 +25,10 @@ from psycopg import Connection
 from psycopg.errors import DeadlockDetected
 
 from relay.admin import audit, jids
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.statements import statement
 
 if TYPE_CHECKING:
     from relay.admin.stored_payloads import StoredPayloads
@@ -48,7 +48,7 @@ BATCH_ROWS = 20
 POLL_INTERVAL_S = 0.25
 
 Progress = Callable[[str, int | None], AbstractContextManager[Callable[[int], None]]]
-"""A reporter of progress, such as `relay.terminal.progress`."""
+"""A reporter of progress, such as `relay.runtime.terminal.progress`."""
 
 
 class Step(NamedTuple):

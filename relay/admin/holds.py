@@ -14,11 +14,11 @@ from typing import NamedTuple
 
 from relay.admin import audit, messages
 from relay.admin.messages import Filters, Operation
+from relay.basics.statements import statement
 from relay.claims.stuck_keys import park_on_hold
 from relay.database.connection import Database
 from relay.database.decoding import time_of
 from relay.maintenance.holds import release_hold
-from relay.statements import statement
 
 
 class ActiveHold(NamedTuple):

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal
 from uuid import UUID
 
-from relay.statements import statement
+from relay.basics.statements import statement
 
 if TYPE_CHECKING:
     from relay.database.connection import Database

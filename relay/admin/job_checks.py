@@ -13,10 +13,10 @@ from typing import Final
 from relay.config.job_paths import JobPaths, Local, Path
 from relay.config.key_paths import nearest
 from relay.config.settings import BaseSettings, SinkKeys
+from sinks.basics.patterns import matches
 from sinks.doctor import NOT_CHECKED, BuiltInKind, Finding
 from sinks.local.project import Project, read_project
 from sinks.local.source import UNKNOWN, SourceJob, SourceReader
-from sinks.patterns import matches
 
 RUNS_TWICE: Final = BuiltInKind.on_page(
     "messages",

@@ -7,9 +7,9 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.decoding import text_of, time_of
-from relay.statements import statement
 
 PAGE_KEYS = 500
 NEXT_TRY: Final = {"operator": "when released", "hold": "after its hold", "destination": "after the outage"}

@@ -8,13 +8,13 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing
 
 from relay.admin.status import Status
+from relay.basics.statements import statement
 from relay.claims.outcomes import describe_error
 from relay.config.consume import open_source, source_name
 from relay.config.load import reload_sink
 from relay.config.settings import BaseSettings, SinkSettings
 from relay.database.connection import Database
 from relay.errors import ConfigError
-from relay.statements import statement
 from relay.telemetry.source_stats import SourceStats, add_losses, fields_of, from_reports
 from relay.telemetry.stats import read_stats
 

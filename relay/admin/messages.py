@@ -22,12 +22,12 @@ from psycopg.errors import DeadlockDetected
 from relay.admin import audit
 from relay.admin.attempts import failed_attempts
 from relay.admin.dead import headers_at
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids, Ids, text_of_ctid
 from relay.database.connection import Database
 from relay.database.decoding import text_of, time_of
 from relay.database.scans import query_by_scan, scan, snapshot
 from relay.errors import RelayError
-from relay.statements import statement
 
 BATCH_MESSAGES = 1000
 PAGE_MESSAGES = 100_000

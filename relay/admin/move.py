@@ -18,14 +18,14 @@ from psycopg import Connection
 
 from relay.admin import audit
 from relay.admin.messages import BATCH_MESSAGES, PAGE_MESSAGES, RETRY_S, TRIES, ChangeResult, Filters
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids, Ids
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, in_pieces
 from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired
-from relay.statements import statement
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 
 BATCH_BYTES = 32 << 20
 """The most stored bytes that one transaction copies, unless a single message has more."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 
 
 def pause(database: Database, sink: str, reason: str) -> bool:

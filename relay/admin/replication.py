@@ -9,13 +9,13 @@ from __future__ import annotations
 
 from psycopg import Error
 
+from relay.basics.statements import statement
 from relay.database import concurrent
 from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.database.migrations import ConcurrentStep, repair_owners
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 
 def prepare(database: Database, on_notice: NoticeCallback) -> None:

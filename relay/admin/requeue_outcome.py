@@ -16,9 +16,9 @@ from typing import Final, Literal, NamedTuple
 from relay.admin import audit
 from relay.admin.audit import AuditRun
 from relay.admin.dead import RequeuedMessage, still_pending
+from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 REMOVING_COMMANDS: Final = ("relay messages cancel", "relay dead discard", "relay erase", "relay cutover rollback")
 """The commands that delete pending or dead messages, as the audit log names them."""

@@ -16,15 +16,15 @@ import time
 from collections.abc import Iterator
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.database.scans import query_by_scan
 from relay.database.schema import set_identities
 from relay.errors import ActionRequired
 from relay.maintenance.claim_reaper import reap
-from relay.statements import statement
-from relay.terminal import counted
-from relay.timers import Interval
+from relay.runtime.terminal import counted
+from relay.runtime.timers import Interval
 
 PAGES = 500
 """The number of PostgreSQL table pages that one statement of `move` reads."""

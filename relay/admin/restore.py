@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
-from relay.statements import statement
 
 REPAIRS = {
     "routes are in the database, but not compiled": "restore/recompile",

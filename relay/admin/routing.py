@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from relay.admin.apply_plan import RouteRow
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 
 
 class AppliedSink(NamedTuple):

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 from uuid import UUID
 
 from relay.admin import audit, messages
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.database.decoding import text_of, time_of
-from relay.statements import statement
 
 FILTERS = ("ids", "message_ids", "sink", "kind", "key")
 """The fields of `messages.Filters` that apply to running jobs."""

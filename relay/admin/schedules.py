@@ -10,12 +10,12 @@ from uuid import UUID
 from psycopg import Connection
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.config.cron import SECOND, Timetable
 from relay.config.key_paths import nearest
 from relay.config.schedules import Schedule, json_text
 from relay.database.connection import Database
 from relay.errors import UsageError
-from relay.statements import statement
 
 
 class ScheduleRow(NamedTuple):

@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 from relay.admin import holds
 from relay.admin.holds import ActiveHold
 from relay.admin.schedules import ScheduleStatus, read_schedules
+from relay.basics.statements import statement, statement_names
 from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.scans import scan, snapshot
 from relay.errors import DatabaseUnavailable, RelayError
 from relay.rate_limits.state import LimitState, read_limit_states
-from relay.statements import statement, statement_names
 
 
 class SinkStatus(NamedTuple):

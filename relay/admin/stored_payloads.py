@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
 from relay.admin.erase import Found, Selection, named_alone, owners
+from relay.basics.installation import install_command
+from relay.basics.statements import statement
 from relay.config.settings import BaseSettings
 from relay.config.validation import build
 from relay.database.connection import Database
 from relay.errors import UsageError
-from relay.installation import install_command
-from relay.statements import statement
 from sinks.base import BadOption, MissingExtra
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.sink import open_storage

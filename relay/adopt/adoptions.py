@@ -13,8 +13,8 @@ from relay.adopt.mover import Mover
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, RelayError
-from relay.log import log
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 FIRST_COUNT_S: Final = 2.0
 """Seconds from the start of the process to the first count of skipped jobs."""

@@ -13,9 +13,9 @@ from relay.adopt.limits import message_of
 from relay.adopt.transfer import content_of, job_of, message_headers
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
-from sinks.attempts import ATTEMPTS, MAX_ATTEMPTS
 from sinks.base import Message, Sink, Unsendable
-from sinks.preview import preview
+from sinks.shared.attempts import ATTEMPTS, MAX_ATTEMPTS
+from sinks.shared.preview import preview
 
 MOST_EXAMPLES: Final = 20
 MASK: Final = "***"

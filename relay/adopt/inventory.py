@@ -24,12 +24,12 @@ from relay.adopt.own_table.sample import Spread
 from relay.adopt.ruby.base import RubyLibrary
 from relay.adopt.skipped import SAMPLE, Skipped, list_skipped, sampled
 from relay.adopt.transfer import LenientText, filters
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired
-from relay.statements import statement
-from sinks.names import name_warnings
+from sinks.shared.names import name_warnings
 
 HOUR_S: Final = 3600
 

@@ -70,7 +70,7 @@ from psycopg.sql import SQL, Composable, Composed, Identifier, Placeholder
 from pydantic import BaseModel, ConfigDict
 
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
-from relay.statements import read_sql, read_statements, statement
+from relay.basics.statements import read_sql, read_statements, statement
 
 TAKEN: Final = ("id", "queue", "kind", "body", "key", "run_at", "attempts", "max_attempts", "priority", "headers")
 """The columns that `take` and `sample` return; see `Job`. `id`, `queue`, `kind` and `key` are text."""

@@ -25,15 +25,15 @@ from relay.adopt.limits import SinkLimits
 from relay.adopt.skipped import MAX_SKIPPED, SkipList
 from relay.adopt.throttle import Throttle, record_native_use
 from relay.adopt.transfer import Batch, FinishRefused, MoveMode, SkippedJob, move
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
-from relay.log import log
-from relay.outage_retries import Backoff
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.timers import Interval
 
 MIN_PAUSE_S: Final = 0.05
 MAX_IDLE_PAUSE_S: Final = 2.0

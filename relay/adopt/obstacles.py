@@ -8,9 +8,9 @@ import psycopg
 
 from relay.adopt import table_checks
 from relay.adopt.library import Library
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 _NO_TABLES: Final = {
     "v": "a view: a rollback cannot restore jobs through it, so name the table behind it, and filter with where",

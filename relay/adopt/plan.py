@@ -27,6 +27,7 @@ from relay.adopt.own_table.waiting_rows import draft_waiting
 from relay.adopt.skipped import Skipped
 from relay.adopt.sql_text import names_in
 from relay.adopt.toml_text import escaped, section
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, AdoptKeys, CutoverSettings, usable_adoption
 from relay.config.key_paths import nearest
 from relay.config.registry import LIBRARIES, PlugInError, installed, load_library
@@ -35,7 +36,6 @@ from relay.config.sources import Sources
 from relay.config.validation import fields_of
 from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, UsageError
-from relay.statements import statement
 from sinks.base import BadOption
 
 Relation = tuple[str, str]

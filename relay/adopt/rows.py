@@ -13,8 +13,8 @@ from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
 
 from relay.adopt.jobs import Job
 from relay.adopt.library import Library, identifier
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
-from relay.statements import statement
 
 COMMA: Final = SQL(", ")
 NAMESPACE: Final = UUID("5c0a5a1e-4b0f-5e0e-9b0c-6f1d0f6f7a11")

@@ -22,10 +22,10 @@ from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.rows import RowFacts, read_facts
 from relay.adopt.transfer import LenientText, SkippedJob, content_of, filters, job_of, message_headers, size_problem
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
-from relay.log import log
-from relay.statements import statement
+from relay.runtime.log import log
 
 SAMPLE: Final = 10_000
 """The default number of jobs, the oldest first, that are read to find skipped jobs and to measure sizes and ages."""

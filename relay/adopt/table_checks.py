@@ -12,11 +12,11 @@ from psycopg import errors as pg
 
 from relay.adopt.library import Library, Tables
 from relay.adopt.transfer import filters
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import ActionRequired, RelayError
-from relay.statements import statement
 
 
 def problems(

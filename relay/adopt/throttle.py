@@ -17,11 +17,11 @@ from psycopg.sql import SQL
 
 from relay.adopt.library import Library
 from relay.adopt.transfer import Batch
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
-from relay.log import log
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 MAX_BATCHES_PER_S: Final = 33
 """The maximum number of small batches per second. A rate that would need more gets larger batches instead."""

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from relay.terminal import one_line
+from relay.runtime.terminal import one_line
 
 
 def section(name: str, keys: Mapping[str, Any], comments: Mapping[str, str] = {}) -> str:

@@ -21,12 +21,12 @@ from relay.adopt.jobs import Content, Job, Untranslatable
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.rows import UNREAD, RowFacts, message_id, read_facts, save_statement
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.errors import ActionRequired
-from relay.statements import statement
-from sinks.attempts import attempt_headers
-from sinks.patterns import like
+from sinks.basics.patterns import like
+from sinks.shared.attempts import attempt_headers
 
 MAX_KIND_LENGTH: Final = 255
 MAX_ATTEMPTS: Final = 2**31 - 2

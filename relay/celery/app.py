@@ -17,6 +17,7 @@ from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
 
+from relay.basics.private_parts import private_parts
 from relay.celery import backends, control, locks, plain_apps, transactions
 from relay.celery.addresses import BROKERS
 from relay.celery.databases import database_for, database_of, uses_django
@@ -26,7 +27,6 @@ from relay.celery.producer import OutboxProducer, one_write
 from relay.celery.rows import content_type_problem, insert, message_bytes_of
 from relay.celery.sends import timeout_of
 from relay.errors import ConfigError, InvalidMessage
-from relay.private_parts import private_parts
 from relay.write.django_threads import track_connections
 from relay.write.messages import Event, row_of
 

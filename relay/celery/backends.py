@@ -13,12 +13,12 @@ from celery.result import AsyncResult
 from kombu.common import maybe_declare
 from kombu.utils.compat import detect_environment
 
+from relay.basics.private_parts import private_parts
 from relay.celery import transactions
 from relay.celery.background import background_of
 from relay.celery.producer import OutboxProducer, is_sending_group
 from relay.celery.rows import message_id_of
 from relay.errors import UsageError
-from relay.private_parts import private_parts
 
 with private_parts("celery"):
     from celery._state import task_join_will_block

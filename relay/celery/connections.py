@@ -12,8 +12,8 @@ from copy import copy
 from functools import partial
 from typing import Any, Final, Literal
 
-from relay.private_parts import private_parts
-from relay.statements import statement
+from relay.basics.private_parts import private_parts
+from relay.basics.statements import statement
 
 _IDLE: Final = 0
 _connect_timeout_s: Final[ContextVar[int | None]] = ContextVar("outbox_connect_timeout_s", default=None)

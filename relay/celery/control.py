@@ -14,6 +14,8 @@ from celery.app import control
 from celery.utils.functional import maybe_list
 from kombu.utils.json import loads
 
+from relay.basics.private_parts import private_parts
+from relay.basics.statements import statement
 from relay.celery import transactions
 from relay.celery.bypasses import log
 from relay.celery.failures import Unreachable
@@ -21,8 +23,6 @@ from relay.celery.joined import cancel_on
 from relay.celery.rows import message_id_of
 from relay.celery.sends import at_once
 from relay.errors import ConfigError
-from relay.private_parts import private_parts
-from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
 with private_parts("celery"):

@@ -11,9 +11,9 @@ from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
+from relay.basics.private_parts import private_parts
 from relay.celery.connections import DjangoConnection, OwnConnection, SqlAlchemyConnection, limit_connecting
 from relay.errors import ConfigError
-from relay.private_parts import private_parts
 
 
 def database_of(app: Any) -> Any:

@@ -8,12 +8,12 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from relay.basics.private_parts import private_parts
+from relay.basics.statements import statement
 from relay.celery.bypasses import first_of, log
 from relay.celery.failures import is_database_error, sqlstate_of
 from relay.celery.rows import insert
 from relay.celery.sends import Ending, Send, end, names_in, rows_in, send_alone
-from relay.private_parts import private_parts
-from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
 _IDLE: Final = 0

@@ -8,8 +8,8 @@ from typing import Any
 from celery import signals
 from celery.utils.serialization import strtobool
 
+from relay.basics.private_parts import private_parts
 from relay.celery.bypasses import log
-from relay.private_parts import private_parts
 
 with private_parts("celery"):
     from celery import _state

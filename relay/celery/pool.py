@@ -17,11 +17,11 @@ from contextvars import Context, ContextVar, copy_context
 from time import monotonic
 from typing import Any, Final
 
+from relay.basics.statements import statement
 from relay.celery.connections import OwnConnection
 from relay.celery.databases import Database
 from relay.celery.failures import NoAnswer, Skipped, cause_of, unreachable
 from relay.errors import UsageError
-from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
 SIZE: Final = 4

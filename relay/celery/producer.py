@@ -12,12 +12,12 @@ from typing import Any, Final
 
 from kombu.connection import Connection
 
+from relay.basics.private_parts import private_parts
 from relay.celery import transactions
 from relay.celery.background import background_of
 from relay.celery.rows import rows_of, unfit
 from relay.celery.sends import Ending, Send, end
 from relay.errors import InvalidMessage
-from relay.private_parts import private_parts
 
 with private_parts("kombu"):
     _ = Connection._reraise_as_library_errors

@@ -1,4 +1,4 @@
-"""Turns a message of Celery's client into rows of the outbox. `sinks/envelopes/celery_client.py` reads the format.
+"""Turns a message of Celery's client into outbox rows. `sinks.shared.envelopes.celery_client` reads its format.
 
 A task with an `eta` waits in the outbox, where it can be cancelled and does not count against a worker's prefetch
 limit. A task's id is not its `dedupe_key`, because a retry has the same id, and would be dropped.
@@ -19,9 +19,9 @@ from kombu.compression import get_encoder
 from kombu.messaging import Producer
 from kombu.utils.json import dumps
 
+from relay.basics.statements import statement
 from relay.celery.addresses import BROKERS, addresses
 from relay.errors import ConfigError, InvalidMessage
-from relay.statements import statement
 from relay.write import calls
 from relay.write.connections import Call, run_sync
 from relay.write.messages import Event, Row, row_of

@@ -16,10 +16,10 @@ from functools import partial
 from itertools import groupby
 from typing import Any, Final
 
+from relay.basics.private_parts import private_parts
 from relay.celery.joined import ROLLED_BACK, WILL_ROLL_BACK, Tasks, drop, has_failed, has_written, try_insert
 from relay.celery.rows import insert
 from relay.celery.sends import Send, end, rows_in, send_alone
-from relay.private_parts import private_parts
 from relay.write.sessions import _connections, write_connection
 
 CHANGE: Final = re.compile(

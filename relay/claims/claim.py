@@ -15,8 +15,8 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import EPOCH_2000_US
 from relay.database.decoding import Unreadable, headers_of
 from sinks.base import Message
+from sinks.contract.sources import ForHandlers
 from sinks.receipts import Receipts
-from sinks.sources import ForHandlers
 
 NO_HEADERS: Mapping[str, Any] = {}
 

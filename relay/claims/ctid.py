@@ -11,8 +11,8 @@ import psycopg
 from psycopg import pq
 from psycopg.adapt import Buffer, Dumper
 
+from relay.basics.statements import statement
 from relay.claims.claim import Row
-from relay.statements import statement
 
 
 class Ctids(list[bytes]):

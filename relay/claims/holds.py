@@ -6,11 +6,11 @@ could need a claim of its own, and free messages would wait behind them.
 
 from __future__ import annotations
 
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
 from relay.claims.stuck_keys import park_on_hold
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 MESSAGES = 1000
 """The number of messages that one call checks, in all shards together."""

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Any, Final, LiteralString
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim, too_large
 from relay.database.connection import Database
 from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError
-from relay.statements import statement
 
 LONGEST_KEY: Final = 16 * 2**20
 """The longest key that is read, in bytes."""

@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 
 
 class OpenClaims:

@@ -26,8 +26,8 @@ from sinks.base import (
     Retry,
     Traced,
 )
-from sinks.concurrency import failed
-from sinks.declared import Rewrite
+from sinks.contract.concurrency import failed
+from sinks.contract.declared import Rewrite
 
 LONGEST_REASON = 500
 """The longest reason that is stored, in characters."""

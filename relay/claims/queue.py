@@ -16,6 +16,7 @@ from uuid import UUID, uuid4
 import psycopg
 from psycopg.types.json import Jsonb
 
+from relay.basics.statements import statement
 from relay.claims.batch_size import BatchSizer
 from relay.claims.claim import Claim, ClaimResult, LostClaim, Row, Settled, claim_of, result_of
 from relay.claims.ctid import Ctids, Ids, lock_rows
@@ -38,10 +39,9 @@ from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import SchemaMismatch
-from relay.statements import statement
 from sinks.base import Outcome
 from sinks.receipts import Receipt, Receipts, digest
-from sinks.scheduling.judge import Judge
+from sinks.runtime.scheduling.judge import Judge
 
 UPKEEP_MESSAGES = 1024
 """The number of messages after which a worker advances the bounds behind which its claims skip dead rows."""

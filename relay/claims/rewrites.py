@@ -1,4 +1,4 @@
-"""The part of a settle that writes messages again with what their jobs declare. See `sinks/declared.py`."""
+"""The part of a settle that writes messages again with what their jobs declare. See `sinks/contract/declared.py`."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from typing import Any
 import psycopg
 from psycopg.types.json import Jsonb
 
+from relay.basics.statements import statement
 from relay.claims.claim import Row
 from relay.claims.ctid import lock_rows
-from relay.statements import statement
-from sinks.declared import Declared
+from sinks.contract.declared import Declared
 
 
 def write_again(conn: psycopg.Connection[Any], sink: str, rewrites: Sequence[tuple[Row, Declared]]) -> list[Row]:

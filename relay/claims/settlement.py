@@ -15,7 +15,7 @@ from relay.claims.claim import Claim, Row
 from relay.claims.outages.destinations import DestinationResult, Destinations, named
 from relay.config.settings import SinkSettings
 from sinks.base import DELIVERED, Defer, Delivered, Outcome, Reject, Retry, Traced
-from sinks.declared import Declared, Rewrite
+from sinks.contract.declared import Declared, Rewrite
 
 UNCOUNTED_RETRY_S = 1.0
 """The minimum delay of a `Retry` that counts no attempt, in seconds."""

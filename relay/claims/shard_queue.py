@@ -20,6 +20,7 @@ from uuid import UUID
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim, ClaimResult
 from relay.claims.ctid import Ids
 from relay.claims.outages.searches import Found
@@ -31,8 +32,7 @@ from relay.claims.settlement import Settlement
 from relay.claims.watermarks import Snapshot
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.timers import Interval
 
 NARROWED_INTERVAL_S = 0.5
 """The least seconds between two searches for narrowed claims."""

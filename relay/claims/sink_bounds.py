@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from relay.basics.statements import statement
 from relay.claims.open_claims import OpenClaims
 from relay.database.connection import Database
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.timers import Interval
 
 FROM_THE_START: Final = {"returned_after": 0, "stuck_since": 0}
 FULL_SCAN_INTERVAL_S: Final = 60.0

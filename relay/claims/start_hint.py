@@ -13,7 +13,7 @@ import threading
 import time
 from typing import NamedTuple
 
-from relay.timers import period_s
+from relay.runtime.timers import period_s
 
 FULL_SCAN_SHARE = 0.05
 """The largest fraction of the time that full scans may take."""

@@ -13,11 +13,11 @@ from typing import Any
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
 from relay.claims.settlement import Settlement, StuckKey, failure_params
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 UNPARK_MESSAGES = 1000
 """The most messages that one transaction unparks, for all keys together."""

@@ -18,11 +18,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from relay.basics.statements import statement
 from relay.claims.commit_horizon import CommitHorizon
 from relay.claims.start_hint import LONGEST_PAUSE_S
 from relay.database.connection import Database
-from relay.statements import statement
-from relay.timers import period_s
+from relay.runtime.timers import period_s
 
 ADVANCE_INTERVAL_S = 0.05
 SCAN_INTERVAL_S = 1.0

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from relay.terminal import shown
+from relay.runtime.terminal import shown
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings, LogSettings, Settings

@@ -17,7 +17,7 @@ from relay.commands.options import show_options
 from relay.commands.output import age, print_fields, print_json
 from relay.config.key_paths import nearest
 from relay.errors import CheckFailed, ConfigError, UsageError
-from relay.terminal import counted, one_line, print_table
+from relay.runtime.terminal import counted, one_line, print_table
 
 if TYPE_CHECKING:
     from relay.adopt.inventory import Inventory, KindCount

@@ -15,7 +15,7 @@ from relay.commands.connection import open_database
 from relay.commands.options import Word
 from relay.commands.output import print_json, print_notice
 from relay.errors import CheckFailed, UsageError
-from relay.terminal import counted, one_line, shown
+from relay.runtime.terminal import counted, one_line, shown
 
 if TYPE_CHECKING:
     from relay.adopt.plan import Plan

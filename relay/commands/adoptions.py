@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from relay.commands import Globals
 from relay.commands.connection import database_of
 from relay.errors import ConfigError, UsageError
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 
 if TYPE_CHECKING:
     from relay.adopt.skipped import Skipped

@@ -15,7 +15,7 @@ from relay.commands.connection import database_of
 from relay.commands.options import duration, reason
 from relay.commands.output import confirm, print_json, print_notice, print_result
 from relay.errors import ConfigError
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 
 if TYPE_CHECKING:
     from relay.admin.apply import HistoryLoss, LeftBehind

@@ -12,7 +12,7 @@ from relay.commands import Globals
 from relay.commands.connection import database_of
 from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
-from relay.terminal import cut, print_table, timestamp
+from relay.runtime.terminal import cut, print_table, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.audit import AuditRun

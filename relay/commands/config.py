@@ -12,7 +12,7 @@ import click
 from relay.commands import Globals
 from relay.commands.output import print_notice, print_result, print_text
 from relay.errors import CheckFailed
-from relay.terminal import print_table
+from relay.runtime.terminal import print_table
 
 
 @click.group()

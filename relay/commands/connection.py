@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from relay.basics.statements import statement
 from relay.commands import Globals
 from relay.commands.options import REASON
 from relay.commands.output import print_notice
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
-from relay.statements import statement
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings

@@ -15,7 +15,7 @@ from relay.commands.ramp import print_tallies, ramp
 from relay.commands.recover import recover
 from relay.commands.resend import resend
 from relay.errors import CheckFailed, RelayError, UsageError
-from relay.terminal import counted, one_line, print_table, progress
+from relay.runtime.terminal import counted, one_line, print_table, progress
 
 if TYPE_CHECKING:
     from relay.adopt.cutover.status import CutoverStatus, Leaks

@@ -19,7 +19,7 @@ def dashboard_server(settings: Settings) -> Server:
     try:
         from relay.dashboard.server import Server
     except ModuleNotFoundError as error:
-        from relay.installation import install_command
+        from relay.basics.installation import install_command
 
         raise UsageError(f"the dashboard needs the package {error.name}: {install_command('dashboard')}") from error
     return Server(settings)

@@ -34,7 +34,7 @@ from relay.commands.output import (
     print_page,
 )
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, cut, one_line, progress, shown, shown_key, timestamp
+from relay.runtime.terminal import counted, cut, one_line, progress, shown, shown_key, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.dead import DeadMessage, Filters, RequeuedMessage

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 
 import click
 
+from relay.basics.statements import shipped_folder
 from relay.commands.docs_aliases import ALIASES
 from relay.commands.output import print_json, print_text
 from relay.errors import UsageError
-from relay.statements import shipped_folder
 
 # Code blocks are matched too, so that a comment inside one is not taken for a heading.
 _CODE_BLOCK_OR_HEADING: Final = re.compile(r"^ *```(?s:.*?)^ *```$|^(#+) +(.+)$", re.MULTILINE)

@@ -12,7 +12,7 @@ from relay.commands import Globals
 from relay.commands.options import duration
 from relay.commands.output import print_json
 from relay.errors import CheckFailed, UsageError
-from relay.terminal import counted, one_line, shown
+from relay.runtime.terminal import counted, one_line, shown
 
 if TYPE_CHECKING:
     from sinks.doctor import Finding

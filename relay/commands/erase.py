@@ -15,7 +15,7 @@ from relay.commands.message_ids import any_id, split
 from relay.commands.options import REASON, ExactText, change_options, content_options, duration
 from relay.commands.output import confirm, print_json, print_notice
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, progress, shown
+from relay.runtime.terminal import counted, progress, shown
 
 if TYPE_CHECKING:
     from relay.admin.erase import Erasure, Place

@@ -11,7 +11,7 @@ from relay.commands.connection import SCAN_TIMEOUT_S, check_sink, database_of
 from relay.commands.options import content_options, duration, reason
 from relay.commands.output import describe_hold, jsonable, print_json
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, print_table, progress, timestamp
+from relay.runtime.terminal import counted, print_table, progress, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.holds import ActiveHold

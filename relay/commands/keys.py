@@ -12,7 +12,7 @@ from relay.commands.connection import check_sink, database_of
 from relay.commands.options import DEFAULT_LIMIT, reason, single_option
 from relay.commands.output import print_json, print_notice
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, one_line, print_table, shown_key, timestamp
+from relay.runtime.terminal import counted, one_line, print_table, shown_key, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.keys import WaitingKey

@@ -10,7 +10,7 @@ from uuid import UUID
 from relay.admin import jids
 from relay.commands.options import ID
 from relay.errors import UsageError
-from relay.terminal import cut, shown
+from relay.runtime.terminal import cut, shown
 
 MAX_COPIES = 20
 """The most copies, and the most message_ids, that `describe_copies` lists."""

@@ -41,7 +41,7 @@ from relay.commands.output import (
 )
 from relay.commands.running import cancel_jobs, list_jobs
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, cut, one_line, progress, timestamp
+from relay.runtime.terminal import counted, cut, one_line, progress, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.messages import ChangeResult, Filters, LiveMessage, Operation

@@ -13,7 +13,7 @@ import click
 
 from relay.config.key_paths import MAX_DEPTH, too_deep
 from relay.errors import UsageError
-from relay.terminal import cut, one_line
+from relay.runtime.terminal import cut, one_line
 
 if TYPE_CHECKING:
     WholeNumber = click.ParamType[int]

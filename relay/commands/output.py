@@ -16,7 +16,7 @@ import click
 
 from relay.commands import Globals
 from relay.errors import RelayError
-from relay.terminal import print_table, shown, shown_key
+from relay.runtime.terminal import print_table, shown, shown_key
 
 if TYPE_CHECKING:
     from relay.admin.holds import ActiveHold

@@ -8,7 +8,7 @@ from relay.commands import Globals
 from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import reason
 from relay.commands.output import age, print_notice, print_result
-from relay.terminal import one_line
+from relay.runtime.terminal import one_line
 
 
 @click.command()

@@ -15,7 +15,7 @@ from relay.commands.options import Percent, Word, duration, reason, single_optio
 from relay.commands.output import print_notice, print_result
 from relay.commands.resend import print_jobs
 from relay.errors import ActionRequired, CheckFailed, RelayError, UsageError
-from relay.terminal import counted, cut, one_line, print_table, timestamp
+from relay.runtime.terminal import counted, cut, one_line, print_table, timestamp
 
 if TYPE_CHECKING:
     from relay.adopt.cutover.ramp.jobs import MovedJob

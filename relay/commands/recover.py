@@ -9,7 +9,7 @@ from relay.commands.adoptions import adoption_of
 from relay.commands.options import reason
 from relay.commands.output import print_result
 from relay.errors import CheckFailed, UsageError
-from relay.terminal import counted, one_line
+from relay.runtime.terminal import counted, one_line
 
 
 @click.command()

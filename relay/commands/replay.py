@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from relay.basics.statements import statement
 from relay.commands import Globals
 from relay.commands.connection import check_sink, database_of, warn_if_paused
 from relay.commands.options import moment, parsed, reason, single_option
 from relay.commands.output import confirm, print_json, print_notice
 from relay.errors import ActionRequired, UsageError
-from relay.statements import statement
-from relay.terminal import counted, progress, shown, timestamp
+from relay.runtime.terminal import counted, progress, shown, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.apply_plan import RouteRow
@@ -148,7 +148,7 @@ def _chosen(
     """
     from relay.admin.dead import resolve_time
     from relay.history.replay import Replay, horizon, unfinished
-    from sinks.patterns import like
+    from sinks.basics.patterns import like
 
     _check_times(since, until)
     target = to_sink or sink

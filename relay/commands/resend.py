@@ -14,7 +14,7 @@ from relay.commands.connection import warn_if_paused
 from relay.commands.options import duration, moment, reason, single_option
 from relay.commands.output import confirm, print_notice, print_result
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, print_table
+from relay.runtime.terminal import counted, print_table
 
 if TYPE_CHECKING:
     from relay.adopt.cutover.ramp.jobs import MovedJob

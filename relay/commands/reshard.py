@@ -10,7 +10,7 @@ from relay.commands import Globals
 from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import reason
 from relay.commands.output import confirm, print_json, print_notice
-from relay.terminal import counted, progress
+from relay.runtime.terminal import counted, progress
 
 if TYPE_CHECKING:
     from relay.database.connection import Database

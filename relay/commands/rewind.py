@@ -13,7 +13,7 @@ from relay.commands.options import moment, reason, single_option
 from relay.commands.output import confirm, print_result
 from relay.config.key_paths import nearest
 from relay.errors import ActionRequired, RelayError, UsageError
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 
 
 @click.command()
@@ -32,7 +32,7 @@ def rewind(options: Globals, sink: str, to: timedelta | datetime, yes: bool, as_
     from relay.admin import audit
     from relay.config.consume import open_source
     from sinks.base import SinkUnavailable
-    from sinks.sources import CannotRewind
+    from sinks.contract.sources import CannotRewind
 
     settings = options.usable()
     if sink in settings.broken:

@@ -10,7 +10,7 @@ from relay.commands import Globals
 from relay.commands.connection import check_sink, database_of
 from relay.commands.options import single_option
 from relay.commands.output import print_json, print_notice
-from relay.terminal import counted, one_line, print_table, shown
+from relay.runtime.terminal import counted, one_line, print_table, shown
 
 if TYPE_CHECKING:
     from relay.admin.routing import AppliedSink

@@ -8,7 +8,7 @@ import click
 
 from relay.commands.output import LONGEST_ERROR, LONGEST_TEXT, age, confirm, print_json, print_notice, print_page
 from relay.errors import RelayError, UsageError
-from relay.terminal import counted, cut
+from relay.runtime.terminal import counted, cut
 
 if TYPE_CHECKING:
     from relay.admin.messages import Filters

@@ -9,7 +9,7 @@ from relay.commands.connection import database_of
 from relay.commands.options import reason
 from relay.commands.output import age, print_result
 from relay.errors import RelayError
-from relay.terminal import one_line
+from relay.runtime.terminal import one_line
 
 _json = click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 

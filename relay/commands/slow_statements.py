@@ -7,7 +7,7 @@ from typing import Any, Self
 import psycopg
 
 from relay.database.connection import Database
-from relay.terminal import stopwatch
+from relay.runtime.terminal import stopwatch
 
 
 class _TimedCursor(psycopg.Cursor[Any]):

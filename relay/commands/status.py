@@ -19,8 +19,8 @@ from relay.commands.connection import database_of, unknown_sink
 from relay.commands.options import duration
 from relay.commands.output import age, describe_hold, print_json, print_notice
 from relay.errors import CheckFailed, DatabaseUnavailable, UsageError
-from relay.terminal import counted, new_table, one_line, print_table, timestamp
-from relay.timers import Interval
+from relay.runtime.terminal import counted, new_table, one_line, print_table, timestamp
+from relay.runtime.timers import Interval
 
 if TYPE_CHECKING:
     from rich.console import Group

@@ -17,7 +17,7 @@ from relay.commands.message_ids import any_id, split
 from relay.commands.options import moment, single_option
 from relay.commands.output import print_json, print_notice
 from relay.errors import UsageError
-from relay.terminal import counted, one_line, shown, shown_key
+from relay.runtime.terminal import counted, one_line, shown, shown_key
 
 if TYPE_CHECKING:
     from relay.history.trace import Trace

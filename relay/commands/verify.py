@@ -11,7 +11,7 @@ from relay.commands.adoptions import adoption_of, sink_settings, utc
 from relay.commands.options import duration, moment, single_option
 from relay.commands.output import print_json
 from relay.errors import CheckFailed
-from relay.terminal import one_line, print_table
+from relay.runtime.terminal import one_line, print_table
 
 
 @click.command()

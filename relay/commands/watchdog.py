@@ -11,7 +11,7 @@ import click
 from relay.commands import Globals
 from relay.commands.output import print_json
 from relay.errors import RelayError, UsageError
-from relay.terminal import print_table
+from relay.runtime.terminal import print_table
 
 if TYPE_CHECKING:
     from relay.watchdog.watchdog import Decision, WatchdogReport

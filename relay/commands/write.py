@@ -23,10 +23,10 @@ from relay.commands.output import begin_json_list, print_json, print_notice
 from relay.config.key_paths import nearest
 from relay.database.migrations import refuse_foreign
 from relay.errors import ActionRequired, InvalidMessage, RelayError, UsageError
-from relay.terminal import shown, shown_key
+from relay.runtime.terminal import shown, shown_key
 from relay.write.calls import Ids, write
 from relay.write.messages import Row, many_rows
-from sinks.patterns import matches
+from sinks.basics.patterns import matches
 
 if TYPE_CHECKING:
     from relay.config.settings import BaseSettings

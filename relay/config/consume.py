@@ -12,8 +12,8 @@ from relay.config.settings import SinkKeys, SinkSettings
 from relay.config.sources import Sources
 from relay.config.validation import build
 from sinks.base import BadOption
-from sinks.patterns import matches
-from sinks.sources import Consumable, Consume, ForHandlers, Owner, Source, Subscription
+from sinks.basics.patterns import matches
+from sinks.contract.sources import Consumable, Consume, ForHandlers, Owner, Source, Subscription
 
 
 def source_name(sources: Sources, name: str) -> str | None:

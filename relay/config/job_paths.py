@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 from relay.config.settings import Route, SinkKeys
 from relay.config.sources import Sources
 from relay.config.validation import build
+from sinks.basics.patterns import matches, overlap
+from sinks.contract.sources import Consume
 from sinks.local.options import LocalOptions
-from sinks.patterns import matches, overlap
-from sinks.sources import Consume
 
 DESTINATIONS: Final = {"kafka": ("topic", "{kind}"), "redis-stream": ("stream", "{sink}"), "sqs": ("queue", "")}
 """The key that names a message's destination, and its default, for each type of sink that can be consumed."""

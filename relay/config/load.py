@@ -44,7 +44,7 @@ from relay.config.types import NAME
 from relay.config.validation import build, check_sections, fields_of, plug_in, respell
 from relay.config.watchdog import WatchdogSettings, read_watchdog
 from relay.errors import ConfigError
-from sinks.sources import Consumable
+from sinks.contract.sources import Consumable
 
 _FOR_DATABASE: Final = frozenset({"type", "order", "shards", "strict", "max_attempts", "schedule"})
 """The keys of a sink that `relay apply` stores. Their `${…}` references must resolve even with `brokers=False`."""

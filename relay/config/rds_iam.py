@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
+from relay.basics.installation import install_command
 from relay.errors import ActionRequired, DatabaseUnavailable
-from relay.installation import install_command
 
 RELOAD_S: Final = 240.0
 """Seconds after which the AWS credentials are looked up again. botocore reads a credentials file only once."""

@@ -7,9 +7,9 @@ from functools import lru_cache
 from importlib.metadata import EntryPoint, entry_points
 from typing import Any, Final
 
+from relay.basics.installation import install_command
 from relay.config.key_paths import nearest
 from relay.errors import UsageError
-from relay.installation import install_command
 from sinks.base import Sink
 
 GROUP: Final = "outbox_relay.sinks"

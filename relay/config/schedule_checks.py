@@ -9,7 +9,7 @@ from relay.config.key_paths import nearest
 from relay.config.schedules import Schedule
 from relay.config.settings import Settings, SinkSettings
 from relay.config.zones import misreading
-from sinks.patterns import matches
+from sinks.basics.patterns import matches
 
 
 class Objection(NamedTuple):

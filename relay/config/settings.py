@@ -23,13 +23,13 @@ from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
 from relay.config.watchdog import WatchdogSettings
 from sinks.base import Sink, SinkConfig, SinkOptions
-from sinks.concurrency import Concurrent
+from sinks.basics.patterns import covers
+from sinks.contract.concurrency import Concurrent
+from sinks.contract.sources import Consume, Subscription
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.sink import LargePayloadSink
-from sinks.patterns import covers
 from sinks.quantities import format_duration
 from sinks.receipts import Consumed
-from sinks.sources import Consume, Subscription
 
 BUCKETS: Final = 100
 """The number of buckets into which a route's `share` divides messages."""

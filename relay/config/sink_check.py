@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from relay.basics.installation import install_command
 from relay.config.key_paths import KeyPath
 from relay.config.masking import mask_url
-from relay.installation import install_command
 from sinks.base import BadClient, BadOption, MissingExtra, Sink, SinkConfig
 
 Constructor = Callable[[SinkConfig], Sink]

@@ -25,7 +25,7 @@ from relay.dashboard.queries import describe_problem
 from relay.dashboard.site import Site, Visit
 from relay.dashboard.views import actions, contents, cutovers, messages, overview, running, search, sinks, system
 from relay.errors import RelayError, UsageError
-from relay.log import log
+from relay.runtime.log import log
 
 View = Callable[[Visit], Response]
 MAX_FORM_BYTES: Final = 64 * 1024

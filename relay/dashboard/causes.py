@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from relay.admin import messages, running
+from relay.basics.statements import statement
 from relay.dashboard.formats import span
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
 from relay.rate_limits.state import read_limit_states
-from relay.statements import statement
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 
 MAX_WAITING = 100
 """The most waiting messages that a page counts for one key; beyond that it only shows that there are more."""

@@ -10,8 +10,8 @@ from urllib.parse import quote, urlencode
 
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 
+from relay.runtime.terminal import cut, one_line, shown, timestamp
 from relay.telemetry.stats import SinkStats
-from relay.terminal import cut, one_line, shown, timestamp
 
 FOLDER: Final = Path(__file__).parent
 HTMX: Final = "htmx-2.0.11.min.js"

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
+from relay.basics.statements import statement
 from relay.dashboard.lists import list_statement
 from relay.dashboard.queries import BoundedDatabase, Row
-from relay.statements import statement
 
 WINDOW: Final = 50_000
 """The most dead messages that are examined one by one."""

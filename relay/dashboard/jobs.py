@@ -6,9 +6,9 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
+from relay.basics.statements import statement
 from relay.dashboard import masks
 from relay.dashboard.queries import BoundedDatabase, Row
-from relay.statements import statement
 
 PAYLOAD_BYTES: Final = 4096
 """The most bytes of a payload that are read. An ActiveJob's arguments can be found only if all of it fits."""

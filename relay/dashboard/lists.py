@@ -14,9 +14,9 @@ from typing import Any, Final, NamedTuple
 
 from psycopg.sql import SQL, Composed
 
+from relay.basics.statements import statement
 from relay.dashboard.queries import BoundedDatabase, Row
 from relay.errors import UsageError
-from relay.statements import statement
 
 WINDOW: Final = 10_000
 ROWS: Final = 50

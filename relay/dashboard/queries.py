@@ -13,14 +13,14 @@ from typing import Any, Final, Generic, LiteralString, TypeVar
 import psycopg
 from psycopg.sql import Composed
 
+from relay.basics.statements import statement
 from relay.config.masking import mask_url
 from relay.database.connection import Database
 from relay.database.decoding import text_of, time_of
 from relay.database.failures import Role
 from relay.database.schema import check_version
 from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.timers import Interval
 
 T = TypeVar("T")
 Row = dict[str, Any]

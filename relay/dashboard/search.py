@@ -21,10 +21,10 @@ from psycopg.sql import NULL, SQL, Identifier
 
 from relay.admin import jids
 from relay.admin.messages import LAST_ID, header_values
+from relay.basics.statements import statement
 from relay.dashboard import lists, masks
 from relay.dashboard.queries import BoundedDatabase, Row
 from relay.errors import UsageError
-from relay.statements import statement
 
 FIRST_PAGES: Final = 128
 """The table pages that the first statement of a request reads. Each quick statement doubles the number."""

@@ -12,14 +12,14 @@ from typing import Self
 
 import uvicorn
 
+from relay.basics.private_parts import private_parts
 from relay.config.dashboard import read_dashboard
 from relay.config.http import split_address
 from relay.config.settings import Settings
 from relay.dashboard.app import application
 from relay.dashboard.site import Site
 from relay.errors import UsageError
-from relay.log import log
-from relay.private_parts import private_parts
+from relay.runtime.log import log
 
 with private_parts("uvicorn"):
     from uvicorn.protocols.http.h11_impl import H11Protocol

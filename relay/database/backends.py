@@ -23,9 +23,9 @@ from typing import Any, NamedTuple, TypeVar
 import psycopg
 from psycopg.errors import InsufficientPrivilege
 
+from relay.basics.statements import statement
 from relay.errors import DatabaseUnavailable
-from relay.liveness import expect_progress_within
-from relay.statements import statement
+from relay.runtime.liveness import expect_progress_within
 
 C = TypeVar("C", bound=psycopg.Connection[Any])
 

@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from relay.basics.statements import statement
 from relay.database.migrations import ConcurrentStep, Query, comments, unfinished
 from relay.database.poolers import keeps_backend
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 POLL_S: Final = 0.2
 """Seconds between two looks at whether another session still builds an index."""

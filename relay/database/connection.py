@@ -20,11 +20,11 @@ from psycopg import errors as pg
 from psycopg.types.numeric import Int8BinaryLoader
 from psycopg.types.string import ByteaBinaryLoader
 
+from relay.basics.statements import statement
 from relay.database.backends import Backend, Backends
 from relay.database.failures import Role, TooLate, not_connected, translated
 from relay.database.session import codec_of, conninfo, replace_unencodable_characters
-from relay.liveness import expect_progress_within
-from relay.statements import statement
+from relay.runtime.liveness import expect_progress_within
 
 EPOCH_2000_US = 946_684_800_000_000
 """PostgreSQL's binary timestamps count from 2000; microseconds from 1970 to there."""

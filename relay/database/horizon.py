@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, Literal, NamedTuple
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.statements import statement
 
 PRIMARY: Final = "primary"
 NO_STANDBY: Final = "expected a standby, got a server that is not in recovery: correct database.standbys"

@@ -15,11 +15,11 @@ from psycopg import Connection
 from psycopg import errors as pg
 from tenacity import RetryCallState, RetryError, Retrying, retry_if_exception, stop_before_delay
 
+from relay.basics.statements import statement
 from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
 from relay.errors import ActionRequired
-from relay.statements import statement
-from relay.timers import period_s
+from relay.runtime.timers import period_s
 
 LOCK_TIME_LIMIT_S = 60.0
 """The default time limit for all attempts together, in seconds."""

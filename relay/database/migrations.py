@@ -15,8 +15,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, LiteralString
 
+from relay.basics.statements import folder, read_sql, statement
 from relay.errors import ActionRequired, SchemaMismatch
-from relay.statements import folder, read_sql, statement
 
 TO_ASCII = str.maketrans("─│├└┘▶▲→", "-|++'>^>")
 

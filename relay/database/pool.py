@@ -26,8 +26,8 @@ import psycopg
 
 from relay.database.connection import Connection, Database
 from relay.errors import DatabaseFull, DatabaseUnavailable
-from relay.liveness import expect_progress_within
-from relay.log import log
+from relay.runtime.liveness import expect_progress_within
+from relay.runtime.log import log
 
 RESERVED: Final = 2
 """The connections that only a sink without one may take, so that a sink whose statements hang leaves some to others."""

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from relay.basics.statements import statement
 from relay.database.migrations import Query
-from relay.statements import statement
 
 CONNECTIONS: Final = 16
 """The number of other connections that the probe tries. Several poolers may share one address."""

@@ -9,8 +9,8 @@ from typing import Any, Final, LiteralString
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 
 NO_FLOORS: Final[Mapping[str, Any]] = {
     "floors": "{}",

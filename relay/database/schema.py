@@ -19,6 +19,7 @@ from psycopg import Connection, Error
 from psycopg.errors import Diagnostic
 from psycopg.sql import SQL, Identifier
 
+from relay.basics.statements import statement
 from relay.database import concurrent
 from relay.database.connection import Database
 from relay.database.failures import translated
@@ -36,7 +37,6 @@ from relay.database.migrations import (
     unfinished,
 )
 from relay.errors import ActionRequired, SchemaMismatch
-from relay.statements import statement
 
 IDENTITY_WAIT_S = 10.0
 """Seconds that a command waits while a relay sets a replica identity."""

@@ -13,7 +13,7 @@ from relay.claims.claim import Claim
 from relay.claims.outages.searches import Search
 from relay.delivery.leases import Lease
 from sinks.base import Cancellation, Outcome
-from sinks.concurrency import Origin
+from sinks.contract.concurrency import Origin
 
 LONGEST_WAIT_S = 1.0
 """A message that has not started this many seconds after its claim is given back."""

@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, cast
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim, LostClaim
 from relay.claims.queue import Queue
 from relay.database.connection import us_since_1970
@@ -22,12 +23,11 @@ from relay.delivery.last_attempts import last_attempts, split_off_waiting
 from relay.delivery.surplus import SurplusParking
 from relay.delivery.suspects import Suspects
 from relay.errors import RelayError, SchemaMismatch
-from relay.liveness import expect_work_done_by
-from relay.statements import statement
+from relay.runtime.liveness import expect_work_done_by
 from sinks.base import DELIVERED, Batch, Outcome, Sink
-from sinks.concurrency import Concurrent
-from sinks.scheduling.jobs import CANCELLED, PREFETCH_S, Job, jobs_of, link_lanes
-from sinks.scheduling.scheduler import Scheduler
+from sinks.contract.concurrency import Concurrent
+from sinks.runtime.scheduling.jobs import CANCELLED, PREFETCH_S, Job, jobs_of, link_lanes
+from sinks.runtime.scheduling.scheduler import Scheduler
 
 MOST_BATCHES = 3
 """A worker stops claiming once its claims have this many times `batch_bytes`. The last batch is kept for idle

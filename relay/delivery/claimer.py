@@ -20,8 +20,8 @@ from relay.delivery.leases import Leases
 from relay.delivery.recovery import Recovery
 from relay.delivery.sender import Sender
 from relay.errors import RelayError
+from relay.runtime.timers import Interval, period_s
 from relay.telemetry.metrics import Metrics
-from relay.timers import Interval, period_s
 
 SLOW_CLAIM_SHARE = 0.1
 """A claim that takes more than this fraction of the lease gets a round trip of its own. If it shared one with a settle,

@@ -8,9 +8,9 @@ from typing import NamedTuple, TypeVar
 from tenacity import RetryCallState
 
 from relay.errors import DatabaseTooSlow, DatabaseUnavailable, RelayError, SchemaMismatch
-from relay.log import log
-from relay.outage_retries import Backoff, Stopped, last_error, retrying
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff, Stopped, last_error, retrying
+from relay.runtime.timers import Interval
 
 T = TypeVar("T")
 

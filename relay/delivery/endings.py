@@ -15,8 +15,8 @@ from relay.claims.regrouping import regroup
 from relay.delivery.active import USUAL, ActiveClaim, ClaimOrigin, Purpose, Sent
 from relay.delivery.recovery import Recovery
 from sinks.base import DELIVERED, Outcome, SinkUnavailable
-from sinks.concurrency import Failed
-from sinks.scheduling.jobs import Job
+from sinks.contract.concurrency import Failed
+from sinks.runtime.scheduling.jobs import Job
 
 
 class Ending(NamedTuple):

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
+from relay.basics.statements import statement
 from relay.claims.outcomes import not_sent, sanitize
 from relay.claims.queue import Queue
 from relay.database.connection import us_since_1970
@@ -24,8 +25,7 @@ from relay.delivery.sender import Sender
 from relay.delivery.settler import Settler
 from relay.errors import RelayError, SchemaMismatch
 from relay.rate_limits.limiter import Limiter
-from relay.shutdown import Shutdown
-from relay.statements import statement
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import Outcome, Retry, Sink
 

@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from itertools import pairwise
 
 from relay.claims.claim import Claim
-from sinks.scheduling.jobs import Job
+from sinks.runtime.scheduling.jobs import Job
 
 
 def last_attempts(claim: Claim, max_attempts: int) -> set[int]:

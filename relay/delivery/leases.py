@@ -16,12 +16,12 @@ from contextlib import contextmanager
 from typing import Final
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.log import log
-from relay.shutdown import Shutdown
-from relay.statements import statement
+from relay.runtime.log import log
+from relay.runtime.shutdown import Shutdown
 
 POLL_INTERVAL_S: Final = 0.25
 """Seconds between checks whether a reload has shortened the lease."""

@@ -13,7 +13,7 @@ from relay.claims.queue import Queue
 from relay.claims.settlement import Settlement
 from relay.delivery.active import Purpose, Sent
 from relay.delivery.sender import Sender
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks.base import Outcome, SinkUnavailable
 
 

@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterable
 from itertools import count
 from typing import Final
 
+from relay.basics.statements import statement
 from relay.claims.outcomes import describe_own_error
 from relay.database.connection import Database
 from relay.delivery.active import ClaimOrigin
-from relay.log import log
-from relay.statements import statement
-from relay.timers import Interval
-from sinks.scheduling.jobs import ScheduledCall
-from sinks.scheduling.scheduler import Scheduler
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
+from sinks.runtime.scheduling.jobs import ScheduledCall
+from sinks.runtime.scheduling.scheduler import Scheduler
 
 LONG_S: Final = 1.0
 """The seconds after which a job is reported."""

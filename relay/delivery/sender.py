@@ -16,15 +16,15 @@ from relay.claims.queue import SharedState
 from relay.delivery.active import ActiveClaim, Sent
 from relay.delivery.leases import Lease
 from relay.errors import RelayError
-from relay.liveness import expect_progress_within
-from relay.log import log
-from relay.outage_retries import Backoff
 from relay.rate_limits.limiter import Allowance, Limiter
-from relay.shutdown import Shutdown
+from relay.runtime.liveness import expect_progress_within
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.shutdown import Shutdown
+from relay.runtime.timers import Interval
 from relay.telemetry.metrics import Metrics
-from relay.timers import Interval
 from sinks.base import Batch, Defer, Outcome, Retry, Sink, SinkUnavailable
-from sinks.concurrency import Concurrent
+from sinks.contract.concurrency import Concurrent
 
 
 class SendResult(NamedTuple):

@@ -17,7 +17,7 @@ from relay.delivery.database_calls import DatabaseCalls
 from relay.delivery.recovery import Recovery
 from relay.delivery.sender import Sender
 from relay.errors import RelayError, SchemaMismatch
-from relay.log import log
+from relay.runtime.log import log
 from relay.telemetry.logs import log_settlement
 from relay.telemetry.metrics import Metrics
 from sinks.base import ClaimRevoked, Retry, SinkUnavailable

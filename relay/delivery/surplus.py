@@ -15,8 +15,8 @@ from relay.claims.priority.shares import NO_GROUP, NORMAL, PRIORITIES, Share, Sh
 from relay.claims.queue import Queue
 from relay.delivery.active import LONGEST_WAIT_S
 from relay.errors import RelayError
-from sinks.scheduling.jobs import Job
-from sinks.scheduling.scheduler import Scheduler
+from sinks.runtime.scheduling.jobs import Job
+from sinks.runtime.scheduling.scheduler import Scheduler
 
 SLOW = "it is slow, so this message waits for its turn"
 MOST_NAMES = 100

@@ -14,9 +14,9 @@ from relay.delivery.active import USUAL, ActiveClaim
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.endings import Ending, ids_by_claim
 from sinks.base import DELIVERED, Message, Outcome, Sink
-from sinks.concurrency import Call, Capacity, Concurrent, Uploading
-from sinks.executors import ThreadPool
-from sinks.scheduling.jobs import Job, link_lanes
+from sinks.contract.concurrency import Call, Capacity, Concurrent, Uploading
+from sinks.runtime.executors import ThreadPool
+from sinks.runtime.scheduling.jobs import Job, link_lanes
 
 UPLOADS = Capacity(2, 2, has_rivals=True)
 """The uploads that a worker runs at once. Each keeps a large payload in memory."""

@@ -17,7 +17,7 @@ from relay.config.settings import Route
 from relay.demo.servers import Servers, sqs_client
 from relay.demo.writers import Transaction
 from relay.errors import RelayError
-from relay.terminal import print_table
+from relay.runtime.terminal import print_table
 
 TOPIC: Final = "orders"
 TITLES: Final = ("BROKER", "WRITTEN", "ROLLED BACK", "DELIVERED", "DUPLICATES", "LOST")

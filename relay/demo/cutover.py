@@ -21,12 +21,12 @@ from relay.adopt.cutover.ramp.state import Plan, Step
 from relay.adopt.cutover.status import count_messages
 from relay.adopt.cutover.steps import roll_back
 from relay.adopt.cutover.verify import verify
+from relay.basics.statements import statement
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.demo.processes import threads, wait_for
 from relay.errors import RelayError
-from relay.statements import statement
-from relay.terminal import counted, print_table
+from relay.runtime.terminal import counted, print_table
 
 JOBS: Final = 1000
 """The number of jobs added in each phase: first with a share of 50%, then with 100% and a rollback."""

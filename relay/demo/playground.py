@@ -22,14 +22,14 @@ import redis
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
+from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.database.schema import migrate
 from relay.demo import servers
 from relay.demo.processes import LOCALHOST, free_port, listens, relay, wait_for
 from relay.errors import RelayError
-from relay.statements import statement
-from relay.terminal import cut, one_line
+from relay.runtime.terminal import cut, one_line
 from relay.write.outbox import enqueue, publish
 
 ORDER_INTERVAL_S: Final = 0.5

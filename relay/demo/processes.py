@@ -17,9 +17,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.statements import statement
 
 LOCALHOST = "127.0.0.1"
 WAIT_TIMEOUT_S = 30.0

@@ -24,6 +24,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from relay.admin.apply import apply
 from relay.admin.status import read_status
+from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.database.schema import migrate
@@ -33,7 +34,6 @@ from relay.demo.processes import end, relay, wait_for
 from relay.demo.writers import plan, writing
 from relay.errors import RelayError
 from relay.process.drain import is_drained
-from relay.statements import statement
 
 WRITTEN: Final = "written"
 CAUGHT_IN: Final = {"stream", "jobs"}

@@ -12,11 +12,11 @@ from django.core import checks
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db.migrations.recorder import MigrationRecorder
 
+from relay.basics.statements import statement
 from relay.database.migrations import missing, unfinished
 from relay.django import configuration, project, senders
 from relay.django.schema import has_migrations, query
 from relay.errors import ConfigError, RelayError
-from relay.statements import statement
 from relay.write.connections import has_outbox
 
 

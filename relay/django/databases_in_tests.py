@@ -7,8 +7,8 @@ from typing import Any
 
 from django.db import connections
 
+from relay.basics.statements import statement
 from relay.django import configuration, project, schema
-from relay.statements import statement
 from relay.write.connections import has_outbox
 
 

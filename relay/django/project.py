@@ -15,8 +15,8 @@ from django.conf import settings
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 
 from relay.__main__ import LIBRARIES
+from relay.basics.private_parts import private_parts
 from relay.errors import UsageError
-from relay.private_parts import private_parts
 
 if TYPE_CHECKING:
     from relay.config.settings import Settings

@@ -13,11 +13,11 @@ from django.db import OperationalError, connections, transaction
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 
+from relay.basics.statements import statement
 from relay.database import concurrent
 from relay.database.migrations import missing, script
 from relay.django.senders import is_switched_off
 from relay.errors import ActionRequired
-from relay.statements import statement
 from relay.write.connections import has_outbox
 from relay.write.migrate import migrate
 

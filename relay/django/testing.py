@@ -17,10 +17,10 @@ from unittest.mock import ANY
 from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connections
 
+from relay.basics.statements import statement
 from relay.django import project, task_runner
 from relay.django.schema import query
 from relay.jobs import JobFailure, JobFunction, Reject, imported_jobs
-from relay.statements import statement
 from relay.testing import Outbox
 from relay.write.connections import django_alias
 from relay.write.django_tasks import MARKER

@@ -7,9 +7,9 @@ from contextlib import suppress
 from typing import Any
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.claims.outages.destinations import POOLS
 from relay.database.connection import Database
-from relay.statements import statement
 from sinks.base import Message, Sink, Unsendable, read_headers
 from sinks.doctor import Backlog
 

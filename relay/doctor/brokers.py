@@ -15,8 +15,8 @@ from relay.doctor.backlog import read_backlog
 from relay.doctor.checks import Examination
 from relay.doctor.kinds import KINDS
 from sinks.base import SinkUnavailable
+from sinks.contract.sources import Subscription
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
-from sinks.sources import Subscription
 
 MAX_DESTINATIONS: Final = 50
 """The maximum number of destinations checked per sink. Writers can choose any number, and each costs requests."""

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
+from relay.basics.statements import statement, statement_names
 from relay.config.masking import mask_url
 from relay.database.connection import Database
 from relay.database.schema import check_version, invalid_indexes
@@ -17,7 +18,6 @@ from relay.doctor import connection, vacuum
 from relay.doctor.kinds import KINDS
 from relay.doctor.vacuum import Limits
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, SchemaMismatch
-from relay.statements import statement, statement_names
 from sinks.doctor import NOT_CHECKED, Finding
 
 Check = Callable[[], Iterable[Finding]]

@@ -10,14 +10,14 @@ from relay.admin.apply_plan import difference
 from relay.adopt import table_checks
 from relay.adopt.cutover import faults
 from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
+from relay.basics.statements import statement
 from relay.config.schedule_checks import objections
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor.kinds import KINDS
 from relay.errors import ActionRequired, ConfigError, UsageError
-from relay.statements import statement
 from sinks.doctor import NOT_A_CLASS, NOT_CHECKED, Finding
-from sinks.names import NamingOptions, name_warnings
+from sinks.shared.names import NamingOptions, name_warnings
 
 DRY_RUN: Final = "relay apply --dry-run"
 CHECK: Final = "relay config check"

@@ -10,6 +10,7 @@ from typing import Final
 import psycopg
 
 from relay.admin import connections
+from relay.basics.statements import statement
 from relay.config.masking import mask_url
 from relay.config.settings import Settings
 from relay.database.connection import Database
@@ -17,7 +18,6 @@ from relay.database.failures import translated
 from relay.database.poolers import keeps_backend
 from relay.doctor.kinds import KINDS
 from relay.errors import RelayError
-from relay.statements import statement
 from sinks.doctor import Finding
 from sinks.quantities import about_duration
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from relay.admin.lags import read_lags
+from relay.basics.statements import statement
 from relay.config.settings import Settings
 from relay.database.connection import Database
 from relay.doctor.kinds import KINDS
-from relay.statements import statement
 from sinks.doctor import NOT_CHECKED, Finding
 
 

@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from psycopg.sql import SQL, Composable, Identifier, Literal
 
+from relay.basics.statements import statement
 from relay.config.masking import mask_url
 from relay.database.connection import Database
 from relay.database.horizon import PRIMARY, Holder, Horizon, read_horizon
 from relay.doctor.kinds import KINDS
-from relay.statements import statement
 from sinks.doctor import NOT_CHECKED, Finding
 from sinks.quantities import about_duration
 

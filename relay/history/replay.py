@@ -18,11 +18,11 @@ from typing import Any, NamedTuple
 from psycopg import Connection
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.claims.ctid import Ids
 from relay.database.connection import Database
 from relay.database.decoding import time_of
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 BATCHES = 200
 """The number of history batches that one statement reads."""

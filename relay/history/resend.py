@@ -11,12 +11,12 @@ from typing import Any, Final, NamedTuple
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.ramp.jobs import MovedJob, MovedJobs, by_destination, database_now, ledger_name
 from relay.adopt.cutover.ramp.local_jobs import runs_jobs, unfinished_jobs
+from relay.basics.statements import statement
 from relay.claims.ctid import Ids
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
 from relay.history import replay
-from relay.statements import statement
 from sinks.base import BadOption, SinkUnavailable
 from sinks.receipts import Tracked
 

@@ -22,12 +22,12 @@ from psycopg import errors as pg
 
 from relay.admin import audit
 from relay.admin.apply_plan import RouteRow, overlap
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, holders
 from relay.errors import ActionRequired, RelayError, UsageError
 from relay.history.replay import LAST_ID, HistoryPosition, Replay, ReplayStep, advance, horizon, steps, write
-from relay.statements import statement
-from sinks.patterns import covers
+from sinks.basics.patterns import covers
 
 JOIN_MESSAGES = 2000
 """The most history messages, and the most undelivered ones, that may be left when seeding tries its last step.

@@ -10,10 +10,10 @@ from datetime import datetime
 from typing import Any, Literal
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.decoding import text_of, time_of
-from relay.statements import statement
 from sinks.base import SinkUnavailable
 from sinks.receipts import Consumption, Traceable
 

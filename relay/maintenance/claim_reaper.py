@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from relay.basics.statements import statement
 from relay.claims.ctid import lock_ids
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
-from relay.log import log
 from relay.maintenance.floors import Floors
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 from relay.telemetry.metrics import Metrics
 
 MAX_CLAIMS = 50

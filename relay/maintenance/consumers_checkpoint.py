@@ -8,8 +8,8 @@ from dataclasses import replace
 from typing import Final, cast
 
 from sinks.base import Sink
+from sinks.contract.sources import Consumable, Consume, Owner, Subscription
 from sinks.receipts import Consumed
-from sinks.sources import Consumable, Consume, Owner, Subscription
 
 UNUSED_LEASE_S: Final = 60.0
 """The lease of a source that only counts the lag, and so never joins its group."""

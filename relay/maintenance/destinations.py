@@ -6,13 +6,13 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
+from relay.basics.statements import statement
 from relay.claims.outages.destinations import Destinations
 from relay.claims.outages.parking import count_waiting, unpark_due_destinations
 from relay.database.connection import Database
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 MAX_DESTINATIONS = 50
 """The most destinations that one run probes."""

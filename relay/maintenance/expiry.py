@@ -7,14 +7,14 @@ from collections.abc import Callable, Mapping
 from itertools import accumulate
 from typing import Any
 
+from relay.basics.statements import statement
 from relay.claims.claim import EXPIRED
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
-from relay.log import log
 from relay.maintenance.floors import Floors
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 from relay.telemetry.logs import log_expired
 from relay.telemetry.metrics import Metrics
 from relay.telemetry.stats import UNKNOWN

@@ -11,12 +11,12 @@ import math
 import time
 from typing import Final
 
+from relay.basics.statements import statement
 from relay.claims.commit_horizon import CommitHorizon
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
-from relay.timers import period_s
+from relay.runtime.timers import period_s
 
 FULL_SCAN_SHARE: Final = 0.0005
 """The largest fraction of the time that full scans may take. Without dead rows, nearly every run is one."""

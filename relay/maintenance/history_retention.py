@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from relay.basics.statements import statement
 from relay.errors import ActionRequired
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 BACKLOG_INTERVAL_S = 2.0
 """Seconds between runs while more partitions are to be created or dropped."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import random
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
 """The most messages, and the most keys, that one statement releases."""

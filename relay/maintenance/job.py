@@ -6,8 +6,8 @@ from abc import ABC, abstractmethod
 from typing import ClassVar, NamedTuple
 
 from relay.database.connection import Database
-from relay.log import log
-from relay.timers import period_s
+from relay.runtime.log import log
+from relay.runtime.timers import period_s
 
 MAX_TIME_SHARE = 0.05
 """The largest fraction of the time that a job with `max_interval_s` may spend on runs that leave no work."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from relay.log import log
+from relay.basics.statements import statement
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 MAX_ROWS = 10_000
 """The most rows that one run deletes."""

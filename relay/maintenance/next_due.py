@@ -7,12 +7,12 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance.destinations import DestinationProbes, KnownDestination
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.timers import Interval
 
 LOOK_BACK_S: Final = 0.05
 """The seconds before the end of the last search at which the next one starts. Most commits are quicker than that."""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import math
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.maintenance.job import Job, Result
 from relay.maintenance.next_due import NextDue
-from relay.statements import statement
 
 MAX_MESSAGES = 1000
 """The most messages that one run promotes in the order of their `run_at`."""

@@ -12,9 +12,9 @@ from __future__ import annotations
 from relay.database.connection import Database
 from relay.database.locks import holders
 from relay.database.schema import identity_attempts
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 LOG_INTERVAL_S = 30.0
 """Seconds between warnings while a table stays locked."""

@@ -8,12 +8,12 @@ from typing import Any, NamedTuple
 
 from psycopg import Connection
 
+from relay.basics.statements import statement
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.locks import in_pieces
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
 """The most unrouted messages that one run reads: there may be millions that no route matches."""

@@ -19,10 +19,10 @@ from typing import Any
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 
 class RewindWatch(Job):

@@ -12,14 +12,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import closing
 
+from relay.basics.statements import statement
 from relay.config.interpolation import BadReference
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.log import log
 from relay.maintenance.consumers_checkpoint import ConsumersCheckpoint
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 from sinks.base import BadOption, Sink, SinkUnavailable
 
 POLL_INTERVAL_S = 2.0

@@ -12,10 +12,10 @@ from collections.abc import Callable, Mapping
 
 from psycopg.types.json import Jsonb
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 
 class StalledSessions(Job):

@@ -12,14 +12,14 @@ from typing import Final, NamedTuple
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.config.cron import SECOND, Timetable
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import DatabaseUnavailable, RelayError
-from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.maintenance.next_due import NextDue
-from relay.statements import statement
+from relay.runtime.log import log
 
 MAX_SCHEDULES: Final = 20
 """The most schedules that one run works on."""

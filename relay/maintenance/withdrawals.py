@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.log import log
 from relay.maintenance.job import Job, Result
-from relay.statements import statement
+from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
 """The most withdrawn messages that one run handles."""

@@ -10,10 +10,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.timers import Interval
 
 CALL_INTERVAL_S: Final = 0.9
 CALL_LASTS_S: Final = 3.0

@@ -18,7 +18,7 @@ from relay.database.detour import Detour
 from relay.database.pool import Pool, PooledDatabase
 from relay.database.scans import NO_FLOORS
 from relay.delivery.leases import Leases
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from relay.telemetry.traces import traces_from
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from relay.basics.statements import statement
 from relay.claims.outages.destinations import Destinations
 from relay.claims.outages.parking import count_waiting
 from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
-from relay.log import log
 from relay.maintenance import sink_switches
 from relay.maintenance.destinations import MAX_COUNTED
 from relay.maintenance.holds import ended_holds
 from relay.maintenance.rerouting import route_page
 from relay.process.supervisor import known_sinks
-from relay.statements import statement
+from relay.runtime.log import log
 
 MOST_ROUTED = 20_000
 """The most messages that one check routes. Its thread also has to act on signals."""

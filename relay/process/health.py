@@ -7,12 +7,12 @@ from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
 from relay.claims.outages.destinations import BY_KEY
-from relay.liveness import stuck_threads
 from relay.process.context import Context
 from relay.process.processes import Child
 from relay.process.supervisor import STARTING, SinkState, Supervisor
+from relay.runtime.liveness import stuck_threads
 from relay.telemetry.http import HealthResult
-from sinks.hosting.watcher import WATCHER
+from sinks.runtime.hosting.watcher import WATCHER
 
 READY_STATES: Final = ("ok", "paused", "waiting")
 """Sink states that count as ready. If waiting for another relay did not, a rolling update would never end."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from relay.claims.outcomes import describe_error
 from relay.config.settings import SinkSettings
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 
 RETRY_S: Final = 5.0
 

@@ -16,13 +16,13 @@ from typing import Any, Final
 from relay.claims.outcomes import describe_error
 from relay.config.consume import open_source
 from relay.config.settings import SinkSettings
-from relay.log import log
-from relay.shutdown import Shutdown
+from relay.runtime.log import log
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.source_observers import SourceObserver
 from relay.telemetry.source_stats import fields_of
 from relay.telemetry.stats import STALE_S
 from relay.telemetry.stats_collector import INTERVAL_PER_DURATION, INTERVAL_S, MAX_INTERVAL_S, MAX_TEXT_LENGTH
-from sinks.sources import Measurement
+from sinks.contract.sources import Measurement
 
 SILENT: Final = f"the broker has not answered for {STALE_S:g} s"
 

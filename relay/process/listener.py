@@ -10,17 +10,17 @@ from typing import Any
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.poolers import keeps_backend
 from relay.errors import ActionRequired, RelayError
-from relay.log import log
-from relay.outage_retries import Backoff
 from relay.process.context import Context
 from relay.process.watches import Watches
-from relay.shutdown import Shutdown
-from relay.statements import statement
-from relay.timers import Interval, period_s
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.shutdown import Shutdown
+from relay.runtime.timers import Interval, period_s
 
 PROBE_INTERVAL_S = 10.0
 """Seconds between probes, which check that notifications still arrive."""

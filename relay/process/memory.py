@@ -12,7 +12,7 @@ from pathlib import Path, PurePosixPath
 from typing import Final
 
 from relay.config.settings import Settings
-from relay.log import log
+from relay.runtime.log import log
 from sinks.quantities import about_size
 
 IDLE_BYTES: Final = 100 * 2**20

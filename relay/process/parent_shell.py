@@ -9,7 +9,7 @@ import signal
 from pathlib import Path
 from typing import Final
 
-from relay.log import log
+from relay.runtime.log import log
 
 SHELLS: Final = ("sh", "ash", "bash", "dash", "zsh")
 

@@ -11,12 +11,12 @@ import time
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.maintenance.floors import Floors
 from relay.maintenance.job import Job, Result
 from relay.process.supervisor import KnownSink
 from relay.process.watches import Watches
-from relay.statements import statement
 
 ASKED_JOBS = frozenset(
     {"replica_identity", "handovers", "holds", "expiry", "withdrawals", "reaper", "stalled_sessions"}

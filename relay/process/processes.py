@@ -25,7 +25,7 @@ from prometheus_client.core import Metric
 from relay.config.registry import load_sink
 from relay.config.settings import BaseSettings
 from relay.errors import RelayError
-from relay.log import log
+from relay.runtime.log import log
 from relay.telemetry.http import HealthResult
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)

@@ -14,15 +14,15 @@ from typing import Any, NamedTuple
 from psycopg.types.json import Jsonb
 
 from relay.adopt.adoptions import Adoptions
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.migrations import newest_version
 from relay.errors import RelayError
-from relay.log import log
 from relay.maintenance.job import Job, Result
 from relay.process.context import Context
 from relay.process.sleep import Watch
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 RENEW_INTERVAL_S = 10.0
 """Seconds between writes of an unchanged registration. Readers ignore one that is 30 seconds old."""

@@ -7,10 +7,10 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from relay.basics.statements import statement
 from relay.claims.outcomes import describe_own_error
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable, RelayError
-from relay.log import log
 from relay.maintenance.claim_reaper import Reaper
 from relay.maintenance.destinations import DestinationProbes
 from relay.maintenance.expiry import Expiry
@@ -29,14 +29,14 @@ from relay.maintenance.stalled_sessions import StalledSessions
 from relay.maintenance.stuck_keys import StuckKeyRetries
 from relay.maintenance.ticks import Ticks
 from relay.maintenance.withdrawals import Withdrawals
-from relay.outage_retries import Backoff
 from relay.process.context import Context
 from relay.process.poll import Poll
 from relay.process.registration import Registrar
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.timers import Interval
 
 MIN_WAIT_S, MAX_WAIT_S = 0.005, 1.0
 """The bounds of the pause between two rounds, in seconds."""

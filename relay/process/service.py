@@ -33,8 +33,6 @@ from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
 from relay.delivery.running import RunningJobs
 from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
-from relay.log import log
-from relay.outage_retries import Stopped, retrying
 from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.health import Health
@@ -48,16 +46,18 @@ from relay.process.stop_plan import StopPlan, plan_stop
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Stopped, retrying
+from relay.runtime.timers import Interval
 from relay.telemetry.combined_metrics import CombinedMetrics
 from relay.telemetry.http import HttpServer
 from relay.telemetry.stats_collector import TIMEOUT_S, StatsCollector
 from relay.telemetry.stats_gauges import Gauges
-from relay.timers import Interval
-from sinks.hosting import signals
-from sinks.hosting.main_thread import MAIN_THREAD
-from sinks.hosting.stop_signal import STOP_SIGNAL
-from sinks.hosting.watcher import WATCHER, Phase
-from sinks.scheduling.scheduler import Scheduler as CallScheduler
+from sinks.runtime.hosting import signals
+from sinks.runtime.hosting.main_thread import MAIN_THREAD
+from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
+from sinks.runtime.hosting.watcher import WATCHER, Phase
+from sinks.runtime.scheduling.scheduler import Scheduler as CallScheduler
 
 FULL_COLLECTION_INTERVAL_S = 60.0
 """Seconds between full garbage collections. Python's own trigger counts objects, so it may keep the broker clients and

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from enum import StrEnum
 
-from relay.liveness import expect_progress_within
+from relay.runtime.liveness import expect_progress_within
 
 SHORTEST_S = 0.001
 LONGEST_S = 1.0

@@ -15,6 +15,7 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
+from relay.basics.statements import statement
 from relay.claims.outages.destinations import BY_KEY, Destinations
 from relay.config.consume import written_for
 from relay.config.load import reload_sink
@@ -23,15 +24,14 @@ from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
 from relay.delivery.consuming.consumer import Consumer
 from relay.errors import ConfigError, UsageError
-from relay.log import log
 from relay.process.context import Context
 from relay.process.import_trial import ImportTrial
 from relay.process.lag_watch import LagWatch
 from relay.process.registration import OtherRelay, SinkRegistration, other_relays
 from relay.process.worker import Worker
 from relay.process.worker_group import WorkerGroup, new_worker_group
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 RETRY_INTERVAL_S = 5.0
 """Seconds between attempts to load a sink whose configuration is broken: a missing file may have appeared."""

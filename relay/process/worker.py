@@ -15,11 +15,11 @@ from relay.delivery.batch_engine import BatchEngine
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.engine import Engine
 from relay.delivery.upload_engine import UploadEngine
-from relay.log import log
 from relay.process.sleep import LONGEST_S, Sleep, Watch
-from relay.shutdown import Shutdown
+from relay.runtime.log import log
+from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
-from sinks.concurrency import Concurrent, Uploading
+from sinks.contract.concurrency import Concurrent, Uploading
 
 
 def new_queue(database: Database, sink: SinkSettings, worker: str, shared: SharedState | None = None) -> Queue:

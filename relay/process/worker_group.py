@@ -17,7 +17,7 @@ from relay.process.call_for_help import CallForHelp
 from relay.process.context import Context
 from relay.process.worker import Worker, new_engine, new_queue
 from relay.rate_limits.window import WindowPoller
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks.base import Sink
 
 

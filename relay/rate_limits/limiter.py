@@ -12,16 +12,16 @@ import random
 import time
 from typing import NamedTuple
 
+from relay.basics.statements import statement
 from relay.claims.claim import NextShares
 from relay.config.rate_limits import format_rate
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.log import log
 from relay.rate_limits.state import UNREAD, LimitState, ensure_limit_state
 from relay.rate_limits.window import READ_EVERY_S, valid_for
-from relay.statements import statement
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 from relay.telemetry.metrics import Metrics
-from relay.timers import Interval
 
 SLOW_START_FRACTION = 0.1
 """A slow start begins at this fraction of the rate, but at no less than one message a second."""

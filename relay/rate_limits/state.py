@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from relay.basics.statements import statement
 from relay.config.rate_limits import format_rate
 from relay.database.connection import Database
-from relay.statements import statement
 
 UNREAD = "its window is closed until the broker has been read"
 RECENT_S = 60.0

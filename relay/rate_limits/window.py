@@ -10,13 +10,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from relay.basics.statements import statement
 from relay.claims.outcomes import describe_error, sanitize
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
-from relay.log import log
 from relay.rate_limits.state import LimitState, ensure_limit_state
-from relay.statements import statement
+from relay.runtime.log import log
 from relay.telemetry.metrics import Metrics
 from sinks.base import Sink, SinkUnavailable
 from sinks.window import Load, Measured

@@ -8,11 +8,11 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final
 
+from relay.basics.private_parts import private_parts
 from relay.celery.databases import uses_django
 from relay.celery.joined import DjangoTasks, is_in_transaction
 from relay.celery.sends import Send
 from relay.celery.transactions import awaiting_line, bound, tasks_of
-from relay.private_parts import private_parts
 from relay.report.lines import Sent, harmless
 from relay.report.sites import SENDING, Site, call_site, call_stack, callers, is_sent_by_celery, module_of
 from relay.write.django_threads import orm_thread, track_connections

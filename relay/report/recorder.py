@@ -9,11 +9,11 @@ from typing import Any
 
 import celery
 
+from relay.basics.private_parts import private_parts
 from relay.celery import transactions
 from relay.celery.app import Celery
 from relay.celery.databases import is_alias, uses_django
 from relay.celery.joined import DjangoTasks
-from relay.private_parts import private_parts
 from relay.report import in_django, in_sqlalchemy
 from relay.report.lines import Sent, harmless
 from relay.report.sites import call_stack, celery_functions, is_sent_by_celery

@@ -15,9 +15,9 @@ from relay.claims.claim import Row
 from relay.claims.outages.destinations import Destinations
 from relay.claims.settlement import Settlement
 from relay.config.settings import LogSettings
-from relay.log import log
-from relay.terminal import shown
-from sinks.events import RELAY_HANDLER, Events
+from relay.runtime.log import log
+from relay.runtime.terminal import shown
+from sinks.basics.events import RELAY_HANDLER, Events
 
 MOST_FAILURE_LINES: Final = 10
 """The most lines for the failures of one settle. A broker's reasons may differ for each message."""

@@ -15,7 +15,7 @@ from relay.database.connection import EPOCH_2000_US
 from relay.telemetry.source_observers import SourceObserver
 from relay.telemetry.stats_counters import BOUNDS_S, Counters, count_batch
 from relay.telemetry.traces import Traces
-from sinks.scheduling.jobs import ScheduledCall
+from sinks.runtime.scheduling.jobs import ScheduledCall
 
 OUTCOMES = ("delivered", "arrived_before", "retried", "held", "dead", "expired")
 STEP_BOUNDS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)

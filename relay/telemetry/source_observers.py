@@ -6,7 +6,7 @@ import threading
 
 from prometheus_client import Counter
 
-from sinks.sources import Observer
+from sinks.contract.sources import Observer
 
 
 class SourceObserver(Observer):

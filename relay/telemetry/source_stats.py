@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from pydantic import BaseModel
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
-from sinks.sources import Measurement
+from sinks.contract.sources import Measurement
 
 LOSS_SHOWN_S: Final = 3600.0
 """The seconds for which a loss that a consumer has reported needs attention."""
@@ -38,7 +38,7 @@ class SourceStats(BaseModel):
     skipped within `LOSS_SHOWN_S`."""
     retention_seconds: float | None = None
     group_retention_seconds: float | None = None
-    """This and the previous field are those of `sinks.sources.Measurement`."""
+    """This and the previous field are those of `sinks.contract.sources.Measurement`."""
 
     def retention_used(self, paused_seconds: float | None) -> float | None:
         """Return how near the broker is to deleting a message or the group, from 0 to 1. None without a known limit."""

@@ -18,8 +18,8 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from relay.claims.claim import Claim
 from relay.telemetry.traces import Traces
-from sinks import trace_export
 from sinks.base import Message
+from sinks.runtime import trace_export
 
 MAX_LINKS: Final = 128
 """The most links from a batch's span to the spans of its writers. This is OpenTelemetry's default limit."""

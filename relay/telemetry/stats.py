@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 
 from pydantic import BaseModel, ValidationError
 
+from relay.basics.statements import statement
 from relay.claims.outages.parking import Unavailable
 from relay.database.connection import Database
-from relay.statements import statement
 from relay.telemetry.source_stats import SourceStats
 
 ALL: Final = "*"

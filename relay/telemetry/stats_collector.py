@@ -18,14 +18,14 @@ from typing import Any, Final, TypeVar
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.outages.parking import Unavailable, count_waiting
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.horizon import read_horizon
 from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
-from relay.log import log
-from relay.statements import statement
+from relay.runtime.log import log
 from relay.telemetry.source_stats import add_losses, from_reports
 from relay.telemetry.stats import (
     ALL,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import AbstractContextManager, nullcontext
 
+from relay.basics.installation import install_command
 from relay.claims.claim import Claim
-from relay.installation import install_command
-from relay.log import log
-from sinks.trace_export import new_provider
+from relay.runtime.log import log
+from sinks.runtime.trace_export import new_provider
 
 _NOTHING = nullcontext()
 

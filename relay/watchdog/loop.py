@@ -9,8 +9,8 @@ from functools import partial
 from relay.config.settings import BaseSettings
 from relay.config.watchdog import WatchdogSettings, load_watchdog
 from relay.database.connection import Database
-from relay.log import log
-from relay.shutdown import Shutdown
+from relay.runtime.log import log
+from relay.runtime.shutdown import Shutdown
 from relay.watchdog.termination import COMMAND
 from relay.watchdog.watchdog import Watchdog
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from relay.config.watchdog import Rule
 from relay.database.horizon import Holder
-from sinks.patterns import matches
+from sinks.basics.patterns import matches
 
 
 class Overdue(NamedTuple):

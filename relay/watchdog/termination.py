@@ -13,9 +13,9 @@ from uuid import UUID, uuid5
 import psycopg
 
 from relay.admin.audit import acting, record
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.log import log
-from relay.statements import statement
+from relay.runtime.log import log
 from relay.watchdog.rules import Overdue
 
 COMMAND: Final = "relay watchdog"

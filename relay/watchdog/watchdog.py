@@ -7,16 +7,16 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from typing import Literal, NamedTuple
 
+from relay.basics.statements import statement
 from relay.config.watchdog import WatchdogSettings
 from relay.database.connection import Database
 from relay.database.horizon import NO_STANDBY, PRIMARY, holders, is_standby
 from relay.database.schema import check_version
 from relay.errors import ActionRequired, RelayError
-from relay.log import log
-from relay.statements import statement
+from relay.runtime.log import log
 from relay.watchdog.rules import Overdue, Stopwatch, overdue
 from relay.watchdog.termination import AuditedAlready, end_session, session_fields
-from sinks.patterns import matches
+from sinks.basics.patterns import matches
 
 
 class Decision(NamedTuple):

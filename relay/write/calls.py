@@ -11,8 +11,8 @@ from itertools import groupby
 from typing import Any, Final
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.errors import UsageError
-from relay.statements import statement
 from relay.write.connections import Call, Rows, prevent_commit, run
 from relay.write.messages import Row, batches, columns
 

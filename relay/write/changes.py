@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
+from relay.basics.statements import statement
 from relay.errors import InvalidMessage
-from relay.statements import statement
 from relay.write import checks
 from relay.write.calls import MustAwait
 from relay.write.connections import Call, Rows, run

@@ -14,8 +14,8 @@ from functools import cache
 from inspect import iscoroutinefunction
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 
+from relay.basics.private_parts import private_parts
 from relay.errors import NoTransaction, UsageError
-from relay.private_parts import private_parts
 from relay.write import sessions
 
 Rows = list[tuple[Any, ...]]

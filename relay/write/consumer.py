@@ -10,8 +10,8 @@ from types import TracebackType
 from typing import Any, Final, NoReturn
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.errors import InvalidMessage, UsageError
-from relay.statements import statement
 from relay.write import checks
 from relay.write.connections import Call, is_sqlalchemy_async, library_savepoint, resolve, run, run_async, run_sync
 

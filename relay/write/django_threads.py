@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from inspect import signature
 from typing import Any, Final
 
-from relay.private_parts import private_parts
+from relay.basics.private_parts import private_parts
 
 _ATTRIBUTE: Final = "_outbox_connections"
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from relay.basics.statements import statement
 from relay.database.migrations import BLOCKING_WARNING, blocks_writers, missing, script, unfinished
-from relay.statements import statement
 from relay.write.connections import Call, run_sync
 
 

@@ -14,9 +14,9 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from typing import Any, Final
 
+from relay.basics.private_parts import private_parts
+from relay.basics.statements import statement
 from relay.errors import UsageError
-from relay.private_parts import private_parts
-from relay.statements import statement
 
 _CHOSEN: Final = "outbox_relay.connection"
 """Key in `session.info`: a session transaction, and the connection that was chosen for it."""

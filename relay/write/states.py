@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from typing import Any, Literal, get_args
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.errors import InvalidMessage
-from relay.statements import statement
 from relay.write import checks
 from relay.write.connections import Call, Rows, run_async, run_sync
 

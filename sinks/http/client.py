@@ -19,13 +19,13 @@ import aiohttp
 from aiohttp.http import HttpProcessingError
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.concurrency import Call, Result, failed
-from sinks.executors import EventLoop
+from sinks.contract.concurrency import Call, Result, failed
+from sinks.contract.options import tls_context
 from sinks.http.errors import Failure, failure_of_error, failure_of_status, retry_after
 from sinks.http.exchange import LARGEST_HEAD, Exchange, Pool
 from sinks.http.options import HttpOptions
 from sinks.http.request import Request
-from sinks.options import tls_context
+from sinks.runtime.executors import EventLoop
 
 LARGEST_BODY: Final = 64 * 1024
 BODY_WAIT_S: Final = 0.25

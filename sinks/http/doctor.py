@@ -13,11 +13,11 @@ from typing import Final
 
 from yarl import URL
 
+from sinks.contract.options import tls_context
 from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.http.errors import describe
 from sinks.http.options import Endpoint, HttpOptions
 from sinks.http.url import UrlTemplate
-from sinks.options import tls_context
 
 MOST_CONNECTIONS: Final = 64
 

@@ -18,7 +18,7 @@ import aiohttp
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.connector import Connection
 
-from sinks.options import MAX_AGE_S
+from sinks.contract.options import MAX_AGE_S
 
 NO_REUSE_S: Final = 60.0
 """Seconds after a malformed response in which each request gets a new connection. Stray bytes that come late would

@@ -12,9 +12,9 @@ from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo, fie
 from pydantic_core import PydanticKnownError
 
 from sinks.base import BadClient, BadOption, SinkConfig, SinkOptions
-from sinks.envelopes.cloudevents import Source
 from sinks.http.url import UrlTemplate
 from sinks.quantities import Seconds
+from sinks.shared.envelopes.cloudevents import Source
 from sinks.template import Template
 
 SHORTEST_KEY_BYTES: Final = 16

@@ -17,9 +17,9 @@ from urllib.parse import quote
 from yarl import URL
 
 from sinks.base import SHADOW, Message, SinkConfig, Unsendable
-from sinks.envelopes.cloudevents import CONTENT_TYPE, TRACE, CloudEvents, content_type_of
 from sinks.http.options import Endpoint, HttpOptions, signing_key
 from sinks.http.url import UrlTemplate
+from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, TRACE, CloudEvents, content_type_of
 from sinks.wire import check_not_apart, header_text, idempotency_key, rfc3339
 
 LARGEST_HEADERS: Final = 32 * 1024

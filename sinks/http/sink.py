@@ -14,18 +14,18 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from sinks.base import DELIVERED, Batch, Defer, Message, Reject, SinkConfig, Unsendable
-from sinks.concurrency import Call, Capacity, Doubt, Result
+from sinks.basics.events import Events
+from sinks.contract.concurrency import Call, Capacity, Doubt, Result
+from sinks.contract.options import tls_context
 from sinks.doctor import Backlog, Examined, Finding
-from sinks.events import Events
 from sinks.http.client import BODY_WAIT_S, HttpClient
 from sinks.http.doctor import examine_endpoints
 from sinks.http.endpoint_state import EndpointState, state_of
 from sinks.http.errors import Cause, Failure
 from sinks.http.options import ENDPOINT_NAME, ENDPOINT_NAMES, HttpOptions, endpoints_of
 from sinks.http.request import Request, RequestMaker
-from sinks.options import tls_context
 from sinks.receipts import Receipt, digest
-from sinks.scheduling.batches import ScheduledSink
+from sinks.runtime.scheduling.batches import ScheduledSink
 
 log = Events("sinks.http")
 

@@ -3,7 +3,7 @@
 Start at `sink.py`. `records.py` maps a message to a record.
 """
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 __getattr__ = moved(
     __name__, {"KafkaSink": "sinks.kafka.sink:KafkaSink", "KafkaOptions": "sinks.kafka.options:KafkaOptions"}

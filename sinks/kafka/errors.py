@@ -17,7 +17,7 @@ from typing import Any, Final
 from confluent_kafka import KafkaException
 
 from sinks.base import Defer, Outcome, Reject, Retry, SinkUnavailable
-from sinks.events import Events
+from sinks.basics.events import Events
 
 log = Events("sinks.kafka")
 

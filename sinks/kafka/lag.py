@@ -11,11 +11,11 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaExcepti
 from confluent_kafka.admin import AdminClient, ConfigResource, ResourceType
 
 from sinks.base import SinkUnavailable
+from sinks.contract.sources import Measurement, Observer
 from sinks.kafka.errors import as_outage, library_log, log
 from sinks.kafka.groups import Partition
 from sinks.kafka.progress import ended_ranges
 from sinks.kafka.reader import consumer_of, offsets_of
-from sinks.sources import Measurement, Observer
 
 READING_S: Final = 1.5
 """The most seconds for reading the oldest records, and as many for the settings of the retention."""

@@ -21,8 +21,8 @@ from typing import Any, Final
 from confluent_kafka import Consumer, ConsumerGroupState, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
+from sinks.contract.sources import LEASE_SHARE
 from sinks.kafka.errors import error_of, library_log
-from sinks.sources import LEASE_SHARE
 
 SHORTEST_SESSION_S: Final = 6.0
 """The default of the broker's `group.min.session.timeout.ms`."""

@@ -14,12 +14,12 @@ from confluent_kafka import KafkaException, Producer
 from pydantic import AfterValidator, Field, ValidationInfo, field_validator
 
 from sinks.base import BadClient, MissingExtra, SinkConfig, SinkOptions
-from sinks.envelopes.cloudevents import CloudEvents, Source
-from sinks.envelopes.debezium import TOPIC, Converter, Debezium
 from sinks.kafka.errors import error_of, log
 from sinks.kafka.oauth import TokenCallback
 from sinks.kafka.records import topic_problem
 from sinks.kafka.schema_registry.options import RegistryOptions
+from sinks.shared.envelopes.cloudevents import CloudEvents, Source
+from sinks.shared.envelopes.debezium import TOPIC, Converter, Debezium
 from sinks.template import Template
 
 # Alias → canonical option name, from CONFIGURATION.md of librdkafka 2.16.

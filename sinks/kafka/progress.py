@@ -16,7 +16,7 @@ from collections import deque
 from itertools import accumulate, pairwise
 from typing import Final
 
-from sinks.sources import Lease
+from sinks.contract.sources import Lease
 
 MOST_RANGES: Final = 100
 """The most ranges of ended records in a note. A broker takes 4,096 bytes by default."""

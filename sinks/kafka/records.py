@@ -12,9 +12,9 @@ from functools import lru_cache
 from typing import Final
 
 from sinks.base import Message, Unsendable
-from sinks.envelopes.cloudevents import CONTENT_TYPE, CloudEvents
-from sinks.envelopes.debezium import Debezium
 from sinks.kafka.client import Record
+from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, CloudEvents
+from sinks.shared.envelopes.debezium import Debezium
 from sinks.template import Template
 from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes
 

@@ -13,11 +13,11 @@ from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 from sinks.base import SinkUnavailable
-from sinks.gaps import Gaps
 from sinks.kafka.errors import as_outage
 from sinks.kafka.groups import Commit, Group, GroupReader, Partition
 from sinks.kafka.options import KafkaOptions
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker, digest
+from sinks.shared.gaps import Gaps
 
 _NO_START: Final = "it had no committed offset while its consumers started or changed"
 _RESET: Final = "its offset was set without a member of the group"

@@ -28,6 +28,7 @@ from sinks.base import (
     Unsendable,
     never,
 )
+from sinks.contract.sources import Consumable, Owner, Source, Subscription
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
@@ -44,7 +45,6 @@ from sinks.kafka.source import KafkaSource
 from sinks.kafka.transactions import TransactionalSender
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.references import Referring, reference_of
-from sinks.sources import Consumable, Owner, Source, Subscription
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import destination_of
 

@@ -18,7 +18,8 @@ from typing import Any, Final
 from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.envelopes.reading import Plain, Unreadable, plain_record, record_of, text_of
+from sinks.basics.patterns import matches, overlap
+from sinks.contract.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 from sinks.kafka.client import POLL_INTERVAL_S
 from sinks.kafka.errors import as_outage, denied, describe, error_of, log
 from sinks.kafka.groups import Partition
@@ -29,8 +30,7 @@ from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
 from sinks.kafka.reader import TopicReader, consumer_of, offsets_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
-from sinks.patterns import matches, overlap
-from sinks.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.shared.envelopes.reading import Plain, Unreadable, plain_record, record_of, text_of
 
 COMMIT_INTERVAL_S: Final = 0.1
 PAUSE_AFTER_S: Final = 1.0

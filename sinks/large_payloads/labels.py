@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from sinks.base import Message
-from sinks.patterns import matches
+from sinks.basics.patterns import matches
 
 LONGEST: Final = 255
 """The most characters of a label. Some storage makes a directory of it."""

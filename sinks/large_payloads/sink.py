@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from uuid import UUID, uuid4
 
 from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, Reject, Retry, Sink, Unsendable
-from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
+from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
 from sinks.doctor import Backlog, Examined, Finding
-from sinks.executors import ThreadPool
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.labels import label_of
 from sinks.large_payloads.options import LargePayloads
 from sinks.references import REFERENCE_NAMES, Referring
+from sinks.runtime.executors import ThreadPool
 
 if TYPE_CHECKING:
     from sinks.large_payloads.storage import Storage

@@ -22,13 +22,13 @@ from botocore.exceptions import BotoCoreError, ClientError, HTTPClientError
 from botocore.exceptions import ConnectionError as NoConnection
 from botocore.parsers import ResponseParserError
 
-from sinks.aws.connections import limit_connection_age
 from sinks.base import BadOption
+from sinks.contract.options import check_files
 from sinks.large_payloads.labels import Label
 from sinks.large_payloads.listing import StoredObject, add_hooks, versions
 from sinks.large_payloads.options import LargePayloads
-from sinks.options import check_files
 from sinks.references import Reference
+from sinks.shared.aws.connections import limit_connection_age
 
 FRESH_S: Final = 3600.0
 """The age in seconds up to which an object is not written again. An older one is, so that its expiry starts over."""

@@ -4,7 +4,7 @@ Applications import a handler's `Message` and exceptions from here.
 
 from typing import TYPE_CHECKING
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 from sinks.local.message import Defer, Hold, JobFailure, Message, ProcessDied, Reject, Retry, Snooze, TimedOut
 from sinks.local.running import current_message, should_stop
 

@@ -20,9 +20,6 @@ from queue import SimpleQueue
 from types import FrameType
 from typing import Final, cast
 
-from sinks.hosting import signals
-from sinks.hosting.stop_signal import STOP_SIGNAL
-from sinks.hosting.watcher import KILL_DELAY_S, TICK_S, WATCHER
 from sinks.local.django_connections import default_executor
 from sinks.local.endings import DONE, Ending, Failures
 from sinks.local.event_loop import wait_in_this_thread
@@ -36,6 +33,9 @@ from sinks.local.process import Abandon, Stop, Work, dump_ending
 from sinks.local.programs import record_programs
 from sinks.local.queries import cancel_all, query_of
 from sinks.local.tracing import stack_from, stacks, this_thread
+from sinks.runtime.hosting import signals
+from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
+from sinks.runtime.hosting.watcher import KILL_DELAY_S, TICK_S, WATCHER
 
 INTERRUPT_SIGNAL: Final = signal.SIGURG
 """A signal that applications rarely use, and that other processes ignore."""

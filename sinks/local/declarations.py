@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from sinks.base import SinkConfig
-from sinks.concurrency import Call
-from sinks.declared import AFTER_BROKER, Rewrite, missing
-from sinks.events import Events
+from sinks.basics.events import Events
+from sinks.contract.concurrency import Call
+from sinks.contract.declared import AFTER_BROKER, Rewrite, missing
 from sinks.local.definition import Limits
 from sinks.local.handlers import HandlerMap
 from sinks.local.options import LocalOptions

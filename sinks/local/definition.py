@@ -42,7 +42,7 @@ class Limits(NamedTuple):
     """The fields of a `JobBackoff`. They are a plain sequence, because a child process reports its limits as JSON."""
     has_reject_on: bool = False
     declared: Mapping[str, Any] | None = None
-    """The options that the job declares, as `sinks.declared.Declared`. None for a plain handler."""
+    """The options that the job declares, as `sinks.contract.declared.Declared`. None for a plain handler."""
 
 
 class Backoff(NamedTuple):

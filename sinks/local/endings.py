@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from sinks import base
-from sinks.events import Events
-from sinks.hosting.stop_signal import STOP_SIGNAL
+from sinks.basics.events import Events
+from sinks.contract.sources import NO_HANDLER
 from sinks.local.definition import Misfit
 from sinks.local.event_loop import Wait, call_hook
 from sinks.local.handlers import Handler, HandlerMap
@@ -16,7 +16,7 @@ from sinks.local.message import Defer, JobFailure, Message, Reject, Retry, Snooz
 from sinks.local.options import LocalOptions
 from sinks.local.spans import end_span, fail_span
 from sinks.local.tracebacks import describe_error, format_error, release_frames
-from sinks.sources import NO_HANDLER
+from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
 
 log = Events("sinks.local")
 

@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable
 from typing import Any
 
-from sinks.events import Events
-from sinks.executors import EventLoop
+from sinks.basics.events import Events
 from sinks.local.django_connections import default_executor
 from sinks.local.loop_watch import LoopWatch
 from sinks.local.programs import record_programs
+from sinks.runtime.executors import EventLoop
 
 log = Events("sinks.local")
 

@@ -12,11 +12,11 @@ from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from sinks.basics.patterns import matches
 from sinks.local.definition import JobDefinition, Limits
 from sinks.local.message import Message
 from sinks.local.options import HOOKS, LocalOptions
 from sinks.local.tracebacks import describe_error
-from sinks.patterns import matches
 
 T = TypeVar("T")
 

@@ -10,13 +10,13 @@ from contextlib import suppress
 from functools import partial
 
 from sinks import base
-from sinks.concurrency import Call
-from sinks.hosting.watcher import KILL_DELAY_S
+from sinks.contract.concurrency import Call
 from sinks.local.endings import Ending, no_handler, not_started
 from sinks.local.message import JobFailure, Message, ProcessDied, TimedOut
 from sinks.local.process import Abandon, InProcess, Stop, Work
 from sinks.local.runs import Report, Run, Runner
 from sinks.local.tracebacks import describe_error, with_stack
+from sinks.runtime.hosting.watcher import KILL_DELAY_S
 
 
 class InChild(Run):

@@ -11,9 +11,8 @@ from contextvars import Context, copy_context
 from functools import partial
 
 from sinks import base
-from sinks.concurrency import Call
-from sinks.events import Events
-from sinks.hosting.watcher import WATCHER, Phase
+from sinks.basics.events import Events
+from sinks.contract.concurrency import Call
 from sinks.local.endings import DONE, Failures
 from sinks.local.event_loop import shared_loop, wait_on_shared_loop
 from sinks.local.execution import Execution
@@ -22,6 +21,7 @@ from sinks.local.loop_watch import Block
 from sinks.local.programs import Programs
 from sinks.local.runs import Report, Run, Runner
 from sinks.local.tracing import this_thread
+from sinks.runtime.hosting.watcher import WATCHER, Phase
 
 log = Events("sinks.local")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from sinks import base
-from sinks.events import Events
-from sinks.scheduling.jobs import CANCELLED
+from sinks.basics.events import Events
+from sinks.runtime.scheduling.jobs import CANCELLED
 
 log = Events("sinks.local")
 

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from sinks.events import Events
-from sinks.hosting.watcher import WATCHER
+from sinks.basics.events import Events
 from sinks.local.django_connections import check_pooled_connections, with_sound_connections
 from sinks.local.django_setup import django_set_up
 from sinks.local.event_loop import Wait, call_hook
 from sinks.local.handlers import Application, HandlerMap, NotImportable, load
 from sinks.local.options import LocalOptions
 from sinks.local.tracebacks import describe_error, format_error
+from sinks.runtime.hosting.watcher import WATCHER
 
 log = Events("sinks.local")
 

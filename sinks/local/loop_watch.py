@@ -8,12 +8,12 @@ import math
 from contextvars import Context
 from typing import Any, Final, NamedTuple
 
-from sinks.events import Events
-from sinks.executors import EventLoop
-from sinks.hosting.watcher import TICK_S, WATCHER
+from sinks.basics.events import Events
 from sinks.local.frames import is_application
 from sinks.local.running import RUNNING, Running
 from sinks.local.tracing import TracedThread, stacks, this_thread
+from sinks.runtime.executors import EventLoop
+from sinks.runtime.hosting.watcher import TICK_S, WATCHER
 
 log = Events("sinks.local")
 

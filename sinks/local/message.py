@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Self
 from uuid import UUID, uuid4
 
-from sinks.declared import MARK
+from sinks.contract.declared import MARK
 
 if TYPE_CHECKING:
     # An application may import its handlers where only the standard library is installed with them.

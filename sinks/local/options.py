@@ -8,8 +8,8 @@ from typing import Annotated, Final, Literal
 from pydantic import BeforeValidator, Field, ValidationInfo, field_validator
 
 from sinks import base
+from sinks.contract.sources import Consume, Names
 from sinks.quantities import Seconds
-from sinks.sources import Consume, Names
 
 MODULE: Final = re.compile(r"[^\W\d]\w*(\.[^\W\d]\w*)*")
 REFERENCE: Final = re.compile(f"{MODULE.pattern}:{MODULE.pattern}")

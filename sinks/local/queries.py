@@ -18,7 +18,7 @@ from inspect import getattr_static
 from types import FrameType
 from typing import Any, Final, NamedTuple
 
-from sinks.events import Events
+from sinks.basics.events import Events
 from sinks.local.frames import module_of
 from sinks.local.tracing import stacks
 

@@ -19,10 +19,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from sinks import base
-from sinks.concurrency import Call
-from sinks.events import Events
-from sinks.executors import ThreadPool
-from sinks.hosting.watcher import WATCHER, Phase, Watched
+from sinks.basics.events import Events
+from sinks.contract.concurrency import Call
 from sinks.local.definition import Backoff, Limits
 from sinks.local.endings import DONE, Ending, Failures
 from sinks.local.frames import packages_of
@@ -30,7 +28,9 @@ from sinks.local.job_log import log_end
 from sinks.local.message import Message
 from sinks.local.options import LocalOptions
 from sinks.local.tracebacks import describe_error, format_error
-from sinks.scheduling.jobs import CANCELLED
+from sinks.runtime.executors import ThreadPool
+from sinks.runtime.hosting.watcher import WATCHER, Phase, Watched
+from sinks.runtime.scheduling.jobs import CANCELLED
 
 log = Events("sinks.local")
 

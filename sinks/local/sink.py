@@ -16,12 +16,9 @@ from functools import partial
 from typing import Any, Final
 
 from sinks import base
-from sinks.concurrency import Call, Capacity
+from sinks.basics.events import Events
+from sinks.contract.concurrency import Call, Capacity
 from sinks.doctor import Backlog, Examined, Finding
-from sinks.events import Events
-from sinks.executors import ThreadPool
-from sinks.hosting.main_thread import MAIN_THREAD
-from sinks.hosting.watcher import WATCHER
 from sinks.local.declarations import Declarations
 from sinks.local.definition import Limits
 from sinks.local.doctor import examine
@@ -34,7 +31,10 @@ from sinks.local.lifecycle import start_application
 from sinks.local.options import LocalOptions
 from sinks.local.process import InProcess, exit_timeout_s
 from sinks.local.runs import Run, Runner
-from sinks.scheduling.batches import ScheduledSink
+from sinks.runtime.executors import ThreadPool
+from sinks.runtime.hosting.main_thread import MAIN_THREAD
+from sinks.runtime.hosting.watcher import WATCHER
+from sinks.runtime.scheduling.batches import ScheduledSink
 
 log = Events("sinks.local")
 

@@ -16,8 +16,8 @@ from importlib.util import resolve_name
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from sinks.basics.patterns import matches
 from sinks.local.options import LocalOptions
-from sinks.patterns import matches
 
 DECORATORS: Final = frozenset({"relay.jobs.job", "relay.job"})
 WITHOUT_JOBS: Final = frozenset({*sys.stdlib_module_names, "relay", "sinks"})

@@ -13,10 +13,10 @@ from contextvars import ContextVar
 from functools import cache, partial
 from typing import TYPE_CHECKING, Final
 
-from sinks import trace_export
-from sinks.events import Events
-from sinks.hosting.watcher import WATCHER
+from sinks.basics.events import Events
 from sinks.local.message import Message
+from sinks.runtime import trace_export
+from sinks.runtime.hosting.watcher import WATCHER
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Span

@@ -14,9 +14,9 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final, NamedTuple
 
+from sinks.contract.outcomes import LONGEST_TRACEBACK
 from sinks.local.last_stack import Stack
 from sinks.local.message import JobFailure
-from sinks.outcomes import LONGEST_TRACEBACK
 
 MOST_EXCEPTIONS: Final = 20
 """The most exceptions of a chain or a group that a traceback has."""

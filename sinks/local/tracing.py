@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from relay.private_parts import private_parts
+from relay.basics.private_parts import private_parts
 from sinks.local.places import places_of, ways_on
 
 Step = Callable[[FrameType, int], None]

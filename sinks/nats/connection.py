@@ -28,8 +28,8 @@ from sinks.base import Defer, Reject, SinkConfig, SinkUnavailable
 from sinks.nats import errors
 from sinks.nats.options import NatsOptions
 from sinks.nats.publications import Publication
-from sinks.pipelined.connection import Connection, Transfer, in_slices
-from sinks.pipelined.options import Address
+from sinks.shared.pipelined.connection import Connection, Transfer, in_slices
+from sinks.shared.pipelined.options import Address
 
 PING_INTERVAL_S: Final = 20
 SILENCE_S: Final = 0.5

@@ -10,8 +10,8 @@ from nats.aio.client import RawCredentials
 from pydantic import field_validator
 
 from sinks.base import BadOption
-from sinks.envelopes.cloudevents import Source
-from sinks.pipelined.options import BrokerOptions, Location, Scheme
+from sinks.shared.envelopes.cloudevents import Source
+from sinks.shared.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.template import Template
 
 _JWT: Final = re.compile(r"BEGIN NATS USER JWT-+\s+([\w.-]+)")

@@ -9,7 +9,7 @@ from urllib.parse import quote
 from sinks.base import Message, SinkConfig
 from sinks.nats.options import NatsOptions
 from sinks.nats.subjects import Subjects
-from sinks.pipelined.content import PACKED, ContentMaker
+from sinks.shared.pipelined.content import PACKED, ContentMaker
 from sinks.wire import replay_of
 
 _NAME: Final = re.compile(r"(?!(?i:nats-.*|kv-operation|status|description)\Z)[!#$%&'*+.^_`|~0-9A-Za-z-]+")

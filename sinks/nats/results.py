@@ -11,11 +11,11 @@ from functools import cache, partial
 from typing import Any, Final
 
 from sinks.base import SinkUnavailable
-from sinks.gaps import Gaps
 from sinks.nats.connection import NatsConnection, Refused
 from sinks.nats.streams import consumers_of, filters_of, streams_of
 from sinks.nats.subjects import matches
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
+from sinks.shared.gaps import Gaps
 
 _LATE: Final = "it was created later, and does not start at the first message"
 _DELETED: Final = "the stream deleted it before its delivery"

@@ -20,10 +20,10 @@ from sinks.nats.options import NatsOptions
 from sinks.nats.publications import Publication, PublicationMaker
 from sinks.nats.results import NatsTracker
 from sinks.nats.streams import depth_of, streams_of
-from sinks.pipelined.options import Address
-from sinks.pipelined.sink import PipelinedSink
 from sinks.receipts import Tracked, Tracker
 from sinks.references import Referring
+from sinks.shared.pipelined.options import Address
+from sinks.shared.pipelined.sink import PipelinedSink
 from sinks.window import Load, Measured, Wanted
 
 LONGEST_DUPLICATE_WINDOW_S: Final = 86_400.0

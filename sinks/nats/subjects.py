@@ -8,7 +8,7 @@ from typing import Final
 from urllib.parse import quote
 
 from sinks.base import BadOption, Message
-from sinks.pipelined.names import DottedTemplate, examples
+from sinks.shared.pipelined.names import DottedTemplate, examples
 from sinks.template import Template
 
 LONGEST: Final = 1000

@@ -26,11 +26,11 @@ from pika.exceptions import ChannelClosedByBroker
 from pika.spec import Basic
 
 from sinks.base import DELIVERED, Defer, Outcome, Reject, Retry, SinkConfig, SinkUnavailable
-from sinks.pipelined.connection import Connection, Paused, Transfer, in_slices
-from sinks.pipelined.options import Address
 from sinks.rabbitmq import errors
 from sinks.rabbitmq.options import RabbitMqOptions
 from sinks.rabbitmq.publications import Publication
+from sinks.shared.pipelined.connection import Connection, Paused, Transfer, in_slices
+from sinks.shared.pipelined.options import Address
 
 LARGE: Final = 2**20
 """The size in bytes from which a message is published alone. RabbitMQ's default limit is 16 MiB, before 4.0 128 MiB."""

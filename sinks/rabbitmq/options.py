@@ -7,12 +7,12 @@ from typing import Annotated, ClassVar, Final, Literal, Self
 
 from pydantic import Field, ValidationInfo, field_validator, model_validator
 
-from sinks.envelopes.celery_client import ContentTypes
-from sinks.envelopes.cloudevents import Source
-from sinks.names import NAMING_KEYS, NamingOptions
-from sinks.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.quantities import Seconds
 from sinks.rabbitmq.properties import Properties
+from sinks.shared.envelopes.celery_client import ContentTypes
+from sinks.shared.envelopes.cloudevents import Source
+from sinks.shared.names import NAMING_KEYS, NamingOptions
+from sinks.shared.pipelined.options import BrokerOptions, Location, Scheme
 from sinks.template import Template
 
 LONGEST_NAME: Final = 255

@@ -12,13 +12,13 @@ from typing import Any, Final, NamedTuple
 from pika import BasicProperties
 
 from sinks.base import BadOption, Message, SinkConfig, Unsendable
-from sinks.envelopes.celery import early_s, named, task_id_of, to_task
-from sinks.envelopes.celery_checks import decode
-from sinks.envelopes.celery_client import JSON, ClientHeader, client_header, client_task
-from sinks.pipelined.content import ContentMaker
-from sinks.pipelined.names import DottedTemplate, examples
 from sinks.rabbitmq.options import EXCHANGE_NAMES, LONGEST_NAME, RabbitMqOptions, is_exchange_for_messages
 from sinks.rabbitmq.properties import DIRECT_REPLY, properties_of
+from sinks.shared.envelopes.celery import early_s, named, task_id_of, to_task
+from sinks.shared.envelopes.celery_checks import decode
+from sinks.shared.envelopes.celery_client import JSON, ClientHeader, client_header, client_task
+from sinks.shared.pipelined.content import ContentMaker
+from sinks.shared.pipelined.names import DottedTemplate, examples
 
 PERSISTENT: Final = 2
 VIA: Final = " via exchange "

@@ -15,14 +15,14 @@ from functools import partial
 
 from sinks.base import BadOption, Batch, Message, Outcome, SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
-from sinks.pipelined.options import Address
-from sinks.pipelined.sink import PipelinedSink
 from sinks.rabbitmq.connection import RabbitConnection, Refused
 from sinks.rabbitmq.doctor import examine_publishing, examine_queue
 from sinks.rabbitmq.errors import DROPPED
 from sinks.rabbitmq.options import LONGEST_NAME, RabbitMqOptions
 from sinks.rabbitmq.publications import VIA, Publication, PublicationMaker
 from sinks.references import Referring
+from sinks.shared.pipelined.options import Address
+from sinks.shared.pipelined.sink import PipelinedSink
 from sinks.window import Load, Measured, Wanted
 
 

@@ -11,12 +11,7 @@ from typing import Annotated, Final
 from pydantic import field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, Unsendable
-from sinks.deprecation import moved
-from sinks.envelopes.celery import named, task_id_of
-from sinks.envelopes.celery_client import ClientHeader, ContentTypes, client_header
-from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
-from sinks.names import NamingOptions
-from sinks.preview import Preview, Previewed, task_preview
+from sinks.basics.deprecation import moved
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk, pairs
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
@@ -24,11 +19,18 @@ from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import CeleryTracker
 from sinks.redis.stream import is_stream_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
+from sinks.shared.envelopes.celery import named, task_id_of
+from sinks.shared.envelopes.celery_client import ClientHeader, ContentTypes, client_header
+from sinks.shared.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
+from sinks.shared.names import NamingOptions
+from sinks.shared.preview import Preview, Previewed, task_preview
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, quoted
 
-__getattr__ = moved(__name__, {name: f"sinks.envelopes.celery:{name}" for name in ("TaskHeaders", "CeleryHeader")})
+__getattr__ = moved(
+    __name__, {name: f"sinks.shared.envelopes.celery:{name}" for name in ("TaskHeaders", "CeleryHeader")}
+)
 
 QUEUE_NAMES: Final = (
     "a queue's name without control characters, which is no key of Celery (unacked, _kombu.…, celery-task-meta-…), of "

@@ -1,7 +1,7 @@
-"""The former place of `sinks.envelopes.celery_checks`."""
+"""The former place of `sinks.shared.envelopes.celery_checks`."""
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 _NAMES = ("MAX_DEPTH", "CONTEXT_INTERNALS", "decode", "Eta", "Expiry", "TimeLimit")
 
-__getattr__ = moved(__name__, {name: f"sinks.envelopes.celery_checks:{name}" for name in _NAMES})
+__getattr__ = moved(__name__, {name: f"sinks.shared.envelopes.celery_checks:{name}" for name in _NAMES})

@@ -11,9 +11,9 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from relay.private_parts import private_parts
+from relay.basics.private_parts import private_parts
 from sinks.base import BadClient, BadOption, SinkConfig, SinkUnavailable
-from sinks.options import check_files
+from sinks.contract.options import check_files
 from sinks.redis.errors import describe, refused
 from sinks.redis.url import Address, Location
 

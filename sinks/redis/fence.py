@@ -23,8 +23,8 @@ from itertools import groupby
 from typing import Any, ClassVar, TypeVar
 
 from sinks.base import DELIVERED, Batch, Delivered, Message, Outcome, Sink, SinkConfig, SinkOptions, SinkUnavailable
+from sinks.basics.events import Events
 from sinks.doctor import Backlog, Examined, Finding
-from sinks.events import Events
 from sinks.receipts import Counting, Receipt, digest
 from sinks.redis.connection import Argument, RedisConnection, request
 from sinks.redis.doctor import examine_server

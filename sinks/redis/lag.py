@@ -7,9 +7,9 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final
 
-from sinks.events import Events
+from sinks.basics.events import Events
+from sinks.contract.sources import Measurement, Observer
 from sinks.redis.connection import Argument, pairs
-from sinks.sources import Measurement, Observer
 
 log = Events("sinks.redis")
 

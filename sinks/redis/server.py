@@ -11,7 +11,7 @@ from typing import Any, Final
 import redis
 
 from sinks.base import Batch, Outcome, SinkConfig, SinkUnavailable
-from sinks.events import Events
+from sinks.basics.events import Events
 from sinks.redis.connection import RedisConnection, pool_at
 from sinks.redis.plan import Plan
 from sinks.redis.script import run_script

@@ -13,8 +13,6 @@ from pydantic import AfterValidator, BeforeValidator, Field
 
 from sinks.base import SHADOW, Batch, Message, SinkConfig, read_headers
 from sinks.doctor import NOT_A_CLASS, Backlog, Finding
-from sinks.names import NamingOptions, is_ruby_class, listed
-from sinks.preview import Preview, Previewed
 from sinks.receipts import Tracked, Tracker
 from sinks.redis.connection import bulk
 from sinks.redis.fence import SAMPLE_JOBS, JobSink, scaled
@@ -22,6 +20,8 @@ from sinks.redis.plan import Command, Push, check_size
 from sinks.redis.results import SidekiqTracker
 from sinks.redis.sidekiq_job import KIND, OURS, QUEUE_NAMES, JobWriter, attributes, is_queue_name
 from sinks.redis.url import RedisOptions, RedisUrl, no_cluster
+from sinks.shared.names import NamingOptions, is_ruby_class, listed
+from sinks.shared.preview import Preview, Previewed
 from sinks.template import Template
 from sinks.window import FailedJob, KeepsFailures, Load, Wanted
 from sinks.wire import DUE_AT, destination_of, digits_kept, due_at, replay_of

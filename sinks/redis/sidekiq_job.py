@@ -11,8 +11,8 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from sinks.attempts import runs_left
 from sinks.base import Message, Unsendable
+from sinks.shared.attempts import runs_left
 from sinks.wire import digits_kept, is_number, json_text, nesting_depth, rfc3339_bytes, uuid_bytes, without_strings
 
 ACTIVE_JOB_CLASS: Final = "ActiveJob::QueueAdapters::SidekiqAdapter::JobWrapper"

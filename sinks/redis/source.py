@@ -20,14 +20,22 @@ from typing import Any, Final
 from uuid import uuid4
 
 from sinks.base import SinkUnavailable
-from sinks.envelopes.reading import Foreign, Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
+from sinks.contract.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
 from sinks.redis.cluster import slot_of
 from sinks.redis.connection import Argument, pairs, request
 from sinks.redis.lag import FUNCTIONS, StreamLag
 from sinks.redis.server import ServerFence
 from sinks.redis.slots import TAGS, SlotFence
 from sinks.redis.url import Location
-from sinks.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.shared.envelopes.reading import (
+    Foreign,
+    Plain,
+    Unreadable,
+    claims_our_format,
+    plain_record,
+    record_of,
+    text_of,
+)
 
 CONSUMER: Final = "outbox-relay"
 DOUBTFUL: Final = "outbox-relay-doubtful"

@@ -9,7 +9,7 @@ from typing import Any, Final
 from pydantic import Field, field_validator
 
 from sinks.base import BadOption, Batch, Message, SinkConfig, SinkUnavailable, Unsendable
-from sinks.envelopes.cloudevents import StructuredOptions, structured
+from sinks.contract.sources import Consumable, Owner, Source, Subscription
 from sinks.receipts import Consumed, Consumption, Readable, Receipt, Stored, Traceable, Tracked, Tracker, digest
 from sinks.redis.connection import Argument, bulk, pairs, request
 from sinks.redis.fence import RedisSink
@@ -18,7 +18,7 @@ from sinks.redis.source import StreamSource
 from sinks.redis.stream_results import StreamTracker
 from sinks.redis.url import RedisOptions
 from sinks.references import Referring
-from sinks.sources import Consumable, Owner, Source, Subscription
+from sinks.shared.envelopes.cloudevents import StructuredOptions, structured
 from sinks.template import Template
 from sinks.window import Load, Wanted
 from sinks.wire import destination_of, header_text, rfc3339_bytes, uuid_bytes

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from sinks.base import SinkUnavailable
-from sinks.gaps import Gaps
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
 from sinks.redis.connection import pairs, request
+from sinks.shared.gaps import Gaps
 
 PAGE: Final = 1000
 """The number of pending entries that one request reads."""

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from sinks.aws.client import AwsClient
-from sinks.aws.options import AwsOptions
 from sinks.base import SinkConfig
+from sinks.shared.aws.client import AwsClient
+from sinks.shared.aws.options import AwsOptions
 
 DEFAULT_LIMIT: Final = 256 * 1024
 """The size limit in bytes of a topic without the attribute `MaximumMessageSize`, from botocore's service model."""

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
 
-from sinks.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
-from sinks.aws.options import LARGEST
 from sinks.base import SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_size
+from sinks.shared.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
+from sinks.shared.aws.options import LARGEST
 from sinks.sns.client import DEFAULT_LIMIT, SnsClient, size_limit
 from sinks.sns.options import SnsOptions
 

@@ -7,8 +7,8 @@ from typing import Final
 
 from pydantic import field_validator
 
-from sinks.aws.options import AwsOptions
 from sinks.base import BadClient, BadOption, SinkConfig
+from sinks.shared.aws.options import AwsOptions
 from sinks.template import Template
 
 TOPIC_FORM: Final = (

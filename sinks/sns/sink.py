@@ -1,21 +1,21 @@
 """The sink for Amazon SNS topics, standard or FIFO.
 
 Delivery is at least once. A FIFO topic drops a duplicate that arrives within five minutes. The sending is in
-`sinks.aws`.
+`sinks.shared.aws`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from sinks.aws.entries import EntryMaker
-from sinks.aws.sink import AwsSink, deduplication_of
 from sinks.base import Message, SinkConfig, Unsendable
+from sinks.contract.sources import ForHandlers
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
+from sinks.shared.aws.entries import EntryMaker
+from sinks.shared.aws.sink import AwsSink, deduplication_of
 from sinks.sns.client import SnsClient
 from sinks.sns.doctor import examine_topic
 from sinks.sns.options import TOPIC_FORM, SnsOptions, check_topic, is_topic
-from sinks.sources import ForHandlers
 from sinks.template import TemplateError
 from sinks.wire import destination_of
 

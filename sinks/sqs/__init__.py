@@ -1,5 +1,5 @@
-"""Amazon SQS, standard and FIFO queues, ten messages a call. What it shares with SNS is in `sinks.aws`."""
+"""Amazon SQS, standard and FIFO queues, ten messages a call. What it shares with SNS is in `sinks.shared.aws`."""
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 __getattr__ = moved(__name__, {"SqsSink": "sinks.sqs.sink:SqsSink", "SqsOptions": "sinks.sqs.options:SqsOptions"})

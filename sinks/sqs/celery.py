@@ -9,13 +9,13 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from sinks.aws.attributes import ILLEGAL, MAX_ATTRIBUTES
-from sinks.aws.entries import Entry, NotYet, legal_group
 from sinks.base import Message, SinkConfig, Unsendable
-from sinks.envelopes.celery import early_s, named, validate
-from sinks.envelopes.celery_checks import decode
-from sinks.envelopes.celery_client import ClientHeader, client_header
-from sinks.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
+from sinks.shared.aws.attributes import ILLEGAL, MAX_ATTRIBUTES
+from sinks.shared.aws.entries import Entry, NotYet, legal_group
+from sinks.shared.envelopes.celery import early_s, named, validate
+from sinks.shared.envelopes.celery_checks import decode
+from sinks.shared.envelopes.celery_client import ClientHeader, client_header
+from sinks.shared.envelopes.kombu import CHOSEN_BY_TASK, document_of, text_of
 from sinks.sqs.entries import LONGEST_DELAY_S, EntryMaker
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_address, is_queue, queue_for_celery
 from sinks.wire import destination_of, quoted

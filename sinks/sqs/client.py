@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sinks.aws.client import AwsClient
-from sinks.aws.errors import NotSent
-from sinks.aws.options import LARGEST, AwsOptions
 from sinks.base import SinkConfig
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
+from sinks.shared.aws.client import AwsClient
+from sinks.shared.aws.errors import NotSent
+from sinks.shared.aws.options import LARGEST, AwsOptions
 from sinks.sqs.encoding import encode_entries_directly
 from sinks.sqs.options import names_of, region_mismatch
 
 if not TYPE_CHECKING:
     _MOVED = {"Queue": "Destination", "QUEUE_TTL_S": "LOOKUP_TTL_S", "IDLE_S": "IDLE_S"}
-    __getattr__ = moved(__name__, {name: f"sinks.aws.client:{now}" for name, now in _MOVED.items()})
+    __getattr__ = moved(__name__, {name: f"sinks.shared.aws.client:{now}" for name, now in _MOVED.items()})
 
 _COUNTS = (
     "ApproximateNumberOfMessages",

@@ -8,11 +8,11 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
 
-from sinks.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
-from sinks.aws.options import LARGEST
 from sinks.base import SinkConfig, SinkUnavailable
 from sinks.doctor import NOT_CHECKED, Backlog, BuiltInKind, Finding
 from sinks.quantities import about_duration, about_size
+from sinks.shared.aws.errors import ACCOUNT_WIDE, AwsError, Cause, Refused
+from sinks.shared.aws.options import LARGEST
 from sinks.sqs.client import SqsClient
 from sinks.sqs.options import SqsOptions
 from sinks.sqs.redrive import FEWEST_RECEIVES, most_receives

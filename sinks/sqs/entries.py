@@ -1,4 +1,4 @@
-"""Encodes a message as an entry of `SendMessageBatch`: its queue and its delay. The rest is in `sinks.aws.entries`."""
+"""Encodes a message as an entry of `SendMessageBatch`: its queue and its delay. The rest is in `sinks.shared.aws`."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ import math
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
-from sinks.aws import entries
-from sinks.aws.options import region_of
 from sinks.base import Message, SinkConfig, Unsendable
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
+from sinks.shared.aws import entries
+from sinks.shared.aws.options import region_of
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, is_queue, region_mismatch
 from sinks.template import TemplateError
 from sinks.wire import DUE_AT, destination_of, due_at
 
 if not TYPE_CHECKING:
     _MOVED = "PACKED ENCODING ILLEGAL OWN_GROUP NotYet Entry legal_group add_headers"
-    _PLACES = {name: f"sinks.aws.entries:{name}" for name in _MOVED.split()}
-    __getattr__ = moved(__name__, _PLACES | {"MAX_ATTRIBUTES": "sinks.aws.attributes:MAX_ATTRIBUTES"})
+    _PLACES = {name: f"sinks.shared.aws.entries:{name}" for name in _MOVED.split()}
+    __getattr__ = moved(__name__, _PLACES | {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
 
 LONGEST_DELAY_S: Final = 900
 """The largest `DelaySeconds`, from botocore's service model."""

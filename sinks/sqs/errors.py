@@ -1,6 +1,6 @@
-"""The former place of `sinks.aws.errors`."""
+"""The former place of `sinks.shared.aws.errors`."""
 
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
 
 _MOVED = (
     "NO_TIME NOT_IN_RESPONSE NotSent Unanswered Refused Cause ACCOUNT_WIDE describe refused_by cause_of "
@@ -8,7 +8,7 @@ _MOVED = (
 )
 __getattr__ = moved(
     __name__,
-    {name: f"sinks.aws.errors:{name}" for name in _MOVED.split()}
-    | {"SqsError": "sinks.aws.errors:AwsError"}
-    | {"sqs_errors": "sinks.aws.errors:aws_errors"},
+    {name: f"sinks.shared.aws.errors:{name}" for name in _MOVED.split()}
+    | {"SqsError": "sinks.shared.aws.errors:AwsError"}
+    | {"sqs_errors": "sinks.shared.aws.errors:aws_errors"},
 )

@@ -7,9 +7,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from sinks.aws.errors import AwsError
 from sinks.base import SinkUnavailable
-from sinks.sources import Measurement, Observer
+from sinks.contract.sources import Measurement, Observer
+from sinks.shared.aws.errors import AwsError
 from sinks.sqs.client import SqsClient
 
 SENT_AT: Final = "SentTimestamp"

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
-from sinks.aws.attributes import ENCODING, PACKED, STORED_SIZE
 from sinks.base import read_headers
-from sinks.envelopes.reading import Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
+from sinks.contract.sources import Lease, Record
 from sinks.references import REFERENCE
-from sinks.sources import Lease, Record
+from sinks.shared.aws.attributes import ENCODING, PACKED, STORED_SIZE
+from sinks.shared.envelopes.reading import Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
 from sinks.sqs.lag import SENT_AT
 from sinks.wire import header_text
 

@@ -13,9 +13,9 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from sinks.aws.errors import AwsError
 from sinks.base import SinkUnavailable
 from sinks.receipts import FINISHED, JobResult, SentJob, Tracker
+from sinks.shared.aws.errors import AwsError
 from sinks.sqs.client import SqsClient
 
 COUNT_LAG_S: Final = 60.0

@@ -1,19 +1,19 @@
 """The sink for Amazon SQS queues, standard or FIFO.
 
 Delivery is at least once. A FIFO queue drops a duplicate that arrives within five minutes. Any other duplicate reaches
-consumers, with the same `message_id`. The sending is in `sinks.aws`.
+consumers, with the same `message_id`. The sending is in `sinks.shared.aws`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 
-from sinks.aws.errors import AwsError
-from sinks.aws.sink import AwsSink, deduplication_of
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
+from sinks.contract.sources import Consumable, Owner, Source, Subscription
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.receipts import Tracked, Tracker
-from sinks.sources import Consumable, Owner, Source, Subscription
+from sinks.shared.aws.errors import AwsError
+from sinks.shared.aws.sink import AwsSink, deduplication_of
 from sinks.sqs.celery import TaskMaker
 from sinks.sqs.client import SqsClient
 from sinks.sqs.doctor import examine_queue

@@ -21,11 +21,11 @@ from typing import Any, Final
 
 from botocore.config import Config
 
-from sinks.aws.errors import AwsError, aws_errors
-from sinks.aws.options import client_options, region_of
-from sinks.aws.sink import MAX_ENTRIES
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.contract.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.shared.aws.errors import AwsError, aws_errors
+from sinks.shared.aws.options import client_options, region_of
+from sinks.shared.aws.sink import MAX_ENTRIES
 from sinks.sqs.client import SqsClient
 from sinks.sqs.lag import SENT_AT, measure, note_received
 from sinks.sqs.options import QUEUE_FORMS, SqsOptions, account_and_name, emulator_of, is_queue

@@ -10,8 +10,8 @@ from psycopg.conninfo import make_conninfo
 
 from relay.adopt.inventory import read_inventory
 from relay.adopt.testing.native import SINK
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 from tests.compat.releases import released_text
 from tests.contract.adopt import (
     test_bullmq,

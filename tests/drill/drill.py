@@ -15,7 +15,7 @@ from unittest.mock import patch
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from relay.statements import statement
+from relay.basics.statements import statement
 from tests.drill.application import SCHEDULER, Application, Job
 from tests.drill.journal import Journal
 from tests.drill.natives import NAME, NATIVES

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from relay.__main__ import LIBRARIES
-from relay.installation import OWN_ENVIRONMENT
+from relay.basics.installation import OWN_ENVIRONMENT
 from tests.harness.installations import PYPROJECT, ROOT, Installation, build_wheel
 
 PROJECT = PYPROJECT["project"]

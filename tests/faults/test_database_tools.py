@@ -11,10 +11,10 @@ import pytest
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import Literal
 
+from relay.basics.statements import statement
 from relay.database import schema
 from relay.database.connection import Database
 from relay.doctor.connection import notifications
-from relay.statements import statement
 from tests.harness.cutover import Cutover
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker

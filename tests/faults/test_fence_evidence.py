@@ -15,7 +15,7 @@ import pytest
 import redis
 from confluent_kafka import KafkaError, KafkaException
 
-from relay.statements import statement
+from relay.basics.statements import statement
 from sinks.base import SinkUnavailable
 from sinks.kafka.client import Deadline, KafkaClient
 from sinks.kafka.session import TransactionSession

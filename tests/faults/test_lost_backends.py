@@ -19,7 +19,7 @@ from relay.delivery.leases import Leases
 from relay.errors import DatabaseUnavailable
 from relay.maintenance.claim_reaper import GRACE_S, Reaper
 from relay.process.worker import new_engine, new_queue
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED
 from tests.harness.ordered import ordered_sink

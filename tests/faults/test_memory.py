@@ -6,11 +6,11 @@ from contextlib import closing
 from pathlib import Path
 
 from relay.admin.status import read_status
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance.claim_reaper import reap
 from relay.maintenance.promoter import promote
-from relay.statements import statement
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 

@@ -17,7 +17,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from relay.process.listener import LONGEST_GAP_S, WakeUps
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until
 

@@ -7,9 +7,9 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.maintenance.stalled_sessions import StalledSessions
-from relay.statements import statement
 from tests.harness.functions import rewrite
 from tests.servers.base import wait_until
 from tests.servers.profile import CLOUD

@@ -7,8 +7,8 @@ from contextlib import ExitStack, closing
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 from tests.faults.test_write_notify import IDLE, heard
 from tests.harness.outbox import LONG_LEASE
 from tests.harness.pgbench import CONNECTIONS, ORDERS, message, pgbench

@@ -12,7 +12,7 @@ import pytest
 from psycopg.pq import TransactionStatus
 from psycopg.rows import tuple_row
 
-from relay.statements import folder, statement, statement_names
+from relay.basics.statements import folder, statement, statement_names
 from tests.servers.base import wait_until
 from tests.servers.given import given
 

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 from sinks.base import DELIVERED, Sink, SinkOptions
-from sinks.sources import CannotRewind, Consumable, Measurement, Source
+from sinks.contract.sources import CannotRewind, Consumable, Measurement, Source
 
 
 class CountedOptions(SinkOptions):

@@ -18,16 +18,16 @@ import pytest
 import structlog
 
 from relay import jobs
-from relay.liveness import MonitoredThread
-from relay.log import log
+from relay.runtime.liveness import MonitoredThread
+from relay.runtime.log import log
 from relay.write import json_text
 from sinks import memory
-from sinks.events import Events
-from sinks.hosting import signals
-from sinks.hosting.main_thread import MAIN_THREAD
-from sinks.hosting.stop_signal import STOP_SIGNAL
-from sinks.hosting.watcher import WATCHER
+from sinks.basics.events import Events
 from sinks.local import endings, event_loop, lifecycle
+from sinks.runtime.hosting import signals
+from sinks.runtime.hosting.main_thread import MAIN_THREAD
+from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
+from sinks.runtime.hosting.watcher import WATCHER
 
 REGISTERS = (
     jobs._places,

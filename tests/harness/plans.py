@@ -10,9 +10,9 @@ from typing import Any
 import psycopg
 from psycopg.sql import Literal
 
+from relay.basics.statements import folder, read_statements, statement
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
-from relay.statements import folder, read_statements, statement
 
 PARAMETER = re.compile(r"%\((\w+)\)s")
 AUTO_EXPLAIN = """

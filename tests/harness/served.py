@@ -21,7 +21,7 @@ from relay.database.connection import Database
 from relay.delivery.leases import Leases
 from relay.maintenance.claim_reaper import reap
 from relay.process.worker import Engine, new_engine, new_queue
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.harness.maintenance import maintain
 from tests.servers.base import wait_until

@@ -7,6 +7,7 @@ from uuid import UUID, uuid4
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim
 from relay.claims.holds import park_ahead
 from relay.claims.outages import parking, searches
@@ -28,9 +29,8 @@ from relay.maintenance.rerouting import Rerouting
 from relay.process.drain import is_drained
 from relay.process.registration import Registration, SinkRegistration, other_relays, register
 from relay.process.supervisor import known_sinks
-from relay.statements import statement
 from sinks.base import ARRIVED, DELIVERED, Defer, Outcome, Reject, Retry
-from sinks.declared import Rewrite
+from sinks.contract.declared import Rewrite
 from tests.harness.maintenance import tidy
 
 BATCH = 50

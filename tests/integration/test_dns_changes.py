@@ -13,16 +13,16 @@ from uuid import uuid4
 import pytest
 from urllib3.connectionpool import HTTPConnectionPool
 
-from sinks.aws import connections
 from sinks.base import DELIVERED, SinkConfig
+from sinks.contract.sources import Owner, Subscription
 from sinks.kafka.client import Deadline
 from sinks.kafka.schema_registry import registry
 from sinks.kafka.schema_registry.options import RegistryOptions
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.storage import Storage
+from sinks.shared.aws import connections
 from sinks.sns.options import SnsOptions
 from sinks.sns.sink import SnsSink
-from sinks.sources import Owner, Subscription
 from sinks.sqs.options import SqsOptions
 from sinks.sqs.sink import SqsSink
 from sinks.sqs.source import SqsSource
@@ -85,7 +85,7 @@ class Name:
 def name(monkeypatch):
     for variable in [one for one in os.environ if one.lower().endswith("_proxy")]:
         monkeypatch.delenv(variable)
-    monkeypatch.setattr("sinks.aws.client.IDLE_S", 3600)
+    monkeypatch.setattr("sinks.shared.aws.client.IDLE_S", 3600)
     monkeypatch.setattr(registry, "IDLE_S", 3600)
     with host() as old, host() as new:
         name, look_up = Name(old, new), socket.getaddrinfo

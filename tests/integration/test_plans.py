@@ -9,10 +9,10 @@ import psycopg
 import pytest
 
 from relay.admin.apply import apply
+from relay.basics.statements import statement
 from relay.config.load import load
 from relay.config.settings import Settings
 from relay.database.connection import Database
-from relay.statements import statement
 from tests.harness.buffers import quiet_server, undisturbed  # noqa: F401
 from tests.harness.plans import ExplainedDatabase, Plan
 from tests.harness.walk import BATCH, CONFIGURATION, PROMOTED, run, walk

@@ -43,7 +43,7 @@ END_ANY = """delete from relay.claims c where c.token = (
 ROUTE, CLAIM, SETTLE, CANCEL, DEDUPE = (
     f"sql/functions/{name}.sql" for name in ("route", "claim", "settle", "cancel", "dedupe")
 )
-SCHEDULER = "sinks/scheduling/scheduler.py"
+SCHEDULER = "sinks/runtime/scheduling/scheduler.py"
 
 PLANTS: Mapping[str, Plant] = {
     "settle without token": Plant(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from relay import timers
+from relay.runtime import timers
 from tests.harness.clock import replace_clock
 
 TESTS = Path(__file__).parents[1]
@@ -73,7 +73,7 @@ def test_no_test_changes_the_module_time():
         ('monkeypatch.setattr("relay.history.replay.time.sleep", stop)', True),
         ('with patch("time.sleep"):', True),
         ('monkeypatch.setattr(timers, "time", clock)', False),
-        ('monkeypatch.setattr("relay.timers.time", clock)', False),
+        ('monkeypatch.setattr("relay.runtime.timers.time", clock)', False),
     ],
 )
 def test_what_counts_as_a_change(source, is_change):

@@ -30,9 +30,9 @@ DATABASE = '[database]\nurl = "postgresql://relay@db/app"\n'
         ("sinks.kafka:KafkaSink", "sinks.kafka.sink:KafkaSink"),
         ("sinks.kafka:KafkaOptions", "sinks.kafka.options:KafkaOptions"),
         ("sinks.sqs:SqsSink", "sinks.sqs.sink:SqsSink"),
-        ("sinks.sqs.errors:SqsError", "sinks.aws.errors:AwsError"),
-        ("sinks.sqs.entries:legal_group", "sinks.aws.entries:legal_group"),
-        ("sinks.sqs.client:Queue", "sinks.aws.client:Destination"),
+        ("sinks.sqs.errors:SqsError", "sinks.shared.aws.errors:AwsError"),
+        ("sinks.sqs.entries:legal_group", "sinks.shared.aws.entries:legal_group"),
+        ("sinks.sqs.client:Queue", "sinks.shared.aws.client:Destination"),
         ("sinks.sqs:SqsOptions", "sinks.sqs.options:SqsOptions"),
         ("sinks.sidekiq:SidekiqSink", "sinks.redis.sidekiq:SidekiqSink"),
         ("sinks.sidekiq:SidekiqOptions", "sinks.redis.sidekiq:SidekiqOptions"),
@@ -125,7 +125,7 @@ def test_either_name_of_schedule_ahead_s_can_be_overridden_and_read():
 
 
 @pytest.mark.filterwarnings("error")
-@pytest.mark.parametrize("module", ["sinks.outcomes", "sinks.base", "sinks.local", "sinks.local.message"])
+@pytest.mark.parametrize("module", ["sinks.contract.outcomes", "sinks.base", "sinks.local", "sinks.local.message"])
 def test_hold_is_defer_without_a_warning(module):
     assert pkgutil.resolve_name(f"{module}:Hold") is pkgutil.resolve_name(f"{module}:Defer")
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from relay.basics.statements import statement_names
 from relay.commands.docs import find_text, read_pages, sections
 from relay.doctor.checks import CATALOG_TOPICS, TABLE_TOPIC
 from relay.doctor.kinds import KINDS
-from relay.statements import statement_names
 from release.reference.doctor import all_kinds
 
 ALL = all_kinds()

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from relay import installation
-from relay.installation import install_command
+from relay.basics import installation
+from relay.basics.installation import install_command
 
 ROOT = Path(__file__).parents[2]
 PIP = [sys.executable, "-m", "pip", "install"]

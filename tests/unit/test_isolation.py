@@ -13,15 +13,15 @@ import structlog
 
 from relay import jobs
 from relay.config.settings import LogSettings
-from relay.liveness import MonitoredThread, stuck_threads
-from relay.log import log
+from relay.runtime.liveness import MonitoredThread, stuck_threads
+from relay.runtime.log import log
 from relay.telemetry.logs import configure
 from sinks.base import DELIVERED, SinkConfig
-from sinks.events import Events
-from sinks.hosting.watcher import WATCHER, Phase
+from sinks.basics.events import Events
 from sinks.local.event_loop import shared_loop
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
+from sinks.runtime.hosting.watcher import WATCHER, Phase
 from sinks.testing import batch, message
 from tests.harness.isolation import isolated
 from tests.servers.base import wait_until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from relay.outage_retries import Backoff, Stopped, retrying
+from relay.runtime.outage_retries import Backoff, Stopped, retrying
 
 LONGEST = [1, 2, 4, 5, 5]
 """The delays without jitter, for a base of 1 and a cap of 5."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from relay.private_parts import UnsupportedLibrary, private_parts
+from relay.basics.private_parts import UnsupportedLibrary, private_parts
 
 RENAME = """
 import re, sys
@@ -55,7 +55,7 @@ def python(program, *arguments):
 @pytest.mark.parametrize(("library", "part", "start"), MOVED, ids=[f"{one[0]}.{one[1]}" for one in MOVED])
 def test_a_moved_part_is_named(library, part, start):
     error = python(RENAME, library, part, start).stderr.splitlines()[-1]
-    assert error.startswith(f"relay.private_parts.UnsupportedLibrary: {library} {version(library)} ")
+    assert error.startswith(f"relay.basics.private_parts.UnsupportedLibrary: {library} {version(library)} ")
     assert part in error
 
 

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from relay.statements import folder, read_statements, statement
+from relay.basics.statements import folder, read_statements, statement
 
 SOURCE = "".join(path.read_text() for path in folder().with_name("relay").rglob("*.py"))
 

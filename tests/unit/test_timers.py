@@ -1,5 +1,5 @@
-from relay import timers
-from relay.timers import Interval
+from relay.runtime import timers
+from relay.runtime.timers import Interval
 from tests.harness.clock import replace_time
 
 

@@ -17,8 +17,8 @@ from psycopg.sql import SQL, Composable, Composed
 from relay.adopt.libraries.table import Table
 from relay.adopt.own_table.fragments import AND
 from relay.adopt.transfer import filters
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
-from relay.statements import statement
 
 SELECTING_KEYS: Final = (
     *("id", "key", "kind", "kind_is", "queue", "run_at", "state", "waiting", "where", "empty", "locked_until"),

@@ -17,10 +17,10 @@ from relay.adopt.library import identifier
 from relay.adopt.own_table.delay_column import DelayColumn
 from relay.adopt.own_table.fragments import literal
 from relay.adopt.transfer import JOB_ERRORS, filters
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.database.failures import is_row_error
-from relay.statements import statement
 
 SETTLING_S: Final = 0.25
 """Seconds for which relays leave a delayed job alone, but at most a quarter of the head start.

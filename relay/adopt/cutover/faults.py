@@ -18,11 +18,11 @@ from relay.adopt.cutover.stranded import Fault
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.sql_text import code_tokens, name_of, names_in, strings_in
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, ConfigError, DatabaseUnavailable, RelayError
-from relay.statements import statement
 
 
 class Installed(NamedTuple):

@@ -14,10 +14,10 @@ from relay.adopt.inventory import KindCount
 from relay.adopt.skipped import Skipped
 from relay.adopt.throttle import record_native_use
 from relay.adopt.transfer import filters
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.database.connection import Database
-from relay.statements import statement
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 from sinks.quantities import format_duration
 
 

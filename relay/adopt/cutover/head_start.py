@@ -28,13 +28,13 @@ from relay.adopt.library import HeadStartMethod, Library, TimeColumn, identifier
 from relay.adopt.skipped import MAX_SKIPPED
 from relay.adopt.sql_text import code_tokens
 from relay.adopt.transfer import MoveMode, filters
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import RelayError
-from relay.statements import statement
-from relay.terminal import one_line
-from relay.timers import Interval
+from relay.runtime.terminal import one_line
+from relay.runtime.timers import Interval
 
 RENEW_INTERVAL_S: Final = 0.25
 """Seconds between renewals of a head start. Also the longest pause between a mover's polls while it has one."""

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import psycopg
 
 from relay.adopt.library import Library
-from relay.statements import statement
+from relay.basics.statements import statement
 
 
 class Lack(NamedTuple):

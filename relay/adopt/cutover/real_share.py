@@ -12,10 +12,10 @@ from psycopg.sql import SQL
 from relay.adopt.cutover import head_start
 from relay.adopt.cutover.stranded import Fault
 from relay.adopt.libraries.table import Table
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 MIN_MEASURED_JOBS: Final = 20
 """The minimum number of jobs that must have left the table before a measured share is reported."""

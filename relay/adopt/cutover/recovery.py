@@ -9,10 +9,10 @@ from relay.adopt import table_checks
 from relay.adopt.cutover import steps
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.transfer import MoveMode
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.errors import UsageError
-from relay.statements import statement
 
 
 class Recovered(NamedTuple):

@@ -27,11 +27,11 @@ from relay.adopt.limits import SinkLimits
 from relay.adopt.own_table.fragments import AND, COMMA, literal, literal_array
 from relay.adopt.rows import saved_columns
 from relay.adopt.transfer import Batch, FinishRefused, MoveMode, filters, move
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.database.failures import is_row_error
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 RETURNED_AT_ONCE: Final = 1000
 """The most jobs that one transaction of a relay returns to their table."""

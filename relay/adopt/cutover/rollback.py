@@ -22,13 +22,13 @@ from relay.adopt.cutover.saved_rows import Origin, UnclearColumns, kept_versions
 from relay.adopt.library import Library, identifier
 from relay.adopt.rows import COMMA, Column, saved_columns
 from relay.adopt.transfer import JOB_ERRORS
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired, RelayError
-from relay.statements import statement
 
 JOBS_PER_RESTORE: Final = 1000
 """The number of jobs that one statement restores."""

@@ -8,9 +8,9 @@ from typing import Final, NamedTuple
 from relay.adopt.cutover.faults import note_table
 from relay.adopt.cutover.real_share import MIN_MEASURED_JOBS, inserts_per_move
 from relay.adopt.inventory import count_jobs
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 SAMPLE_INTERVAL_S: Final = 15.0
 MAX_POINTS: Final = 180

@@ -21,7 +21,7 @@ from relay.adopt.own_table.fragments import AND, COMMA, TRUE, literal, literal_a
 from relay.adopt.own_table.options import NOW, Expression
 from relay.adopt.rows import LAYOUT_KEY, Column
 from relay.adopt.sql_text import names_in
-from relay.statements import statement
+from relay.basics.statements import statement
 
 
 class Origin(NamedTuple):

@@ -17,12 +17,12 @@ from relay.adopt.cutover import producers, steps
 from relay.adopt.jobs import Job
 from relay.adopt.library import Library
 from relay.adopt.transfer import JOB_ERRORS, Batch, Move, MoveMode, SkippedJob, content_of, read_jobs, write
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.database.bisection import bisect_batch
 from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired
-from relay.statements import statement
 from sinks.base import SHADOW
 
 

@@ -18,14 +18,14 @@ from relay.adopt.inventory import KindCount, read_overview
 from relay.adopt.library import Library
 from relay.adopt.skipped import SAMPLE, Skipped
 from relay.adopt.throttle import record_native_use
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
 from relay.database.locks import NoticeCallback
 from relay.errors import ActionRequired, RelayError
-from relay.statements import statement
-from relay.terminal import one_line
+from relay.runtime.terminal import one_line
 
 STEPS: Final = 10
 """The number of log entries that the status shows."""

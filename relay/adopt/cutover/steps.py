@@ -16,12 +16,12 @@ from relay.adopt import obstacles, table_checks
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
 from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 REHEARSED_JOBS: Final = 3
 """The number of jobs that `start` moves and restores as a trial, in a transaction that it rolls back."""

@@ -10,10 +10,10 @@ import shlex
 import time
 from typing import Final, NamedTuple
 
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
-from relay.statements import statement
 
 GRACE_S: Final = 10.0
 """Seconds beyond the head start after which a reserved job is stranded, although a relay is ready."""

@@ -18,11 +18,11 @@ from itertools import chain, islice
 from typing import Any, Final, Literal, NamedTuple
 
 from relay.adopt.cutover import steps, stranded
+from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database, us_since_1970
 from relay.database.decoding import time_of
 from relay.errors import RelayError, UsageError
-from relay.statements import statement
 from sinks.base import SinkUnavailable
 from sinks.receipts import Counting, Readable
 

@@ -10,8 +10,8 @@ from psycopg.sql import SQL, Composable
 
 from relay.adopt.jobs import Content, Job, Untranslatable, parse
 from relay.adopt.library import Library, LibraryOptions
+from relay.basics.statements import statement
 from relay.config.adoptions import Identifier
-from relay.statements import statement
 
 
 class CeleryOptions(LibraryOptions):

@@ -9,7 +9,7 @@ from psycopg.sql import SQL, Composable, Literal
 
 from relay.adopt.libraries.sql_parts import with_parts
 from relay.adopt.library import Library, Tables, TimeColumn, identifier
-from relay.statements import statement
+from relay.basics.statements import statement
 
 TIME = "timestamp with time zone"
 RENAMED = {

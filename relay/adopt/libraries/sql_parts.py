@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from psycopg.sql import SQL, Composable
 
 from relay.adopt.library import Library, Tables, identifier
-from relay.statements import statement
+from relay.basics.statements import statement
 
 
 def part(library: Library, name: str, **names: Composable) -> Composable:

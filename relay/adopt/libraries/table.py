@@ -20,8 +20,8 @@ from relay.adopt.own_table.failing_rows import FailingRow
 from relay.adopt.own_table.fragments import LOCAL, Fragments, literal_array
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
+from relay.basics.statements import statement
 from relay.database.failures import is_row_error
-from relay.statements import statement
 from sinks.base import BadOption
 
 _LENGTH: Final = re.compile(r"\([\d,]+\)")

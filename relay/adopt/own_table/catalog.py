@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import psycopg
 
-from relay.statements import statement
+from relay.basics.statements import statement
 
 
 class Column(NamedTuple):

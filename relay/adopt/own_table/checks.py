@@ -14,7 +14,7 @@ from relay.adopt.own_table.catalog import Check, Definition
 from relay.adopt.own_table.fragments import COMMA, ID_TYPES, LOCAL, ZONED, Fragments, literal, raw
 from relay.adopt.own_table.options import NOW, NULL, Expression, Source, TableOptions
 from relay.adopt.sql_text import names_in
-from relay.statements import statement
+from relay.basics.statements import statement
 
 BODIES: Final = ("json", "jsonb", "text", "character varying", "bytea")
 NUMBERS: Final = ("bigint", "integer", "smallint")

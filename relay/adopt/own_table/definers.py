@@ -7,7 +7,7 @@ from typing import Any
 
 import psycopg
 
-from relay.statements import statement
+from relay.basics.statements import statement
 
 
 def definer_warnings(conn: psycopg.Connection[Any], table: tuple[str, str], head_start_by: str) -> list[str]:

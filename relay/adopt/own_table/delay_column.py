@@ -16,8 +16,8 @@ from relay.adopt.library import identifier
 from relay.adopt.own_table.fragments import AND, COMMA, LOCAL, TRUE, ZONED, Fragments, literal, raw
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.sql_text import code_tokens, name_of, strings_in
+from relay.basics.statements import statement
 from relay.database.failures import is_row_error
-from relay.statements import statement
 
 TYPES: Final[Mapping[str, LiteralString]] = {
     name: name for name in (ZONED, LOCAL, "integer", "bigint", "numeric", "double precision")

@@ -11,8 +11,8 @@ from psycopg.sql import SQL, Composable, Composed, Literal
 
 from relay.adopt.own_table.fragments import COMMA, Fragments, raw
 from relay.adopt.own_table.options import Expression
+from relay.basics.statements import statement
 from relay.errors import ActionRequired
-from relay.statements import statement
 
 MOST: Final = 10_000
 """The most failing rows that can be left out. Their names are part of every statement."""

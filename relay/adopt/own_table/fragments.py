@@ -15,7 +15,7 @@ from psycopg.sql import Literal as Value
 from relay.adopt.library import identifier
 from relay.adopt.own_table.options import NOW, NULL, Expression, Scalar, Source, States, TableOptions, columns_of
 from relay.adopt.sql_text import code_tokens, name_of
-from relay.statements import statement
+from relay.basics.statements import statement
 
 ZONED: Final = "timestamp with time zone"
 LOCAL: Final = "timestamp without time zone"

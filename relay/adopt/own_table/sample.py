@@ -13,7 +13,7 @@ from relay.adopt.library import identifier
 from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.fragments import AND, TRUE, literal_array, part, raw
 from relay.adopt.transfer import LenientText
-from relay.statements import statement
+from relay.basics.statements import statement
 
 ENOUGH_ROWS: Final = 20
 """The fewest rows whose values say something about a column."""

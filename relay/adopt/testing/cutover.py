@@ -13,9 +13,9 @@ from relay.adopt.cutover.shadow import copy, trigger_statement
 from relay.adopt.table_checks import problems
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
 from relay.adopt.transfer import MoveMode, move
+from relay.basics.statements import statement
 from relay.config.adoptions import CutoverSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 
 class CutoverContract(NativeSide):

@@ -12,9 +12,9 @@ import pytest
 
 from relay.adopt.library import Library
 from relay.adopt.mover import Mover
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 SINK = "main"
 LATER_S = 3600.0

@@ -12,8 +12,8 @@ import threading
 import time
 from itertools import count
 
-from relay.outage_retries import Backoff
-from relay.timers import Quota
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.timers import Quota
 
 PROBE_MESSAGES = 10
 FIRST_PROBE_S = 0.25

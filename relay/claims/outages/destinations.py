@@ -19,9 +19,9 @@ from uuid import UUID
 from relay.claims.batch_size import UNSENT
 from relay.claims.claim import Claim, Row
 from relay.claims.outages.refusals import Refusals
-from relay.timers import Quota
+from relay.runtime.timers import Quota
 from sinks.base import DELIVERED, Defer, Message, Outcome, Retry, Sink
-from sinks.concurrency import Concurrent
+from sinks.contract.concurrency import Concurrent
 
 LOCAL_PRECEDENCE_S = 2.0
 """Seconds for which a worker's own result overrides the database, where it may not be settled yet."""

@@ -14,13 +14,13 @@ from uuid import UUID
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.ctid import Ctids, lock_rows
 from relay.claims.outages.circuit import PROBE_MESSAGES
 from relay.claims.outages.destinations import OTHERS, POOLS, DestinationResult
 from relay.claims.outages.searches import SAMPLED
 from relay.claims.stuck_keys import unpark
 from relay.database.connection import Database
-from relay.statements import statement
 
 FIRST_WAIT_S = 1.0
 LONGEST_WAIT_S = 10.0

@@ -10,11 +10,11 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from relay.basics.statements import statement
 from relay.claims.batch_size import UNSENT
 from relay.claims.outages.circuit import PROBE_MESSAGES
 from relay.database.connection import Database
-from relay.statements import statement
-from relay.timers import period_s
+from relay.runtime.timers import period_s
 from sinks.base import DELIVERED, Outcome, Reject
 
 FAILING_BATCHES = 3

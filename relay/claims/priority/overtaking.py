@@ -18,6 +18,7 @@ from typing import Any
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.claim import ClaimResult
 from relay.claims.ctid import Ids
 from relay.claims.priority.choice import Choice
@@ -25,7 +26,6 @@ from relay.claims.priority.scheduler import PriorityScheduler
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
-from relay.statements import statement
 
 MOST_ROWS = 100_000
 """The estimated number of rows to read for ordinary messages, after which a claim at full speed reads no further."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Any
 
+from relay.basics.statements import statement
 from relay.claims.claim import NextShares, Row, payload_bytes
 from relay.claims.priority.choice import Choice, Memory
 from relay.claims.priority.groups import View
@@ -18,7 +19,6 @@ from relay.claims.sink_bounds import SinkBounds
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
 
 CHOICES = 3
 """The most choices for one claim. If other workers were quicker with all of them, it takes the oldest messages."""

@@ -18,12 +18,12 @@ from relay.admin import dead, holds, keys, messages, pause, running, schedules
 from relay.adopt.cutover import head_start, steps
 from relay.adopt.cutover.share import after_share_change
 from relay.adopt.cutover.status import count_messages
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.dashboard import lists, search
 from relay.dashboard.queries import BoundedDatabase
 from relay.database.connection import Database
 from relay.errors import UsageError
-from relay.statements import statement
 from sinks.quantities import ambiguity, parse_duration
 
 MAX_COUNT: Final = 10_000

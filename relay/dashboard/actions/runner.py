@@ -11,13 +11,13 @@ from typing import Any, Final
 from uuid import uuid4
 
 from relay.admin import audit
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.dashboard.actions.kinds import KINDS, Request
 from relay.dashboard.queries import BoundedDatabase, Row, describe_problem
 from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
-from relay.log import log
-from relay.statements import statement
+from relay.runtime.log import log
 
 VALID_S: Final = 15 * 60.0
 """Seconds within which an operator can confirm an action after its targets were counted."""

@@ -14,6 +14,7 @@ from starlette.responses import RedirectResponse, Response
 
 from relay.admin.dead import RequeuedMessage
 from relay.admin.requeue_outcome import requeue_outcome
+from relay.basics.statements import statement
 from relay.dashboard import lists, search
 from relay.dashboard.actions.kinds import KINDS, MAX_COUNT, OUTCOME_LABELS
 from relay.dashboard.actions.runner import VALID_S, ActionRunner, read_actions
@@ -21,8 +22,7 @@ from relay.dashboard.causes import blocking_dead
 from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
 from relay.errors import UsageError
-from relay.statements import statement
-from relay.terminal import cut, one_line
+from relay.runtime.terminal import cut, one_line
 
 MAX_REASON_LENGTH = 500
 

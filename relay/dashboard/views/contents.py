@@ -11,14 +11,14 @@ from typing import Any, Final, NamedTuple
 from starlette.responses import Response
 
 from relay.admin.attempts import Attempt, failed_attempts
+from relay.basics.statements import statement
 from relay.dashboard import lists, masks, search
 from relay.dashboard.causes import message_values
 from relay.dashboard.queries import BoundedDatabase, Panel, describe_problem
 from relay.dashboard.site import Visit
 from relay.errors import RelayError, UsageError
-from relay.log import log
-from relay.statements import statement
-from relay.terminal import shown
+from relay.runtime.log import log
+from relay.runtime.terminal import shown
 
 BYTES: Final = {"text": 64 * 1024, "raw": 16 * 1024, "download": 2**20}
 """The most bytes of a payload that are read, for each value of the parameter `show`."""

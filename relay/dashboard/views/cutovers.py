@@ -13,6 +13,7 @@ from starlette.responses import Response
 from relay.adopt.cutover import faults, head_start
 from relay.adopt.cutover.samples import Sides, read_sides
 from relay.adopt.cutover.status import STEPS
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.dashboard.gates import quick_gates
 from relay.dashboard.plots import SHARE_PLOT, SIDES_PLOTS, Plot, plots
@@ -20,7 +21,6 @@ from relay.dashboard.queries import BoundedDatabase, Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MIN_RANGE_S, cutovers_panel, stats_panel
 from relay.dashboard.views.system import relays_panel
-from relay.statements import statement
 
 
 def cutovers(visit: Visit) -> Response:

@@ -8,6 +8,7 @@ from typing import Any
 from starlette.responses import Response
 
 from relay.admin.keys import NEXT_TRY
+from relay.basics.statements import statement
 from relay.config.settings import UNROUTED
 from relay.dashboard import lists
 from relay.dashboard.causes import MAX_WAITING, cause_values, message_values
@@ -16,8 +17,7 @@ from relay.dashboard.jobs import JobFacts, read_jobs
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import MAX_HOLDS, hold_values, sinks_panel, stats_panel
-from relay.log import log
-from relay.statements import statement
+from relay.runtime.log import log
 
 GROUPS = 20
 

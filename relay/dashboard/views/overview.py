@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from relay.admin.schedules import read_schedules
 from relay.adopt.cutover.ramp.state import read_ramps
+from relay.basics.statements import statement
 from relay.dashboard import lists
 from relay.dashboard.causes import cause_values
 from relay.dashboard.plots import plots
@@ -17,7 +18,6 @@ from relay.dashboard.queries import BoundedDatabase, Panel, Row
 from relay.dashboard.site import Visit
 from relay.errors import UsageError
 from relay.rate_limits.state import read_limit_states
-from relay.statements import statement
 from relay.telemetry.stats import (
     ALL,
     UNKNOWN,

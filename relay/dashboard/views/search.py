@@ -6,12 +6,12 @@ from functools import partial
 
 from starlette.responses import Response
 
+from relay.basics.statements import statement
 from relay.dashboard import lists, search
 from relay.dashboard.causes import message_values
 from relay.dashboard.queries import Panel
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import sinks_panel
-from relay.statements import statement
 
 ROWS = 20
 """The number of messages after which a search waits for the user to ask for more."""

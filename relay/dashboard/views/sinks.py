@@ -6,12 +6,12 @@ import json
 
 from starlette.responses import Response
 
+from relay.basics.statements import statement
 from relay.config.effective import effective_of_sink
 from relay.config.masking import mask_url
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import backlog, plot_values
 from relay.errors import UsageError
-from relay.statements import statement
 
 
 def sink(visit: Visit) -> Response:

@@ -7,6 +7,7 @@ from functools import partial
 from starlette.responses import Response
 
 from relay.admin.status import RelayStatus, read_relays, read_version_warnings
+from relay.basics.statements import statement
 from relay.config.settings import Route, share_gaps
 from relay.dashboard import lists
 from relay.dashboard.causes import cause_values
@@ -14,7 +15,6 @@ from relay.dashboard.queries import Panel, PanelReader, Row
 from relay.dashboard.site import Visit
 from relay.dashboard.views.overview import stats_panel
 from relay.database.horizon import holders, read_horizon
-from relay.statements import statement
 
 ROWS = 200
 AUDIT_ROWS = 200

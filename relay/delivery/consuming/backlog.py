@@ -8,8 +8,8 @@ from itertools import count, takewhile
 from operator import attrgetter
 from typing import Final
 
-from sinks.scheduling.jobs import Job
-from sinks.sources import Record
+from sinks.contract.sources import Record
+from sinks.runtime.scheduling.jobs import Job
 
 MOST_TOGETHER: Final = 100
 """The most jobs of one key that are taken at once."""

@@ -21,14 +21,14 @@ from relay.delivery.call_engine import MOST_BATCHES
 from relay.delivery.consuming.dispatcher import Dispatcher
 from relay.delivery.consuming.link import ConsumerLink
 from relay.delivery.consuming.store import Store
-from relay.liveness import expect_progress_within
-from relay.log import log
-from relay.outage_retries import Backoff
-from relay.shutdown import Shutdown
+from relay.runtime.liveness import expect_progress_within
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import SHADOW, Sink, SinkUnavailable
-from sinks.patterns import matches
-from sinks.sources import Consumable, Lease, Owner, Record
+from sinks.basics.patterns import matches
+from sinks.contract.sources import Consumable, Lease, Owner, Record
 
 IDLE_WAIT_S: Final = 0.25
 """The longest wait for a record, in seconds. A stop or a pause is noticed this late."""

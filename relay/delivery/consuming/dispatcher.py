@@ -24,13 +24,13 @@ from relay.delivery.consuming.link import ConsumerLink
 from relay.delivery.consuming.rows import SUSPECT_CRASHES
 from relay.delivery.consuming.store import MOST_STORED, Answer, KeyState, Lane, Store
 from relay.delivery.consuming.takeovers import Takeover
-from relay.log import log
-from relay.shutdown import Shutdown
+from relay.runtime.log import log
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED, Cancellation, Defer, Reject, Retry, SinkUnavailable
-from sinks.concurrency import Failed, Origin
-from sinks.scheduling.jobs import CANCELLED, Feed, ScheduledCall
-from sinks.sources import Lease, Source
+from sinks.contract.concurrency import Failed, Origin
+from sinks.contract.sources import Lease, Source
+from sinks.runtime.scheduling.jobs import CANCELLED, Feed, ScheduledCall
 
 TAKEOVER_S: Final = 5.0
 """The seconds after which the outbox takes a running job over, unless a third of the lease is less."""

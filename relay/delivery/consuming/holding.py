@@ -15,10 +15,10 @@ import time
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from relay.log import log
+from relay.runtime.log import log
 from sinks.base import Defer, Outcome, Retry
+from sinks.contract.sources import NO_HANDLER
 from sinks.local.definition import MISFIT
-from sinks.sources import NO_HANDLER
 
 LONGEST_HOLD_S: Final = 5.0
 """The seconds after which a job that is held back is set aside. Most first retries have ended by then."""

@@ -12,10 +12,10 @@ from relay.delivery.active import USUAL, ActiveClaim, origin_of
 from relay.delivery.claimer import Claimer
 from relay.delivery.consuming.takeovers import Takeover
 from relay.delivery.sender import Sender
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED
-from sinks.scheduling.jobs import Feed, Job
-from sinks.scheduling.scheduler import Scheduler
+from sinks.runtime.scheduling.jobs import Feed, Job
+from sinks.runtime.scheduling.scheduler import Scheduler
 
 
 class ConsumerLink:

@@ -16,7 +16,7 @@ from relay.database.failures import is_row_error
 from relay.delivery.consuming.backlog import Fetched
 from relay.errors import RelayError
 from sinks.base import Defer, Message, Outcome, Reject, Retry, Traced
-from sinks.declared import Rewrite
+from sinks.contract.declared import Rewrite
 from sinks.wire import digits_kept
 
 SUSPECT_CRASHES: Final = 2

@@ -16,6 +16,7 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
+from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.delivery.consuming.backlog import Fetched
@@ -23,14 +24,13 @@ from relay.delivery.consuming.holding import LONGEST_HOLD_S
 from relay.delivery.consuming.rows import StoredRows, is_refused, is_storable
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import RelayError
-from relay.liveness import expect_progress_within
-from relay.log import log
-from relay.outage_retries import Backoff
-from relay.statements import statement
+from relay.runtime.liveness import expect_progress_within
+from relay.runtime.log import log
+from relay.runtime.outage_retries import Backoff
 from relay.telemetry.logs import log_failed
 from relay.telemetry.metrics import Metrics
 from sinks.base import Reject
-from sinks.sources import UNREADABLE, Lease
+from sinks.contract.sources import UNREADABLE, Lease
 
 MOST_STORED: Final = 100
 """A statement takes no further lane once it has this many jobs. Each needs a place in the server's table of locks."""

@@ -17,6 +17,7 @@ from uuid import uuid4
 
 import psycopg
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim, Row, messages_of, payload_bytes
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
@@ -24,8 +25,7 @@ from relay.delivery.consuming.backlog import Fetched
 from relay.delivery.consuming.rows import StoredRows, is_refused
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
-from relay.statements import statement
-from sinks.scheduling.jobs import ScheduledCall
+from sinks.runtime.scheduling.jobs import ScheduledCall
 
 
 @dataclass(slots=True, eq=False)

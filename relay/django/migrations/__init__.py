@@ -14,9 +14,9 @@ from typing import Any
 
 from django.db import migrations
 
+from relay.basics.statements import folder
 from relay.database.migrations import migrations as sql_files
 from relay.django.schema import upgrade
-from relay.statements import folder
 
 
 def _upgrade(apps: Any, schema_editor: Any) -> None:

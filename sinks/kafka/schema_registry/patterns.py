@@ -21,7 +21,7 @@ from typing import Any, Final
 from jsonschema import FormatChecker
 from regress import Regex, RegressError
 
-from relay.private_parts import private_parts
+from relay.basics.private_parts import private_parts
 from sinks.kafka.schema_registry.registry import SchemaUnavailable
 
 _ACTIVE: Final = ContextVar("ecmascript_patterns", default=False)

@@ -8,9 +8,9 @@ from typing import Final
 
 from confluent_kafka.schema_registry import RegisteredSchema, Schema, SchemaRegistryClient, SchemaRegistryError
 
+from sinks.contract.options import MAX_AGE_S
 from sinks.kafka.client import Deadline
 from sinks.kafka.schema_registry.options import RegistryOptions
-from sinks.options import MAX_AGE_S
 
 MAX_REFERENCES: Final = 1000
 IDLE_S: Final = 5.0

@@ -9,7 +9,7 @@ from pathlib import Path, PurePath, PurePosixPath
 from typing import Any, Final
 from uuid import UUID
 
-from sinks.durations import parse_duration
+from sinks.basics.durations import parse_duration
 from sinks.local.arguments.codecs import Digits, Mismatch, Scalar
 
 _AMOUNT: Final = r"(?:([0-9]+(?:\.[0-9]+)?){})?"

@@ -18,11 +18,11 @@ from typing import Any, Final, NamedTuple
 from bullmq import Job
 from pydantic import ValidationError
 
-from relay.private_parts import private_parts
-from sinks.attempts import runs_left
+from relay.basics.private_parts import private_parts
 from sinks.base import BadOption, Message, SinkConfig, Unsendable, read_headers
-from sinks.preview import Preview
 from sinks.redis.bullmq.options import QUEUE_NAMES, BullMqOptions, JobOptions, is_queue_name
+from sinks.shared.attempts import runs_left
+from sinks.shared.preview import Preview
 from sinks.wire import destination_of, digits_kept, idempotency_key
 
 with private_parts("bullmq"):

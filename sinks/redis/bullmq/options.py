@@ -9,8 +9,8 @@ from typing import Annotated, Any, Final, Self
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_validator, model_validator
 
-from sinks.names import NamingOptions
 from sinks.redis.url import RedisOptions
+from sinks.shared.names import NamingOptions
 from sinks.template import Template
 
 QUEUE_NAMES: Final = 'a queue\'s name without ":" and control characters'

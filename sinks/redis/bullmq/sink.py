@@ -28,7 +28,6 @@ from sinks.base import (
 )
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import BatchOutcomes
-from sinks.preview import Preview, Previewed
 from sinks.receipts import Receipt, Tracked, Tracker, digest
 from sinks.redis.bullmq.cluster import ClusterQueues
 from sinks.redis.bullmq.doctor import examine_version
@@ -44,6 +43,7 @@ from sinks.redis.script import check_replicas
 from sinks.redis.sentinels import SentinelFence
 from sinks.redis.server import ServerFence
 from sinks.redis.url import parse
+from sinks.shared.preview import Preview, Previewed
 from sinks.window import Load, Measured, Wanted
 from sinks.wire import json_text
 

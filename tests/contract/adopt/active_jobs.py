@@ -18,8 +18,8 @@ from relay.adopt.library import SKIPPED
 from relay.adopt.table_checks import problems
 from relay.adopt.testing.native import LATER_S, Conn, NativeSide
 from relay.adopt.transfer import MoveMode, move
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
-from relay.statements import statement
 
 KINDS = ("Shop::SendReceipt", "Shop::Other")
 

@@ -16,7 +16,7 @@ from relay.adopt.table_checks import problems
 from relay.adopt.testing import LibraryContract
 from relay.adopt.testing.native import LATER_S, SINK
 from relay.adopt.transfer import MoveMode, move
-from relay.statements import statement
+from relay.basics.statements import statement
 from tests.servers.base import wait_until
 
 Conn = psycopg.Connection[Any]

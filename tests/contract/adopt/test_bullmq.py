@@ -12,7 +12,7 @@ import pytest
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.bullmq import BullMq
 from relay.adopt.transfer import MoveMode, move
-from relay.statements import statement
+from relay.basics.statements import statement
 from tests.contract.adopt.stand_in import Conn, Described, StandIn
 from tests.servers.node import npm_package
 from tests.servers.packages import run_quietly

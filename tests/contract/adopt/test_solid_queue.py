@@ -13,7 +13,7 @@ from relay.adopt.cutover.rollback import restore
 from relay.adopt.libraries.solid_queue import SolidQueue
 from relay.adopt.testing import LibraryContract
 from relay.adopt.transfer import MoveMode, move
-from relay.statements import statement
+from relay.basics.statements import statement
 from tests.contract.adopt.active_jobs import KINDS, RubySide, WithTimeZones, job_data
 
 CREATE = """

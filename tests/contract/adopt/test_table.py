@@ -10,7 +10,7 @@ import pytest
 
 from relay.adopt.libraries.table import Table
 from relay.adopt.transfer import move
-from relay.statements import statement
+from relay.basics.statements import statement
 from tests.contract.adopt.stand_in import Conn, StandIn
 from tests.servers.base import wait_until
 

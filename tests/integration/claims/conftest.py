@@ -11,12 +11,12 @@ from uuid import UUID
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from relay.claims.claim import Claim
 from relay.claims.queue import Queue
 from relay.database.connection import Database
 from relay.errors import DatabaseUnavailable
 from relay.process.worker import new_queue
-from relay.statements import statement
 from sinks.base import Outcome
 from tests.harness.ordered import OrderedSink, ordered_sink
 

@@ -17,7 +17,7 @@ from relay.doctor.backlog import read_backlog
 from relay.maintenance.destinations import DestinationProbes
 from relay.maintenance.next_due import NextDue
 from relay.process.worker import new_engine, new_queue
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED, Defer, Reject, Retry
 from tests.harness.clock import replace_clock

@@ -16,9 +16,9 @@ from relay.database.connection import Database
 from relay.process.lag_watch import AgeEstimate
 from relay.telemetry.source_stats import SourceStats, from_reports
 from relay.telemetry.stats_collector import StatsCollector
+from sinks.contract.sources import Lease, Measurement
 from sinks.kafka.progress import Progress
 from sinks.redis import lag as redis_lag
-from sinks.sources import Lease, Measurement
 from tests.facts import Facts
 from tests.harness import counted_broker
 from tests.harness.consuming import BROKERS, Broker, Shop, new_broker

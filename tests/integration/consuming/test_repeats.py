@@ -5,8 +5,8 @@ import re
 
 import pytest
 
+from sinks.contract.sources import Lease
 from sinks.kafka.progress import MOST_RANGES, Progress
-from sinks.sources import Lease
 from tests.harness.consuming import new_broker
 from tests.integration.consuming.members import Group, add, numbered, numbers, produce, take
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sinks.sources import Lease
+from sinks.contract.sources import Lease
 from sinks.sqs.reading import Reader
 from tests.harness.consuming import FOLDER, Broker, Shop
 from tests.integration.consuming.members import Group, ours, take

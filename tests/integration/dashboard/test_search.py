@@ -6,10 +6,10 @@ from urllib.parse import quote
 
 import pytest
 
+from relay.basics.statements import statement
 from relay.dashboard import lists, search
 from relay.dashboard.views import search as view
 from relay.database.connection import Database
-from relay.statements import statement
 from tests.facts import Facts
 from tests.harness.dashboard import links, next_page, words
 from tests.servers.postgres import every_postgres

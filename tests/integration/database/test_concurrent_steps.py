@@ -10,6 +10,7 @@ import psycopg2
 import pytest
 
 from relay import migrate
+from relay.basics.statements import folder
 from relay.database import concurrent, schema
 from relay.database.connection import Database
 from relay.database.migrations import (
@@ -23,7 +24,6 @@ from relay.database.migrations import (
     steps,
 )
 from relay.errors import DatabaseUnavailable, SchemaMismatch
-from relay.statements import folder
 from tests.command import Command
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until

@@ -5,8 +5,8 @@ import shutil
 
 import psycopg
 
+from relay.basics.statements import folder
 from relay.database import migrations
-from relay.statements import folder
 from release import function_files
 
 GENERATED = ["route", "group_of", "schema_version"]

@@ -17,11 +17,11 @@ from psycopg import Connection
 from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
+from relay.basics.statements import folder, statement
 from relay.database import schema
 from relay.database.connection import Database
 from relay.database.migrations import Migration, migrations, script
 from relay.errors import RelayError, SchemaMismatch
-from relay.statements import folder, statement
 from tests.command import SINKS, Command
 from tests.facts import Facts
 from tests.harness.observer import observed_writer

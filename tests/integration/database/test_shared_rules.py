@@ -6,9 +6,9 @@ from uuid import uuid4
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from relay.database import migrations
-from relay.statements import statement
-from sinks.patterns import like, matches
+from sinks.basics.patterns import like, matches
 from tests.harness.ordered import ordered_sink
 
 ID = uuid4()

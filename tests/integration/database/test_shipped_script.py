@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from relay.database import migrations
-from relay.statements import statement
 from release.schema_script import schema_script
 from tests.servers.postgres import new_database
 

@@ -7,10 +7,10 @@ import psycopg
 import pytest
 
 from relay import migrate
+from relay.basics.statements import statement
 from relay.database import schema
 from relay.database.connection import Database
 from relay.database.migrations import LAST_LISTED, applied_versions, migrations, steps
-from relay.statements import statement
 from tests.command import SINKS, Command
 
 NEWEST = migrations()[-1].version

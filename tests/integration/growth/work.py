@@ -14,6 +14,7 @@ from relay.admin.apply import apply
 from relay.admin.status import read_traffic
 from relay.adopt.cutover.samples import add_sample
 from relay.adopt.mover import Mover
+from relay.basics.statements import statement
 from relay.claims.shard_queue import ShardQueue
 from relay.cli import main
 from relay.config.load import load
@@ -30,7 +31,6 @@ from relay.maintenance.next_due import NextDue
 from relay.maintenance.rerouting import Rerouting
 from relay.maintenance.ticks import Ticks
 from relay.process.drain import is_drained
-from relay.statements import statement
 from relay.telemetry.stats_collector import StatsCollector
 from relay.write.checks import new_job_id
 from tests.harness.cutover import TABLE

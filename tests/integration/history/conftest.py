@@ -17,7 +17,7 @@ from relay.config.load import load
 from relay.database.connection import Database
 from relay.delivery.leases import Leases
 from relay.process.worker import Engine, new_engine, new_queue
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.harness.outbox import LONG_LEASE, Outbox
 

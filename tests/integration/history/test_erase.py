@@ -239,7 +239,7 @@ def searches(site, monkeypatch):
 @pytest.mark.parametrize(("step_bytes", "batches"), [(erase.STEP_BYTES, 2), (1, 1)])
 def test_the_history_is_read_once_in_steps_with_progress(site, searches, monkeypatch, step_bytes, batches):
     monkeypatch.setattr(erase, "STEP_BYTES", step_bytes)
-    monkeypatch.setattr("relay.terminal.PROGRESS_INTERVAL_S", 0)
+    monkeypatch.setattr("relay.runtime.terminal.PROGRESS_INTERVAL_S", 0)
     assert site.json("erase", "--key", "1", "--dry-run")["history"] == 10
     steps = [step for step in searches if step != erase.UNDELIVERED]
     read = [site.outbox.count("batch between %s and %s", *step, table="history_batches") for step in steps]

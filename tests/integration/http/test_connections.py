@@ -14,7 +14,7 @@ from standardwebhooks import Webhook
 from relay.claims.queue import SharedState
 from relay.config.load import load
 from relay.delivery.sender import Sender
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED
 from sinks.http import client, exchange
 from sinks.http.sink import HttpSink

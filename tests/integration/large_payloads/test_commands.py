@@ -8,10 +8,10 @@ import pytest
 
 from relay.adopt.jobs import Content
 from relay.adopt.limits import SinkLimits
+from relay.basics.installation import install_command
 from relay.config.effective import load_effective
 from relay.config.load import load
 from relay.errors import ConfigError
-from relay.installation import install_command
 from relay.process.worker_group import SecretRenewal
 from sinks.large_payloads import sink as wrapper
 from tests.servers.moto import REGION

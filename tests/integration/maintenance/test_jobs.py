@@ -32,7 +32,7 @@ from relay.process.sleep import Watch
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
 from relay.process.worker import new_queue
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 
 MEMORY = {"type": "memory"}
 ROUTES = [{"kind": "*", "sink": "main"}]

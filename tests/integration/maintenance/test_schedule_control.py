@@ -10,11 +10,11 @@ from psycopg.conninfo import make_conninfo
 
 from relay.admin import schedules
 from relay.admin.status import find_problems
+from relay.basics.statements import statement
 from relay.config import cron
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance import ticks
-from relay.statements import statement
 from tests.integration.maintenance.test_schedules import EACH_SECOND, YEARLY, database, make_due, new_year, store, tick
 from tests.servers.base import wait_until
 

@@ -18,11 +18,11 @@ from structlog.testing import capture_logs
 from relay.admin.apply import apply
 from relay.admin.schedules import read_schedules
 from relay.admin.status import find_problems
+from relay.basics.statements import statement
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance import ticks
-from relay.statements import statement
 from tests.servers.base import wait_until
 
 YEARLY = {"cron": "@yearly", "kind": "report"}

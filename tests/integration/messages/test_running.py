@@ -11,7 +11,7 @@ from relay.admin.messages import CANCEL, Filters
 from relay.database.connection import Database
 from relay.delivery import running as reports
 from sinks.base import DELIVERED, Reject, Retry
-from sinks.concurrency import Capacity
+from sinks.contract.concurrency import Capacity
 from sinks.testing import message
 from tests.harness.clock import replace_time
 from tests.integration.messages.conftest import fail, only_ordered, only_unordered

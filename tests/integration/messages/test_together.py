@@ -10,8 +10,8 @@ import pytest
 from relay import cancel, reschedule
 from relay.admin import apply, dead, holds
 from relay.admin.messages import Filters
+from relay.basics.statements import statement
 from relay.process.drain import is_drained
-from relay.statements import statement
 from sinks.base import Defer, Reject
 from tests.integration.messages.conftest import Desk, fail, only_ordered, only_unordered
 from tests.servers.postgres import OLDEST_VERSION

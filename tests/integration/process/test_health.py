@@ -11,9 +11,9 @@ from unittest.mock import Mock
 import psycopg
 import pytest
 
-from relay import liveness
 from relay.database.connection import Database
-from relay.shutdown import Shutdown
+from relay.runtime import liveness
+from relay.runtime.shutdown import Shutdown
 from sinks.base import SinkConfig
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink

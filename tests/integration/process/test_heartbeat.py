@@ -11,7 +11,7 @@ import pytest
 from relay.claims.claim import Claim
 from relay.database.connection import Database
 from relay.delivery.leases import Heartbeat, Lease, Leases
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from tests.harness.ordered import OrderedSink
 
 MakeSink = Callable[..., OrderedSink]

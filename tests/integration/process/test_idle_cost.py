@@ -5,9 +5,9 @@ from contextlib import closing
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
-from relay.statements import statement
 from tests.servers.postgres import every_postgres
 
 TABLES = 300

@@ -17,7 +17,7 @@ from uuid import UUID
 import pytest
 from structlog.testing import capture_logs
 
-from relay import liveness
+from relay.basics.statements import statement
 from relay.claims import large_messages
 from relay.claims.claim import Claim
 from relay.claims.delivered import settle_params
@@ -25,10 +25,10 @@ from relay.claims.queue import SharedState
 from relay.database.connection import Database
 from relay.delivery.leases import Leases
 from relay.errors import DatabaseUnavailable
-from relay.liveness import MonitoredThread, expect_progress_within
 from relay.process.worker import new_engine, new_queue
-from relay.shutdown import Shutdown
-from relay.statements import statement
+from relay.runtime import liveness
+from relay.runtime.liveness import MonitoredThread, expect_progress_within
+from relay.runtime.shutdown import Shutdown
 from sinks.base import (
     DELIVERED,
     Batch,
@@ -42,7 +42,7 @@ from sinks.base import (
     SinkOptions,
     SinkUnavailable,
 )
-from sinks.concurrency import Capacity, Concurrent
+from sinks.contract.concurrency import Capacity, Concurrent
 from sinks.local.options import LocalOptions
 from sinks.local.sink import LocalSink
 from tests.facts import Facts

@@ -16,7 +16,7 @@ from relay.delivery.leases import Leases
 from relay.process.worker import Engine, new_engine, new_queue
 from relay.rate_limits.limiter import Limiter
 from relay.rate_limits.window import WindowPoller
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from tests.harness.outbox import LONG_LEASE, Outbox
 

@@ -7,7 +7,7 @@ from itertools import cycle
 import pytest
 
 from relay.process.worker import Worker
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks import memory
 
 FAIR = {"fair_by": "{header.tenant}"}

@@ -15,11 +15,11 @@ from uuid import uuid4
 
 import pytest
 
-from sinks.aws import call_sender
-from sinks.aws.throttling import ConcurrencyLimit
 from sinks.base import DELIVERED, Batch, Defer, Reject, Retry, SinkUnavailable
 from sinks.doctor import Backlog
 from sinks.key_order import AFTER_FAILURE
+from sinks.shared.aws import call_sender
+from sinks.shared.aws.throttling import ConcurrencyLimit
 from sinks.testing import message
 from tests.facts import Facts
 from tests.harness.clock import replace_clock, replace_time

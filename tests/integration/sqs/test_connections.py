@@ -223,7 +223,7 @@ def test_connections_are_kept(sqs_stub: SqsStub) -> None:
 
 
 def test_idle_connection_is_left_alone_after_a_while(sqs_stub: SqsStub, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sinks.aws.client.IDLE_S", 0.0)
+    monkeypatch.setattr("sinks.shared.aws.client.IDLE_S", 0.0)
     with opened(sqs_stub.client, in_flight=1) as sink:
         for number in range(3):
             assert send(sink, [message(number)]) == [DELIVERED]

@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from sinks.aws import client as aws_client
 from sinks.base import DELIVERED, Message, Reject
+from sinks.shared.aws import client as aws_client
 from sinks.testing import message
 from tests.servers.sqs_answers import Call, Fault
 from tests.servers.sqs_rules import size

@@ -10,9 +10,9 @@ import pytest
 
 from relay.admin import messages
 from relay.admin.status import find_problems, read_status
+from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.errors import DatabaseTooSlow, DatabaseUnavailable
-from relay.statements import statement
 from relay.telemetry import stats_collector
 from relay.telemetry.stats import STATES, UNKNOWN
 from relay.telemetry.stats_collector import StatsCollector

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from relay.config.settings import LogSettings
-from relay.log import log
+from relay.runtime.log import log
 from relay.telemetry.logs import configure, log_failed
 from tests.harness.outbox import Outbox
 from tests.servers.base import wait_until

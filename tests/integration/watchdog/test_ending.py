@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from relay.config.watchdog import WatchdogSettings
 from relay.database.connection import Database
 from relay.database.horizon import NO_STANDBY, PRIMARY, holders
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from relay.watchdog.loop import run_watchdog
 from relay.watchdog.rules import Overdue, Stopwatch
 from relay.watchdog.termination import end_session

@@ -10,8 +10,8 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from relay.basics.statements import statement
 from relay.database.horizon import holders
-from relay.statements import statement
 from tests.integration.watchdog.conftest import AT_ONCE, Scene, every_catalog, is_alive, outcomes, pid_of
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs

@@ -7,9 +7,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from relay.basics.statements import statement
 from relay.claims import watermarks as module
 from relay.claims.watermarks import Snapshot, Watermarks
-from relay.statements import statement
 from tests.harness.clock import replace_time
 
 

@@ -8,12 +8,12 @@ from datetime import UTC, datetime, timedelta
 import click
 import pytest
 
-from relay import terminal
 from relay.admin.status import SinkStatus, Status
 from relay.commands.options import duration, moment
 from relay.commands.output import age, confirm
 from relay.errors import RelayError
-from relay.terminal import counted, shown_key
+from relay.runtime import terminal
+from relay.runtime.terminal import counted, shown_key
 
 
 def test_a_key_is_cut_and_commands_no_terminal() -> None:

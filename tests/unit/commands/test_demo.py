@@ -10,6 +10,7 @@ from uuid import uuid4
 
 import pytest
 
+from relay.basics.installation import install_command
 from relay.cli import main
 from relay.config.settings import Route
 from relay.demo import processes
@@ -18,7 +19,6 @@ from relay.demo.scenario import _report_kill
 from relay.demo.servers import redis_server
 from relay.demo.writers import plan
 from relay.errors import RelayError
-from relay.installation import install_command
 from tests.facts import Facts
 
 WRITTEN = [short_id(uuid4()) for _ in range(3)]

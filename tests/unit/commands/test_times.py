@@ -16,7 +16,7 @@ from relay.commands.options import duration, future_moment, header, moment
 from relay.commands.output import age
 from relay.config.rate_limits import format_rate, parse_rate
 from relay.dashboard import formats
-from relay.terminal import timestamp
+from relay.runtime.terminal import timestamp
 from sinks.quantities import about_duration, about_size, format_duration, format_size, parse_size
 
 NOON = datetime(2026, 12, 1, 12, tzinfo=UTC)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from relay.basics.installation import install_command
 from relay.config.registry import EXTRAS, GROUP, PlugInError, load_sink
-from relay.installation import install_command
 from sinks.base import Sink, SinkConfig
 from sinks.memory import MemorySink
 from tests.facts import Facts

@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sinks.base import Message, Unsendable
-from sinks.envelopes import Enveloped
-from sinks.envelopes.cloudevents import CloudEvents
+from sinks.shared.envelopes import Enveloped
+from sinks.shared.envelopes.cloudevents import CloudEvents
 from sinks.testing import PAYLOADS, message
 
 ID = UUID("0198c0de-0000-4000-8000-000000000001")

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sinks.base import Message
-from sinks.envelopes import Enveloped
-from sinks.envelopes.debezium import Debezium
+from sinks.shared.envelopes import Enveloped
+from sinks.shared.envelopes.debezium import Debezium
 from sinks.template import Template
 from sinks.testing import message
 

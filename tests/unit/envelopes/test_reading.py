@@ -10,9 +10,9 @@ from cloudevents.core.bindings.kafka import to_binary, to_structured
 from cloudevents.core.formats.json import JSONFormat
 from cloudevents.core.v1.event import CloudEvent
 
-from sinks.envelopes.cloudevents import JSON_EVENT, CloudEvents
-from sinks.envelopes.reading import Unreadable, record_of
-from sinks.sources import Lease
+from sinks.contract.sources import Lease
+from sinks.shared.envelopes.cloudevents import JSON_EVENT, CloudEvents
+from sinks.shared.envelopes.reading import Unreadable, record_of
 from sinks.testing import PAYLOADS, message
 
 ID = UUID("0198c0de-0000-4000-8000-000000000001")

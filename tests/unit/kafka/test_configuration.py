@@ -8,10 +8,10 @@ import sys
 import pytest
 from confluent_kafka.schema_registry import RegisteredSchema, SchemaRegistryClient
 
+from relay.basics.installation import install_command
 from relay.config.effective import load_effective
 from relay.config.load import load
 from relay.errors import ConfigError
-from relay.installation import install_command
 from sinks.base import Defer
 from sinks.testing import batch, message
 from tests.facts import Facts

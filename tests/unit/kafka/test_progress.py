@@ -5,8 +5,8 @@ import random
 
 import pytest
 
+from sinks.contract.sources import Lease
 from sinks.kafka.progress import Progress
-from sinks.sources import Lease
 
 
 def owner(offset=-1001, note=None):

@@ -4,9 +4,9 @@ from unittest.mock import MagicMock, Mock
 
 from structlog.testing import capture_logs
 
-from relay import timers
 from relay.claims.outages.destinations import Destinations
 from relay.maintenance.destinations import DestinationProbes, KnownDestination
+from relay.runtime import timers
 from tests.harness.clock import replace_time
 
 KNOWN = [KnownDestination("main", "only", "down", failures=1, by_circuit=True)]

@@ -19,7 +19,7 @@ from relay.claims.claim import Claim
 from relay.database.connection import Database
 from relay.delivery.leases import Heartbeat, Lease, Leases
 from relay.errors import DatabaseUnavailable
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 
 
 class Clock(Shutdown):

@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from relay.process import listener
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 
 
 def test_a_probe_that_is_swallowed_and_a_queue_that_fills_are_told(monkeypatch: pytest.MonkeyPatch) -> None:

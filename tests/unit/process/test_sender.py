@@ -20,7 +20,7 @@ from relay.config.settings import SinkSettings
 from relay.delivery.leases import Lease
 from relay.delivery.sender import Sender
 from relay.errors import RelayError
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED, Batch, Outcome, Retry, Sink, SinkConfig, SinkOptions, SinkUnavailable
 
 

@@ -6,7 +6,7 @@ import errno
 import os
 import threading
 
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 
 
 def test_a_graceful_stop_reaches_every_part() -> None:

@@ -9,8 +9,8 @@ from subprocess import CalledProcessError
 import pytest
 
 from relay.process.stop_plan import plan_stop
-from sinks.hosting import stop_signal
-from sinks.hosting.stop_signal import StopSignal
+from sinks.runtime.hosting import stop_signal
+from sinks.runtime.hosting.stop_signal import StopSignal
 from tests.harness.clock import ENDLESS_S
 
 

@@ -14,7 +14,7 @@ from relay.config.settings import SinkSettings
 from relay.process.registration import OtherRelay, SinkRegistration
 from relay.process.supervisor import STARTING, KnownSink, SinkState, find_conflict, unfit
 from relay.process.worker_group import WorkerGroup
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from sinks.memory import MemorySink
 from tests.facts import Facts
 

@@ -17,7 +17,7 @@ from relay.errors import DatabaseUnavailable
 from relay.process import sleep
 from relay.process.sleep import BUSY_POLL_S, LONGEST_S, SHORTEST_S, STAND_BY_S, Watch
 from relay.process.worker import Worker
-from relay.shutdown import Shutdown
+from relay.runtime.shutdown import Shutdown
 from tests.harness.clock import replace_time
 from tests.servers.base import wait_until
 

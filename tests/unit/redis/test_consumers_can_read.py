@@ -11,10 +11,10 @@ from celery.utils.time import maybe_iso8601
 from kombu.utils import json as kombu_json
 
 from sinks.base import SHADOW, Unsendable, read_headers
-from sinks.envelopes.celery_checks import CONTEXT_INTERNALS
-from sinks.envelopes.kombu import document_of, text_of
 from sinks.redis.celery import CeleryOptions
 from sinks.redis.sidekiq_job import ACTIVE_JOB_CLASS, JobWriter, attributes
+from sinks.shared.envelopes.celery_checks import CONTEXT_INTERNALS
+from sinks.shared.envelopes.kombu import document_of, text_of
 from sinks.testing.messages import message
 
 

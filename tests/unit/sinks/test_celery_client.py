@@ -7,10 +7,10 @@ import json
 import pytest
 
 from sinks.base import SinkConfig, Unsendable
-from sinks.envelopes.celery import to_task
 from sinks.rabbitmq.options import RabbitMqOptions
 from sinks.rabbitmq.publications import PublicationMaker
 from sinks.redis.celery import CeleryOptions, CelerySink
+from sinks.shared.envelopes.celery import to_task
 from sinks.testing.messages import batch, message
 
 

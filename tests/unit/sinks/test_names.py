@@ -7,10 +7,10 @@ import pytest
 
 from relay.write.django_tasks import headers_of
 from sinks.base import SinkConfig
-from sinks.envelopes.celery import named
-from sinks.names import NamingOptions, name_warnings
 from sinks.redis.sidekiq import SidekiqOptions
 from sinks.redis.sidekiq_job import ACTIVE_JOB_CLASS, JobWriter
+from sinks.shared.envelopes.celery import named
+from sinks.shared.names import NamingOptions, name_warnings
 from sinks.sqs.celery import TaskMaker
 from sinks.sqs.options import SqsOptions
 from sinks.testing import message

@@ -14,8 +14,8 @@ from sinks.key_order import BatchOutcomes
 from sinks.nats.errors import IN_PROCESS, read_acknowledgement
 from sinks.nats.sink import NatsSink
 from sinks.nats.subjects import matches
-from sinks.pipelined.options import Address
 from sinks.rabbitmq.sink import RabbitMqSink
+from sinks.shared.pipelined.options import Address
 from sinks.testing.messages import message
 
 RABBITMQ = {"type": "rabbitmq", "url": "amqp://relay:s3cret@127.0.0.1"}

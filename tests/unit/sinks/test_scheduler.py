@@ -10,11 +10,11 @@ from contextvars import Context
 import pytest
 
 from sinks.base import DELIVERED, NEVER, Defer, Reject, Retry, Sink, SinkConfig, SinkOptions
-from sinks.concurrency import Capacity, Concurrent, Doubt, Origin
-from sinks.scheduling import judge
-from sinks.scheduling.jobs import CANCELLED, jobs_of, link_lanes
-from sinks.scheduling.judge import FAILURES_IN_A_ROW, Judge
-from sinks.scheduling.scheduler import Scheduler
+from sinks.contract.concurrency import Capacity, Concurrent, Doubt, Origin
+from sinks.runtime.scheduling import judge
+from sinks.runtime.scheduling.jobs import CANCELLED, jobs_of, link_lanes
+from sinks.runtime.scheduling.judge import FAILURES_IN_A_ROW, Judge
+from sinks.runtime.scheduling.scheduler import Scheduler
 from sinks.testing import message
 from tests.harness.clock import replace_clock
 

@@ -4,7 +4,7 @@ import sys
 from functools import partial
 from queue import SimpleQueue
 
-from sinks.executors import ThreadPool
+from sinks.runtime.executors import ThreadPool
 
 
 def fail():

@@ -4,7 +4,7 @@ import threading
 import time
 from unittest.mock import Mock
 
-from sinks.hosting.watcher import Watcher
+from sinks.runtime.hosting.watcher import Watcher
 from tests.servers.base import wait_until
 
 

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sinks.aws.entries import Entry, NotYet, legal_group
 from sinks.base import Message, SinkConfig, Unsendable, read_headers
+from sinks.shared.aws.entries import Entry, NotYet, legal_group
 from sinks.sqs.entries import EntryMaker
 from sinks.sqs.options import SqsOptions
 from sinks.testing import CLAIMED_US, message

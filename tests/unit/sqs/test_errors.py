@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from sinks.aws.errors import Cause, Refused, deferral, describe, outcome_of_entry, refused_alone
 from sinks.base import Defer, Outcome, Reject, Retry
+from sinks.shared.aws.errors import Cause, Refused, deferral, describe, outcome_of_entry, refused_alone
 from sinks.sqs import client
 
 ANY_STATUS = [400, 403, 404, 500, 503]

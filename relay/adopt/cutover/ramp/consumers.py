@@ -9,7 +9,7 @@ from typing import Final
 from relay.adopt.cutover.ramp.jobs import MovedJob
 from relay.adopt.cutover.ramp.state import Check, Plan, Progress
 from relay.config.settings import SinkSettings
-from relay.terminal import counted
+from relay.runtime.terminal import counted
 from sinks.base import BadOption, Sink
 from sinks.window import KeepsFailures, Load, Measured, Wanted
 

@@ -13,13 +13,13 @@ from relay.adopt.cutover.ramp.health import Health
 from relay.adopt.cutover.ramp.jobs import database_now
 from relay.adopt.cutover.ramp.state import Plan, Progress, Ramp, Recheck, Tally, read_ramp
 from relay.adopt.cutover.share import after_share_change, give_head_start
+from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired, CheckFailed, DatabaseUnavailable, UsageError
-from relay.log import log
-from relay.statements import statement
-from relay.timers import Interval
+from relay.runtime.log import log
+from relay.runtime.timers import Interval
 from sinks.quantities import format_duration
 
 WATCHED_INTERVALS: Final = 3

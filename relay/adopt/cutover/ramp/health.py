@@ -15,12 +15,12 @@ from relay.adopt.cutover.ramp.local_jobs import runs_jobs, unfinished_jobs
 from relay.adopt.cutover.ramp.own_check import run_commands
 from relay.adopt.cutover.ramp.state import Check, Plan, Progress
 from relay.adopt.cutover.verify import PROBLEMS, verify
+from relay.basics.statements import statement
 from relay.claims.outcomes import describe_error
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError, UsageError
-from relay.statements import statement
 from sinks.base import BadOption
 from sinks.receipts import Tracked, Tracker
 from sinks.window import Measured

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
 from sinks.receipts import JobResult, SentJob, Tracker
 
 PAGE_JOBS: Final = 20_000

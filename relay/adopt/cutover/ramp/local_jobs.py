@@ -6,9 +6,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 
 from relay.adopt.cutover.ramp.jobs import MovedJob
+from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.statements import statement
 from sinks.receipts import JobResult
 
 

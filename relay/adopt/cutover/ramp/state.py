@@ -11,9 +11,9 @@ from typing import Any, Literal, NamedTuple
 
 from pydantic import BaseModel
 
+from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.statements import statement
-from relay.terminal import cut, one_line
+from relay.runtime.terminal import cut, one_line
 from sinks.quantities import format_duration
 
 

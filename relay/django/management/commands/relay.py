@@ -13,9 +13,9 @@ from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
 from relay.__main__ import main
+from relay.basics.installation import install_command
 from relay.django import configuration, project
 from relay.errors import UsageError
-from relay.installation import install_command
 from relay.write.connections import django_alias
 
 

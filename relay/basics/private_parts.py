@@ -1,0 +1,43 @@
+"""The guard for uses of a library's private parts, which any release of that library may move."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from relay.errors import ActionRequired
+
+
+class UnsupportedLibrary(ActionRequired):
+    """An installed library lacks a part that we use. It is no `ImportError`, which callers take for a missing extra."""
+
+
+@contextmanager
+def private_parts(library: str) -> Iterator[None]:
+    """Raise `UnsupportedLibrary` if the block misses a part of the library.
+
+    Import or read each private part in such a block at start-up. That matters most for a part that we only override or
+    assign, because its absence would otherwise raise nothing.
+
+    Args:
+        library: the name under which it is installed and imported, or "Python".
+    """
+    try:
+        yield
+    except (AttributeError, ImportError, KeyError) as error:
+        if isinstance(error, ModuleNotFoundError) and not str(error.name).startswith(f"{library}."):
+            raise  # The library, or one that it needs, is not installed at all.
+        raise UnsupportedLibrary(
+            f"{library} {_version(library)} lacks a private part that outbox-relay uses ({error}): "
+            f"upgrade outbox-relay, or go back to the version of {library} that worked"
+        ) from error
+
+
+def _version(library: str) -> str:
+    from importlib.metadata import PackageNotFoundError, version
+
+    try:
+        return sys.version.split()[0] if library == "Python" else version(library)
+    except PackageNotFoundError:
+        return "(of unknown version)"

@@ -1,0 +1,298 @@
+"""Jobs as Python functions, for a local sink. This module needs only the standard library."""
+
+from __future__ import annotations
+
+import json
+import sys
+import warnings
+from collections.abc import Callable, Iterable, Mapping
+from datetime import timedelta
+from functools import lru_cache, update_wrapper
+from inspect import Parameter, isasyncgenfunction, isgeneratorfunction
+from typing import Any, Final, Generic, ParamSpec, Protocol, Self, TypedDict, TypeVar, Unpack, overload
+from uuid import UUID
+
+from relay.errors import InvalidMessage, UsageError
+from relay.jobs.arguments import payload_of
+from relay.jobs.options import backoff_of, check_names, exceptions_of, queue_of, seconds_of, surprises
+from relay.write.connections import django_alias, resolve
+from relay.write.messages import Job, Row, one_row
+from relay.write.outbox import AsyncConnection, JobFields, Pending, aenqueue, enqueue
+from sinks.contract.declared import MARK, OPTIONS, Declared, is_evident
+from sinks.local import (
+    Defer,
+    JobFailure,
+    Message,
+    ProcessDied,
+    Reject,
+    Retry,
+    Snooze,
+    TimedOut,
+    current_message,
+    should_stop,
+)
+from sinks.local.arguments.plan import TYPED, header_of
+from sinks.local.definition import JobDefinition, Limits
+
+__all__ = [
+    "Defer",
+    "JobFailure",
+    "JobFunction",
+    "Message",
+    "ProcessDied",
+    "Reject",
+    "Retry",
+    "Snooze",
+    "TimedOut",
+    "current_message",
+    "job",
+    "should_stop",
+]
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+DEDUPE_SCOPE: Final = "relay.dedupe"
+"""The header whose value "kind" makes a message a duplicate only of those of its own kind."""
+
+_places: Final[dict[str, tuple[str, str, str | None]]] = {}
+"""The qualified name, the module and the file of the first function of each kind."""
+imported_jobs: Final[dict[str, JobFunction[..., Any]]] = {}
+"""The last job that was defined with each kind. Django's test helpers look a message's job up here."""
+
+
+class JobOptions(JobFields, total=False):
+    """The keyword arguments of `relay.enqueue`."""
+
+    require_transaction: bool
+
+
+class BackoffOptions(TypedDict, total=False):
+    """The keys of a sink's `backoff`. Each is a duration, such as "30s"; a number is seconds."""
+
+    base: str | float | timedelta
+    max: str | float | timedelta
+
+
+class JobFunction(JobDefinition, Generic[P, R]):
+    """A function that can be enqueued, as `job` returns it. Calling it runs the function at once."""
+
+    def __init__(self, function: Callable[P, R], kind: str, limits: Limits, options: JobOptions) -> None:
+        update_wrapper(self, function)
+        super().__init__(function, kind, limits)
+        self._options = options
+        self._check_call = lru_cache(64)(self._bind)
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        result: R = self.function(*args, **kwargs)
+        return result
+
+    @overload
+    def enqueue(self, conn: AsyncConnection, /, *args: P.args, **kwargs: P.kwargs) -> Pending[UUID | None]: ...  # type: ignore[overload-overlap]
+    @overload
+    def enqueue(self, conn: object, /, *args: P.args, **kwargs: P.kwargs) -> UUID | None: ...
+    def enqueue(self, conn: Any, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Write the job in the open transaction of `conn`. Return its message id, or None for a duplicate.
+
+        The payload is a JSON object with the given arguments by name. The function's defaults apply when it runs.
+
+        Raises:
+            InvalidMessage: an argument would not arrive as it is.
+            TypeError: the arguments do not fit the function. The other errors are those of `relay.enqueue`.
+        """
+        try:
+            payload, options = self._call(args, kwargs)
+            return enqueue(conn, self.kind, payload, **options)
+        except Exception as error:
+            self._hint_at_connection(error, conn, "enqueue")
+            raise
+
+    def aenqueue(self, conn: object, /, *args: P.args, **kwargs: P.kwargs) -> Pending[UUID | None]:
+        """The form of `enqueue` for an asynchronous connection."""
+        try:
+            payload, options = self._call(args, kwargs)
+            return aenqueue(conn, self.kind, payload, **options)
+        except Exception as error:
+            self._hint_at_connection(error, conn, "aenqueue")
+            raise
+
+    def delay(self, /, *args: P.args, **kwargs: P.kwargs) -> UUID | None:
+        """The form of `enqueue` for Django's connection.
+
+        Like a model's `save`, it joins the open transaction, and commits at once if there is none. To refuse that, give
+        the job `require_transaction=True`.
+        """
+        payload, options = self._call(args, kwargs)
+        options.setdefault("require_transaction", False)
+        return enqueue(django_alias(), self.kind, payload, **options)
+
+    def adelay(self, /, *args: P.args, **kwargs: P.kwargs) -> Pending[UUID | None]:
+        """The form of `delay` for an asynchronous view."""
+        payload, options = self._call(args, kwargs)
+        return aenqueue(django_alias(), self.kind, payload, **options)
+
+    def using(self, **options: Unpack[JobOptions]) -> Self:
+        """Return the job with further options of `relay.enqueue`: `send_receipt.using(key="42").enqueue(conn, 42)`."""
+        check_names("using", options)
+        queue_of(self.queue, options)
+        changed = object.__new__(type(self))  # `copy` would return the job itself, as it does a function.
+        vars(changed).update(vars(self), _options=self._options | options)
+        return changed
+
+    def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> Job:
+        """Return one call of the job, for the list that `relay.enqueue_many` takes."""
+        payload, options = self._call(args, kwargs)
+        return Job(kind=self.kind, args=payload, **_fields(options))
+
+    def _call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[dict[str, Any], JobOptions]:
+        """Return the payload and the options of one call."""
+        self._check_call(len(args), *kwargs)
+        payload, converted = payload_of(self, dict(zip(self.signature.parameters, args, strict=False), **kwargs))
+        options = self._options.copy()
+        if self.queue is not None:
+            options["sink"] = self.queue
+        given, is_deduped = options.get("headers"), options.get("dedupe_key") is not None
+        if (converted or given or is_deduped) and isinstance(given, Mapping | None):
+            headers = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
+            # A job may pass its own headers on to another.
+            headers |= {name: value for name, value in (given or {}).items() if name != TYPED}
+            options["headers"] = headers | ({TYPED: header_of(converted)} if converted else {})
+        if declared := self.limits.declared:
+            final: object = options.get("headers") or {}  # `enqueue` refuses what is no mapping.
+            if isinstance(final, Mapping) and not is_evident(declared, options.get("sink"), options.get("key"), final):
+                options["headers"] = {**final, MARK: True}
+        return payload, options
+
+    def _bind(self, by_position: int, /, *names: str) -> None:
+        """Raise `TypeError` unless the function takes so many arguments by position, and these by name."""
+        try:
+            self.signature.bind(*[None] * by_position, **dict.fromkeys(names))
+        except TypeError as error:
+            raise TypeError(f"{self.kind}(): {error}") from None
+
+    def _hint_at_connection(self, error: Exception, conn: object, method: str) -> None:
+        """Add the right call to an error's text, if the first argument is no connection."""
+        if len(error.args) == 1 and not isinstance(error, InvalidMessage) and not _is_connection(conn):
+            right = f"{self.kind}.{method}(conn, …), or in Django {self.kind}.{method.replace('enqueue', 'delay')}(…)"
+            error.args = (f"{error.args[0]}. The connection comes first: call {right}",)
+
+    def __reduce__(self) -> str:
+        return self.function.__qualname__  # By name, as a function is pickled.
+
+    def __repr__(self) -> str:
+        return f"<job {self.kind}>"
+
+
+class _Decorator(Protocol):
+    def __call__(self, function: Callable[P, R], /) -> JobFunction[P, R]: ...
+
+
+@overload
+def job(function: Callable[P, R], /) -> JobFunction[P, R]: ...
+@overload
+def job(
+    *,
+    kind: str | None = ...,
+    timeout: str | float | timedelta | None = ...,
+    queue: str | None = ...,
+    backoff: BackoffOptions | None = ...,
+    reject_on: type[BaseException] | Iterable[type[BaseException]] = ...,
+    typed: bool | None = ...,
+    **options: Unpack[JobOptions],
+) -> _Decorator: ...
+def job(
+    function: Callable[..., Any] | None = None,
+    /,
+    *,
+    kind: str | None = None,
+    timeout: str | float | timedelta | None = None,
+    queue: str | None = None,
+    backoff: BackoffOptions | None = None,
+    reject_on: type[BaseException] | Iterable[type[BaseException]] = (),
+    typed: bool | None = None,
+    **options: Unpack[JobOptions],
+) -> Any:
+    """Make a plain or async function a job: `@job`, or `@job(max_attempts=5, timeout="30s")`.
+
+    Args:
+        kind: the kind of its messages. The default is the function's name, so the function may move to another module.
+        timeout: the time limit of one run, such as "30s"; a number is seconds. Default: the sink's.
+        queue: the name of the local sink that runs the job, such as "slow". Default: the routes decide.
+        backoff: the bounds of the random delay before a retry: `{"base": "10s", "max": "1h"}`. The first bound is
+            `base` (1s), and doubles with each attempt up to `max` (10m). Default: the sink's.
+        reject_on: the exceptions that are not worth a retry, with their subclasses. They make the job dead at once.
+        typed: True converts every annotated argument, also of a job that SQL or a schedule has written. False converts
+            none. By default, an argument arrives as its type if the caller has passed that type.
+        options: defaults for the options of `relay.enqueue`, such as `max_attempts` and `priority`.
+
+    Raises:
+        UsageError: an argument is invalid, another job has this kind, or the function cannot be a job.
+        InvalidMessage: an option is invalid.
+    """
+
+    def decorate(function: Callable[P, R]) -> JobFunction[P, R]:
+        if not (name := kind or getattr(function, "__name__", None)):
+            raise UsageError('@job: expected a function with a name, or the keyword argument kind="…"')
+        check_names("job", options)
+        if not isinstance(typed, bool | None):
+            raise UsageError(f"typed: expected True or False, got {typed!r}")
+        (row,) = one_row("job", Job, {"kind": name, "args": {}, **_fields(options)})
+        limits = Limits(None if timeout is None else seconds_of(timeout, "timeout"), options.get("max_attempts"))
+        limits = limits._replace(declared=_declared(row, options.get("headers"), queue_of(queue, options)))
+        defined = JobFunction(function, name, limits, options)
+        defined.queue = queue_of(queue, options)
+        defined.backoff = backoff_of(backoff)
+        defined.reject_on = exceptions_of(reject_on)
+        defined.typed = typed
+        _check_function(defined)
+        _check_kind(defined)
+        imported_jobs[name] = defined
+        for text in surprises(defined, options):
+            warnings.warn(f"job {name}: {text}", FutureWarning, stacklevel=2)
+        return defined
+
+    return decorate if function is None else decorate(function)
+
+
+def _declared(row: Row, given: Mapping[str, Any] | None, queue: str | None) -> Declared:
+    """Return the options that a worker gives the job's messages, from a row that has the decorator's."""
+    # The row has the current trace too, which belongs to the import.
+    headers = {name: value for name, value in json.loads(row.headers or "{}").items() if name in (given or {})}
+    headers |= {DEDUPE_SCOPE: "kind"} if row.dedupe_key is not None else {}
+    values = row._asdict() | {"queue": queue, "headers": headers}
+    return {name: value for name, value in values.items() if name in OPTIONS and value not in (None, {})}
+
+
+def _fields(options: JobOptions) -> dict[str, Any]:
+    return {name: value for name, value in options.items() if name != "require_transaction"}
+
+
+def _is_connection(conn: object) -> bool:
+    try:
+        resolve(conn)
+    except Exception:  # noqa: BLE001 - Django has an error of its own for an unknown alias
+        return False
+    return True
+
+
+def _check_function(defined: JobDefinition) -> None:
+    if isgeneratorfunction(defined.function) or isasyncgenfunction(defined.function):
+        raise UsageError(f"job {defined.kind}: expected a function without yield: a generator would never run")
+    for one in defined.signature.parameters.values():
+        if one.kind in (Parameter.POSITIONAL_ONLY, Parameter.VAR_POSITIONAL):
+            raise UsageError(f"job {defined.kind}: expected arguments that the payload can hold by name, got {one}")
+
+
+def _check_kind(defined: JobDefinition) -> None:
+    """Refuse a second function with one kind: a worker would run the first for the messages of both."""
+    name, module = (getattr(defined.function, key, "") for key in ("__qualname__", "__module__"))
+    file = getattr(sys.modules.get(module), "__file__", None)
+    if "<locals>" in name:
+        return
+    first_name, first_module, first_file = _places.setdefault(defined.kind, (name, module, file))
+    # A module may be reloaded, or imported under two names, as a script is.
+    if name != first_name or (module != first_module and file != first_file):
+        raise UsageError(
+            f'{first_module}.{first_name} and {module}.{name} both have the kind "{defined.kind}": '
+            'give one of them another, with @job(kind="…")'
+        )

@@ -1,0 +1,290 @@
+"""A pytest plug-in for applications: `pytest_plugins = ["relay.testing"]`, and a fixture `outbox_connection`.
+
+It works through the application's own connection, so it sees messages of a transaction that the test rolls back.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if a test imports `Outbox` before it names the plug-in.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from importlib.util import find_spec
+from inspect import isawaitable, iscoroutine
+from os import PathLike
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar, cast
+from uuid import UUID
+
+from relay.basics.statements import statement
+from relay.errors import UsageError
+from relay.jobs import JobFunction, Message
+from relay.write.connections import Call, Rows, is_django, run
+from sinks.basics.patterns import matches
+
+try:
+    from sinks.base import read_headers
+except ImportError:  # An application needs no extra.
+    from json import loads as read_headers  # type: ignore[assignment]
+
+if TYPE_CHECKING:
+    from relay.testing.handlers import Host
+
+T = TypeVar("T")
+
+Kind: TypeAlias = str | JobFunction[..., Any]
+"""A pattern of kinds, or a function with `@job`."""
+
+_Query: TypeAlias = Callable[[Call], Awaitable[Rows]]
+"""The way in which a plain or an async method runs a statement."""
+
+
+class _Stored(NamedTuple):
+    """A row of the outbox."""
+
+    message: Message
+    sink: str
+    is_due: bool
+
+
+class Outbox:
+    """The outbox as one connection sees it. A `kind` argument is a function with `@job`, or a text in which * matches
+    any characters and ? matches one.
+
+    Args:
+        conn: a connection that `publish` takes. Its role needs `relay_worker`. An asynchronous one needs the methods
+            that are awaited.
+
+    Raises:
+        UsageError: from any method, if `conn` is not such a connection.
+    """
+
+    def __init__(self, conn: Any) -> None:
+        self._conn = conn
+        self._failures: list[Callable[[str], bool]] = []
+
+    def published(self, kind: Kind = "*", *, key: str | None = None, sink: str | None = None) -> list[Message]:
+        """Return the undelivered messages that match all filters, oldest first, including scheduled ones. A message
+        that is routed to several sinks appears once for each.
+        """
+        return _without_loop(_published(self._query, kind, key, sink))
+
+    async def apublished(self, kind: Kind = "*", *, key: str | None = None, sink: str | None = None) -> list[Message]:
+        """The form of `published` for an async test."""
+        return await _published(self._aquery, kind, key, sink)
+
+    def fail(self, kind: Kind = "*", *, times: int = 1) -> None:
+        """Make the next `times` deliveries of this kind by `drain` or `run_jobs` fail, without a call of its handler.
+        The message stays in the outbox with one more attempt, and that call skips the later ones of its key.
+        """
+        self._failures += [_filter(kind)] * times
+
+    def drain(self, handler: Callable[[Message], Any] | None = None, *, scheduled: bool = False) -> list[Message]:
+        """Pass each due message to `handler` instead of its sink, and delete it from the outbox. That includes messages
+        that the handler writes. Return the delivered messages.
+
+        Args:
+            handler: a function or coroutine function of one message. Its exception is passed on, and the message stays.
+            scheduled: also deliver messages before their time.
+        """
+
+        async def deliver(message: Message, _: str) -> None:
+            if iscoroutine(result := handler and handler(message)):
+                try:
+                    _refuse_running_loop("drain")
+                    _run_to_end(result, self._conn)
+                finally:
+                    result.close()
+
+        return _without_loop(self._drain(self._query, deliver, lambda *_: True, scheduled=scheduled))
+
+    async def adrain(
+        self, handler: Callable[[Message], Any] | None = None, *, scheduled: bool = False
+    ) -> list[Message]:
+        """The form of `drain` for an async test. A coroutine function runs on the test's event loop."""
+
+        async def deliver(message: Message, _: str) -> None:
+            if handler is not None and isawaitable(result := await self._in_thread(handler, message)):
+                await result
+
+        return await self._drain(self._aquery, deliver, lambda *_: True, scheduled=scheduled)
+
+    def run_jobs(
+        self,
+        config: str | PathLike[str] | None = None,
+        *,
+        kind: Kind = "*",
+        scheduled: bool = False,
+        hooks: bool = True,
+    ) -> list[Message]:
+        """Like `drain`, but run each message with the job or handler that the application's configuration gives it.
+        Messages that no local sink runs stay. Plain jobs run in the test's thread, and async ones on a new event loop.
+
+        Args:
+            config: the file. Default: `RELAY_CONFIG`, or else `./relay.toml`. Its routes need not have been applied.
+            kind: run only these messages.
+            hooks: call `on_start` first, and `on_stop` last. Turn this off if the test has started the application.
+
+        Raises:
+            UsageError: a message has no route, queue or handler, or a module cannot be imported.
+        """
+        from relay.testing.handlers import in_this_thread
+
+        _refuse_running_loop("run_jobs")
+        if is_django(self._conn):
+            from asgiref.sync import async_to_sync
+
+            # The queries of async jobs then come back to this thread, which has the test's transaction.
+            ran: list[Message] = async_to_sync(self.arun_jobs)(config, kind=kind, scheduled=scheduled, hooks=hooks)
+            return ran
+        with in_this_thread() as host:
+            return _without_loop(self._run_jobs(self._query, host, config, kind, scheduled=scheduled, hooks=hooks))
+
+    async def arun_jobs(
+        self,
+        config: str | PathLike[str] | None = None,
+        *,
+        kind: Kind = "*",
+        scheduled: bool = False,
+        hooks: bool = False,
+    ) -> list[Message]:
+        """The form of `run_jobs` for an async test. Async jobs run on the test's event loop, where they can use the
+        application's open pool. So `hooks` is off. Plain jobs run in a thread.
+        """
+        from relay.testing.handlers import beside_this_loop
+
+        host = beside_this_loop(self._in_thread)
+        return await self._run_jobs(self._aquery, host, config, kind, scheduled=scheduled, hooks=hooks)
+
+    async def _run_jobs(
+        self, query: _Query, host: Host, config: str | PathLike[str] | None, kind: Kind, *, scheduled: bool, hooks: bool
+    ) -> list[Message]:
+        from relay.testing.handlers import local_sinks
+
+        is_wanted = _filter(kind)
+        async with local_sinks(config, host, hooks=hooks) as sinks:
+
+            def takes(message: Message, sink: str) -> bool:
+                return is_wanted(message.kind) and bool(sinks.takers(message, sink))
+
+            return await self._drain(query, sinks.run, takes, scheduled=scheduled)
+
+    async def _drain(
+        self,
+        query: _Query,
+        deliver: Callable[[Message, str], Awaitable[None]],
+        takes: Callable[[Message, str], bool],
+        *,
+        scheduled: bool,
+    ) -> list[Message]:
+        """Deliver until no new message is left. Both `deliver` and `takes` get a message and its sink's name."""
+        delivered: list[Message] = []
+        seen: set[int] = set()
+        stuck: set[tuple[str, str | None]] = set()
+        while new := [one for one in await _stored(query) if one.message.id not in seen and (one.is_due or scheduled)]:
+            for message, sink, _ in new:
+                seen.add(message.id)
+                if (message.key is not None and (sink, message.key) in stuck) or not takes(message, sink):
+                    continue
+                if failure := next((one for one in self._failures if one(message.kind)), None):
+                    self._failures.remove(failure)
+                    stuck.add((sink, message.key))
+                else:
+                    await deliver(message, sink)
+                    delivered.append(message)
+                outcome = "failed" if failure else "delivered"
+                await query(Call(statement(f"testing/{outcome}"), {"id": message.id}, returns_rows=False))
+        return delivered
+
+    async def _query(self, call: Call) -> Rows:
+        """Run a statement for a plain method, without ever suspending."""
+        if iscoroutine(rows := run(self._conn, [call], require_transaction=False)):
+            rows.close()
+            raise UsageError("this connection is asynchronous: await outbox.apublished(), adrain() or arun_jobs()")
+        return cast(list[Rows], rows)[0]
+
+    async def _aquery(self, call: Call) -> Rows:
+        # Only Django must not be called on the loop. Other libraries may keep a session for each thread.
+        rows = run(self._conn, [call], require_transaction=False, asynchronous=is_django(self._conn) or None)
+        return cast(list[Rows], await rows if iscoroutine(rows) else rows)[0]
+
+    async def _in_thread(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call a plain function off the event loop. With Django, only one thread has the test's transaction."""
+        if is_django(self._conn):
+            from asgiref.sync import sync_to_async
+
+            # A lambda, because `sync_to_async` refuses a coroutine function.
+            return await sync_to_async(lambda: function(*arguments))()
+        return await asyncio.to_thread(function, *arguments)
+
+
+def _filter(kind: Kind) -> Callable[[str], bool]:
+    if isinstance(kind, JobFunction):
+        return lambda other: other == kind.kind
+    if isinstance(kind, str):
+        return lambda other: matches(kind, other)
+    raise UsageError(f"kind: expected a text or a function with @job, got {type(kind).__name__}")
+
+
+async def _published(query: _Query, kind: Kind, key: str | None, sink: str | None) -> list[Message]:
+    is_wanted = _filter(kind)
+    return [
+        message
+        for message, its_sink, _ in await _stored(query)
+        if is_wanted(message.kind) and key in (None, message.key) and sink in (None, its_sink)
+    ]
+
+
+async def _stored(query: _Query) -> list[_Stored]:
+    stored = []
+    rows = await query(Call(statement("testing/messages"), {}, returns_rows=True))
+    for number, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
+        body = None if body is None else bytes(body)
+        row: Any = SimpleNamespace(
+            id=number,
+            kind=kind,
+            key=key,
+            body=body,
+            data=body if payload is None else payload.encode(),
+            headers=read_headers(headers),
+            message_id=UUID(message_id),
+            attempts=attempts + 1,
+            created_us=created_us,
+        )
+        stored.append(_Stored(Message(row), sink, is_due))
+    return stored
+
+
+def _without_loop(work: Coroutine[Any, Any, T]) -> T:
+    """Return the result of a coroutine that never suspends. This lets the plain and the async methods share code."""
+    try:
+        work.send(None)
+    except StopIteration as end:
+        return cast(T, end.value)
+    raise AssertionError("a plain method has waited for an event loop")
+
+
+def _run_to_end(work: Coroutine[Any, Any, Any], conn: Any) -> None:
+    """Run a coroutine on a new event loop. Its Django queries come back to this thread, and so to the test's rows."""
+    if is_django(conn):
+        from asgiref.sync import async_to_sync
+
+        async_to_sync(asyncio.wait_for)(work, None)
+    else:
+        asyncio.run(work)
+
+
+def _refuse_running_loop(method: str) -> None:
+    with suppress(RuntimeError):
+        asyncio.get_running_loop()
+        raise UsageError(f"{method}() needs an event loop of its own: in an async test, await outbox.a{method}()")
+
+
+if find_spec("pytest"):  # Tests with `unittest` use `Outbox` too.
+    import pytest
+
+    @pytest.fixture
+    def outbox(outbox_connection: Any) -> Outbox:
+        """Return the outbox as the connection of your fixture `outbox_connection` sees it."""
+        return Outbox(outbox_connection)

@@ -1,0 +1,137 @@
+"""Runs the handlers of an application's own `relay.toml` for a test. It needs the extra `relay`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext
+from contextvars import copy_context
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeAlias, cast
+
+from relay.config.load import load as load_settings
+from relay.config.settings import UNROUTED, Settings
+from relay.errors import UsageError
+from sinks.basics.patterns import matches
+from sinks.local.event_loop import Wait, call_hook, wait_in_this_thread
+from sinks.local.execution import Execution
+from sinks.local.handlers import Application, NotImportable, load
+from sinks.local.message import Defer, Message, Reject, Retry, Snooze
+from sinks.local.options import LocalOptions
+
+Step: TypeAlias = Callable[[Wait], BaseException | None]
+"""A call of a job or a hook, which returns its exception or None. It passes what must be awaited to the `Wait`."""
+Host: TypeAlias = Callable[[Step], Awaitable[BaseException | None]]
+"""A function that takes a step to its end, in the thread and on the event loop that suit the test."""
+
+
+@contextmanager
+def in_this_thread() -> Iterator[Host]:
+    """Yield the host of a plain test. It never suspends, and has a new event loop for async functions."""
+    with asyncio.Runner() as runner:
+
+        async def host(step: Step) -> BaseException | None:
+            return step(partial(wait_in_this_thread, runner.get_loop()))
+
+        yield host
+
+
+def beside_this_loop(in_thread: Callable[..., Awaitable[BaseException | None]]) -> Host:
+    """Return the host of an async test. As in a relay, plain code runs in a thread, and async code in a new task."""
+
+    async def host(step: Step) -> BaseException | None:
+        # The thread does not wait for the coroutine, which may need that thread for Django's queries.
+        left: list[Coroutine[Any, Any, BaseException | None]] = []
+        error = await in_thread(step, left.append)
+        return await asyncio.create_task(left[0]) if left else error
+
+    return host
+
+
+class LocalSinks:
+    """The local sinks of a configuration, with their applications by sink."""
+
+    def __init__(self, settings: Settings, applications: dict[str, Application], host: Host) -> None:
+        self._settings = settings
+        self._applications = applications
+        self._host = host
+        self._is_started = False
+
+    def takers(self, message: Message, sink: str) -> list[str]:
+        """Return the local sinks that would run a message of `sink`. A test's database need not have the routes."""
+        sinks = {sink}
+        if sink == UNROUTED:
+            sinks = {route.sink for route in self._settings.routes if matches(route.kind, message.kind)}
+            if not sinks:
+                raise UsageError(f'{self._settings.sources.file}: no route matches the kind "{message.kind}"')
+        takers = []
+        for name, application in self._applications.items():
+            handler = application.handlers.handler(message.kind)
+            queue = (handler.limits.declared or {}).get("queue") if handler else None
+            # A relay hands a job on to its queue, however the job has reached another sink.
+            if name in sinks or queue in sinks or self._consumes(name, sinks, message.kind):
+                if queue is not None and queue not in self._applications:
+                    file = self._settings.sources.file
+                    raise UsageError(f'{file}: job {message.kind} needs a section [sinks.{queue}] with type = "local"')
+                takers.append(queue or name)
+        return list(dict.fromkeys(takers))
+
+    def _consumes(self, name: str, sinks: set[str], kind: str) -> bool:
+        consume = cast(LocalOptions, self._settings.sinks[name].options).consume
+        return consume is not None and consume.sink in sinks and any(matches(one, kind) for one in consume.kinds)
+
+    async def run(self, message: Message, sink: str) -> None:
+        """Run a message in each local sink that takes it, and pass on a handler's exception."""
+        for name in self.takers(message, sink):
+            application = self._applications[name]
+            if (handler := application.handlers.handler(message.kind)) is None:
+                raise UsageError(f'sink "{name}" has no job or handler for the kind "{message.kind}"')
+            if (error := await self._host(partial(_run_job, message, handler.run))) is not None:
+                is_intended = isinstance(error, Retry | Snooze | Reject | Defer)
+                if "on_start" in application.hooks and not self._is_started and not is_intended:
+                    error.add_note("on_start was not called. If the test does not start the application: hooks=True")
+                raise error
+
+    @asynccontextmanager
+    async def started(self) -> AsyncIterator[None]:
+        """Call `on_start` before the block, and `on_stop` after it."""
+        await self._call_hooks("on_start")
+        self._is_started = True
+        try:
+            yield
+        finally:
+            await self._call_hooks("on_stop")
+
+    async def _call_hooks(self, key: str) -> None:
+        for hook in dict.fromkeys(one.hooks[key] for one in self._applications.values() if key in one.hooks):
+            if (error := await self._host(partial(call_hook, hook))) is not None:
+                raise error
+
+
+def _run_job(message: Message, handler: Callable[[Message], Any], wait: Wait) -> BaseException | None:
+    return copy_context().run(Execution(message).run, handler, lambda: None, wait)
+
+
+@asynccontextmanager
+async def local_sinks(config: str | os.PathLike[str] | None, host: Host, *, hooks: bool) -> AsyncIterator[LocalSinks]:
+    """Import the local sinks of a configuration. With `hooks`, start them for the length of the block."""
+    # The test's connection stands in for the database, whose URL may be a secret that tests lack.
+    env = {**os.environ, "RELAY_DATABASE_URL": "postgresql://"}
+    if config is None and (project := sys.modules.get("relay.django.project")):
+        config = project.config_file()
+    settings = load_settings(None if config is None else Path(config), env, brokers=False)
+    options = {name: one.options for name, one in settings.sinks.items() if isinstance(one.options, LocalOptions)}
+    if not options:
+        raise UsageError(f'{settings.sources.file or "no relay.toml is here"}: expected a sink with type = "local"')
+    applications: dict[str, Application] = {}
+    try:
+        # Not on the loop, where Django would refuse a module that runs a query.
+        await host(lambda _: applications.update({name: load(one) for name, one in options.items()}))
+    except NotImportable as error:
+        raise UsageError(str(error)) from error
+    sinks = LocalSinks(settings, applications, host)
+    async with sinks.started() if hooks else nullcontext():
+        yield sinks

@@ -1,0 +1,84 @@
+"""Imports an application in the main thread, where Python allows a module to set signal handlers."""
+
+from __future__ import annotations
+
+import logging
+import signal
+import threading
+from collections import deque
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from contextvars import Context
+from typing import Any, Final, TypeVar
+
+from sinks.basics.events import RELAY_HANDLER
+
+T = TypeVar("T")
+
+
+class MainThread:
+    """Lends the main thread to the application. Outside `serving`, the application's code runs in the caller's."""
+
+    def __init__(self) -> None:
+        self._wake: Callable[[], None] | None = None
+        self._signals: Collection[int] = ()
+        self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
+        self._lock = threading.Lock()
+        self.is_lent = False
+        """True while the main thread runs the application's code."""
+
+    @contextmanager
+    def serving(self, signals: Collection[int], wake: Callable[[], None]) -> Iterator[None]:
+        """Take the calls of other threads while the block runs. Those that are left at its end are cancelled.
+
+        Args:
+            signals: the signals whose handlers stay the relay's.
+            wake: makes the main thread call `run_pending` soon.
+        """
+        self._wake, self._signals = wake, signals
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._wake = None
+                while self._pending:
+                    self._pending.popleft()[1].cancel()
+
+    def call(self, function: Callable[[], T]) -> T:
+        """Call a function in the main thread, and return its result."""
+        result: Future[T] = Future()
+        with self._lock:
+            if (wake := self._wake) is not None:
+                self._pending.append((function, result))
+        if wake is None:
+            return Context().run(function)
+        wake()
+        return result.result()
+
+    def run_pending(self) -> None:
+        """Run the calls that wait. Only the main thread may call this."""
+        while self._pending:
+            function, result = self._pending.popleft()
+            try:
+                result.set_result(self._run(function))
+            except BaseException as error:  # noqa: BLE001 - passed on through the future
+                result.set_exception(error)
+
+    def _run(self, function: Callable[[], T]) -> T:
+        handlers = {number: signal.getsignal(number) for number in self._signals}
+        # `logging.basicConfig` does nothing while the root logger has a handler.
+        root = logging.getLogger()
+        ours = [one for one in root.handlers if one.name == RELAY_HANDLER]
+        root.handlers = [one for one in root.handlers if one not in ours]
+        try:
+            self.is_lent = True
+            return Context().run(function)
+        finally:
+            self.is_lent = False
+            root.handlers = root.handlers or ours
+            for number, handler in handlers.items():
+                signal.signal(number, handler)
+
+
+MAIN_THREAD: Final = MainThread()

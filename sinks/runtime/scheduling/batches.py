@@ -1,0 +1,62 @@
+"""`Sink.send` for sinks that make single calls: a scheduler of its own works through the batch."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Sequence
+from contextvars import copy_context
+from functools import cached_property
+from itertools import count
+from typing import Final
+
+from sinks.base import Batch, Cancellation, Defer, OptionsT_co, Outcome, Retry, Sink, SinkUnavailable
+from sinks.contract.concurrency import Concurrent, Failed, Origin
+from sinks.runtime.scheduling.jobs import jobs_of, link_lanes
+from sinks.runtime.scheduling.judge import RECENT_S, Judge
+from sinks.runtime.scheduling.scheduler import Scheduler
+
+NOT_STARTED: Final = Defer("not started: the relay is stopping")
+
+
+class ScheduledSink(Sink[OptionsT_co], Concurrent):
+    """The base class of sinks that implement `start` instead of `send`."""
+
+    @property
+    def takes_calls(self) -> bool:
+        # A plug-in may extend a built-in sink by overriding `send`, which must then see every message.
+        return type(self).send is ScheduledSink.send
+
+    def send(self, batch: Batch) -> Sequence[Outcome]:
+        """Return when all calls have ended. Raise a call's exception, unless an outage would hide a final outcome."""
+        self._judge.recent_from = time.monotonic()  # By the contract, a batch that fails whole is an outage.
+        cancellation, checks = batch.cancellation, count()
+        if self.capacity().messages > 1:  # Like a sink with whole batches, it always makes its first request.
+            cancellation = Cancellation(batch.lost, lambda: next(checks) > 0 and batch.stopping())
+        jobs = jobs_of(
+            self, batch.messages, Origin(batch.claimed_us, batch.receipts, cancellation, copy_context(), math.inf)
+        )
+        is_due, left = threading.Event(), len(jobs)
+        scheduler = Scheduler(lambda: self, self._judge, max(left, self.capacity().calls), math.inf)
+        feed = scheduler.new_feed(is_due.set)
+        scheduler.add(feed, link_lanes(self, jobs, ordered=self.config.ordered))
+        while left:
+            is_due.wait(min(scheduler.until_due(feed), RECENT_S))
+            is_due.clear()
+            left -= len(scheduler.collect(feed))
+        outcomes = [job.outcome or job.cause or NOT_STARTED for job in jobs]
+        for error in (one.error for one in outcomes if isinstance(one, Failed) and one.error is not None):
+            if not isinstance(error, SinkUnavailable):
+                raise error
+        if outages := [
+            one.error for one in outcomes if isinstance(one, Failed) and isinstance(one.error, SinkUnavailable)
+        ]:
+            if all(isinstance(one, Defer) or (isinstance(one, Retry) and not one.counted) for one in outcomes):
+                raise max(outages, key=lambda error: error.unknown)
+            return [Defer(one.reason) if isinstance(one, Failed) else one for one in outcomes]
+        return outcomes
+
+    @cached_property
+    def _judge(self) -> Judge:
+        return Judge()

@@ -1,0 +1,137 @@
+"""The scheduler's jobs, calls and feeds. A *lane* is a chain of jobs that must run in order."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final, cast
+
+from sinks.base import Message, Outcome, Reject, Sink
+from sinks.contract.concurrency import Call, Concurrent, Origin, Result, Uploading
+
+PREFETCH_S: Final = 0.25
+"""Jobs are fetched ahead: about as many may wait for a slot as were delivered in this many seconds."""
+GATHER_S: Final = 0.003
+"""The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
+BACKLOG_GATHER_S: Final = 0.05
+"""The same while enough jobs wait to keep the slots busy. A crash repeats the deliveries of that time."""
+RESERVATION_S: Final = 2.0
+"""A feed's reservation of a slot ends this many seconds after its owner last asked for `room`."""
+CANCELLED: Final = Reject("cancelled by an operator")
+"""The `cause` of a job that an operator has cancelled while it ran. Its owner neither retries nor stores it."""
+
+
+class Job:
+    """One message, from its claim or fetch until the owner of its feed has collected it."""
+
+    __slots__ = ("call", "cause", "destination", "feed", "message", "next", "origin", "outcome")
+
+    feed: Feed
+    """Set when the job is added to a scheduler."""
+
+    def __init__(self, message: Message, origin: Origin, destination: str | None) -> None:
+        self.message = message
+        self.origin = origin
+        self.destination = destination
+        self.next: Job | None = None
+        """The next job of its lane."""
+        self.outcome: Outcome | None = None
+        """The job's result; None if it was given back. A job whose owner sets this beforehand needs no call."""
+        self.cause: Outcome | None = None
+        """If the job was given back because of a failure, such as an earlier job's, that failure."""
+        self.call: ScheduledCall | None = None
+
+    def lane(self) -> Iterator[Job]:
+        """Yield this job, and those that wait behind it."""
+        job: Job | None = self
+        while job is not None:
+            following = job.next
+            yield job
+            job = following
+
+
+@dataclass(slots=True, eq=False)
+class ScheduledCall(Call):
+    """A call with its size, its times and its results. Times are those of `time.monotonic`."""
+
+    size: int
+    """The bytes of its messages' data."""
+    started: float
+    ended: float = 0.0
+    results: Sequence[Result] = ()
+    is_cancelled: bool = False
+
+
+@dataclass(slots=True, eq=False)
+class Feed:
+    """The jobs from one place: the outbox or a broker. The feed's *owner*, a worker or a fetcher, adds and collects
+    them in its own thread. Only the scheduler changes a feed. Times are those of `time.monotonic`.
+    """
+
+    on_due: Callable[[], None]
+    """Called from any thread when the owner should collect sooner than it knows."""
+    origins: set[Origin] = field(default_factory=set)
+    waiting: int = 0
+    """The number of its jobs that need only a slot."""
+    behind: int = 0
+    """The number of its jobs that wait behind another of their lane."""
+    low_water: int = 0
+    """The value of `waiting` at which the owner should collect and fetch: half of what was last fetched or left."""
+    wants_room: bool = False
+    """True if the owner found no room, and must be woken when the other feed's jobs free a slot."""
+    reserved_until: float = 0.0
+    """The time until which the other feeds leave a slot free for this one."""
+    ended: list[Job] = field(default_factory=list)
+    first_end: float = math.inf
+    """The earliest end of a call that has not been collected."""
+    collect_at: float = math.inf
+    announced: float = math.inf
+    """The time of the next collection that the owner was last told."""
+
+    def due_at(self) -> float:
+        """Return when the owner should collect. While enough jobs wait, that is put off until the next fetch."""
+        gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
+        return gathered if gathered < self.collect_at else self.collect_at
+
+    def return_now(self, job: Job) -> None:
+        """Have the owner collect a job without delay."""
+        self.ended.append(job)
+        self.collect_at = 0.0
+
+
+def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[Job]:
+    sole = sink.sole_destination
+    if (sole and not isinstance(sink, Uploading)) or type(sink).destination is Sink.destination:
+        return [Job(message, origin, sole) for message in messages]
+    return [Job(message, origin, _destination_of(sink, message)) for message in messages]
+
+
+def link_lanes(sink: Sink, jobs: Sequence[Job], *, ordered: bool) -> Sequence[Job]:
+    """Put each job behind the one that it must follow, and return the first job of each lane."""
+    if not ordered and not (isinstance(sink, Concurrent) and type(sink).lane is not Concurrent.lane):
+        return jobs
+    heads, last = [], dict[str, Job]()
+    for job in jobs:
+        name = job.message.key if ordered else _lane_of(cast(Concurrent, sink), job)
+        if name in last:
+            last[name].next = job
+        else:
+            heads.append(job)
+        if name is not None:
+            last[name] = job
+    return heads
+
+
+def _lane_of(sink: Concurrent, job: Job) -> str | None:
+    try:
+        return sink.lane(job.message, job.destination)
+    except Exception:  # noqa: BLE001 - the call will say what is wrong with the message
+        return None
+
+
+def _destination_of(sink: Sink, message: Message) -> str | None:
+    try:
+        return sink.destination(message)
+    except Exception:  # noqa: BLE001 - the call will say what is wrong with the message
+        return None

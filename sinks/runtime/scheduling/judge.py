@@ -1,0 +1,111 @@
+"""Decides from a destination's recent calls whether a failure is the fault of its message or of the destination."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from dataclasses import dataclass
+from typing import Final, NamedTuple, TypeVar
+
+from sinks.base import Defer, Outcome, Retry, SinkUnavailable
+from sinks.contract.concurrency import Doubt, Failed, Result
+
+RECENT_S: Final = 1.0
+"""A destination counts as working if it accepted a call at most this many seconds before a failed call's start."""
+FAILURES_IN_A_ROW: Final = 5
+"""After this many failed calls in a row, a destination is at fault, however recently it has accepted one."""
+LONGEST_DELAY_S: Final = 300.0
+"""The most seconds before a retry that counts no attempt, unless the destination asks for more."""
+REMEMBERED: Final = 10_000
+"""The most failed messages, and the most destinations, that are remembered."""
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+@dataclass(slots=True)
+class Record:
+    """The recent calls of one destination. Times are those of `time.monotonic`."""
+
+    accepted_start: float = -math.inf
+    """The start of the newest call that the destination has accepted."""
+    accepted_end: float = -math.inf
+    failures: int = 0
+    """The number of calls since the last accepted one that may have failed through the destination's fault."""
+
+
+class _Failures(NamedTuple):
+    """When a message has failed, in `time.monotonic()`."""
+
+    first: float | None
+    """The start of its current series of uncounted retries."""
+    last: float
+
+
+class Judge:
+    """The evidence about one sink's destinations and failed messages. Several schedulers may share it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._records: dict[str | None, Record] = {}
+        self._failures: dict[int, _Failures] = {}
+        self._accepted_start = -math.inf
+        self.recent_from = -math.inf
+        """Calls that were accepted before this `time.monotonic()` do not show that a destination works."""
+
+    def record(self, destination: str | None) -> Record:
+        with self._lock:
+            return _remember(self._records, destination, self._records.get(destination) or Record())
+
+    def accepted(self, record: Record, started: float, now: float) -> None:
+        """Note that a destination has accepted a message of the call that began at `started`."""
+        record.accepted_end, record.failures = now, 0
+        if started > record.accepted_start:
+            record.accepted_start = started
+            self._accepted_start = max(self._accepted_start, started)
+
+    def outcome(self, result: Result, message_id: int, destination: str | None, started: float) -> Outcome:
+        """Return the outcome of a message whose call began at `started`."""
+        if isinstance(result, Doubt):
+            record = self.record(destination)
+            with self._lock:
+                result = self._resolve(result, message_id, record, started)
+        is_outage = isinstance(result, Failed) and isinstance(result.error, SinkUnavailable)
+        if isinstance(result, Failed) and is_outage and destination and self._accepted_start > started:
+            return Defer(result.reason, destination)  # The broker has accepted a later call, so it is not down.
+        return result
+
+    def _resolve(self, doubt: Doubt, message_id: int, record: Record, started: float) -> Outcome:
+        now, before = time.monotonic(), self._failures.get(message_id)
+        is_singled_out = before is not None and record.accepted_start > before.last
+        is_down = record.failures >= FAILURES_IN_A_ROW or record.accepted_end < max(
+            started - RECENT_S, self.recent_from
+        )
+        first = None
+        if doubt.outage is not None and is_down and not is_singled_out:
+            outcome: Outcome = doubt.outage
+        elif doubt.may_count and is_singled_out:
+            outcome = Retry(doubt.reason, doubt.after)
+        else:
+            first = self._first_failure(before, now)
+            outcome = Retry(doubt.reason, max(min((now - first) / 10, LONGEST_DELAY_S), doubt.after), counted=False)
+        _remember(self._failures, message_id, _Failures(first, now))
+        return outcome
+
+    def _first_failure(self, before: _Failures | None, now: float) -> float:
+        if before is None and len(self._failures) >= REMEMBERED:
+            # This message may have been forgotten. Go by the oldest entry, so that its retries still slow down.
+            before = next(iter(self._failures.values()))
+        if before is None or before.first is None or now - before.last > 2 * LONGEST_DELAY_S:
+            return now
+        return before.first
+
+
+def _remember(entries: dict[K, V], key: K, value: V) -> V:
+    """Store an entry as the newest, and drop the oldest if there are too many."""
+    entries.pop(key, None)
+    entries[key] = value
+    if len(entries) > REMEMBERED:
+        del entries[next(iter(entries))]
+    return value

@@ -1,0 +1,80 @@
+"""Turns a message's headers into attributes of SQS or SNS, of which a message can have ten."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any, Final
+
+from sinks.base import Unsendable
+from sinks.shared.attempts import ATTEMPTS, MAX_ATTEMPTS
+from sinks.wire import digits_kept, header_text, is_number
+
+MAX_ATTRIBUTES: Final = 10
+"""The most attributes of a message, from AWS's `quotas-messages`."""
+
+PACKED: Final = "headers"
+ENCODING: Final = "content-encoding"
+STORED_SIZE: Final = "ExtendedPayloadSize"
+"""The attribute by which Amazon's extended clients know that the body is a reference."""
+_OURS = frozenset({"message_id", "kind", "created_at", ENCODING, PACKED})
+MOST_NAMED: Final = MAX_ATTRIBUTES - len(_OURS)
+"""The number of headers for which every message has room."""
+
+ILLEGAL: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+"""Matches a character that XML 1.0 forbids, and therefore SQS too."""
+_NAME = re.compile(r"(?!(?i:aws|amazon)\.)(?!.*\.\.)[A-Za-z0-9_-](?:[A-Za-z0-9_.-]{0,254}[A-Za-z0-9_-])?")
+
+
+@lru_cache(maxsize=1024)
+def is_header_name(name: str) -> bool:
+    """Return whether a header of this name can be an attribute of its own."""
+    return name not in _OURS and _NAME.fullmatch(name) is not None
+
+
+def add_headers(
+    texts: dict[str, str], headers: Mapping[str, Any], skip: str | None, named: Collection[str] = ()
+) -> None:
+    """Add `headers`, except the one named `skip`, to `texts`, which maps SQS attribute names to their values.
+
+    A header becomes an attribute of its own if SQS allows its name and value, the name is not the relay's, and the
+    limit of ten leaves room. Those in `named` get room first, and a moved job's attempts last. The others go together
+    into the attribute `headers`, as a JSON object. Raises `Unsendable` if one in `named` has a character that SQS
+    forbids.
+    """
+    fitting: dict[str, str] = {}
+    packed: dict[str, Any] = {}
+    names = sorted(name for name in headers if name != skip)
+    if named or ATTEMPTS in headers:
+        names.sort(key=lambda name: 0 if name in named else 2 if name in (ATTEMPTS, MAX_ATTEMPTS) else 1)
+    for name in names:
+        text = header_text(headers[name])
+        illegal = ILLEGAL.search(text)
+        if illegal and name in named:
+            raise Unsendable(f'header "{name}" must be an attribute, and SQS takes no U+{ord(illegal[0]):04X}')
+        if illegal or not text or name in texts or not is_header_name(name):
+            packed[name] = headers[name]
+        else:
+            fitting[name] = text
+    room = MAX_ATTRIBUTES - len(texts)
+    if packed or len(fitting) > room:
+        for name in list(fitting)[room - 1 :]:
+            packed[name] = headers[name]
+            del fitting[name]
+    texts.update(fitting)
+    if packed:
+        # ASCII-only JSON escapes the characters that SQS forbids.
+        texts[PACKED] = digits_kept(dict(sorted(packed.items())), ascii_only=True)
+
+
+def data_type(value: Any, *, arrays: bool) -> str:
+    """Return the attribute type that suits a header's value. `arrays` says whether there is `String.Array`."""
+    if is_number(value):
+        number = Decimal(header_text(value))
+        # SQS refuses a `Number` with more than 38 digits, or outside 10^-128 to 10^126.
+        digits = "".join(map(str, number.as_tuple().digits)).strip("0")
+        return "Number" if not digits or (len(digits) <= 38 and -128 <= number.adjusted() < 126) else "String"
+    is_flat_array = isinstance(value, list) and not any(isinstance(item, list | dict) for item in value)
+    return "String.Array" if arrays and is_flat_array else "String"

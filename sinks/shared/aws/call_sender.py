@@ -1,0 +1,204 @@
+"""Makes one call of the scheduler to AWS. Each message gets its result from its own entry in a response.
+
+That is usually one request. It is several, one after another, if the entries do not fit together, or if AWS refuses
+them together for their content.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from sinks.base import DELIVERED, Defer, Reject, SinkUnavailable, Unsendable
+from sinks.basics.events import Events
+from sinks.contract.concurrency import Call, Doubt, Result, failed
+from sinks.receipts import Receipt, digest
+from sinks.shared.aws.client import AwsClient
+from sinks.shared.aws.entries import Entry, EntryMaker, NotYet
+from sinks.shared.aws.errors import (
+    NO_TIME,
+    NOT_IN_RESPONSE,
+    AwsError,
+    Cause,
+    NotSent,
+    Refused,
+    Unanswered,
+    deferral,
+    describe,
+    is_about_size,
+    is_internal_failure,
+    outcome_of_entry,
+    read_answer,
+    refused_alone,
+    too_large,
+)
+
+log = Events("sinks.sqs")  # The name that log filters know.
+
+
+class CallSender:
+    """The work on one call. One thread calls `run`, and another may call `abandon` meanwhile."""
+
+    def __init__(self, call: Call, maker: EntryMaker, client: AwsClient, timeout: float) -> None:
+        self.call = call
+        self.client = client
+        self._maker = maker
+        self._timeout = timeout
+        # A request needs time for its response, so none starts in the second half of the time.
+        self._last_start = time.monotonic() + timeout / 2
+        self._name = call.destination or ""
+        self._results: list[Result | None] = [None] * len(call.messages)
+        self._rest: Result | None = None
+        """The result of all unsent messages, once no further request may start."""
+        self._in_flight: list[Entry] = []
+        self._is_abandoned = threading.Event()
+        self.has_bad_credentials = False
+
+    def run(self) -> list[Result]:
+        """Return one result for each message, in order."""
+        try:
+            if entries := list(self._entries()):
+                self._send_all(entries)
+        except AwsError as error:
+            self._rest = self._result_of_error(error)
+        return [result or self._rest or NO_TIME for result in self._results]
+
+    def abandon(self) -> list[Result]:
+        """Let no further request leave, and return the results although `run` has not ended."""
+        self._is_abandoned.set()
+        rest: Result = failed(SinkUnavailable("no look-up or credentials in time", unknown=False))
+        results = list(self._results)
+        if in_flight := self._in_flight:
+            unanswered, rest = self._unanswered(in_flight, Unanswered(f"no answer within {self._timeout:g} s")), NO_TIME
+            for entry in in_flight:
+                results[entry.position] = results[entry.position] or unanswered
+        return [result or rest for result in results]
+
+    def _entries(self) -> Iterator[Entry]:
+        for position, message in enumerate(self.call.messages):
+            try:
+                yield self._maker.make(message, position, self.call.origin.claimed_us)
+            except Unsendable as error:
+                self._results[position] = Reject(str(error))
+            except NotYet as error:
+                self._results[position] = error.outcome
+
+    def _send_all(self, entries: list[Entry]) -> None:
+        self._name = entries[0].destination
+        self.client.renew_credentials()
+        self._destination = self.client.destination(self._name)
+        if time.monotonic() >= self._last_start:
+            raise NotSent("no look-up or credentials in time")
+        requests = deque(self._requests(entries))
+        while requests and self._rest is None and time.monotonic() < self._last_start:
+            if self._in_flight and self.call.origin.cancellation.lost():
+                return
+            request = requests.popleft()
+            if not self._send(request):
+                requests.extendleft([entry] for entry in reversed(request))  # That shows which entry is at fault.
+
+    def _requests(self, entries: list[Entry]) -> Iterator[list[Entry]]:
+        request: list[Entry] = []
+        limit, size = self.client.call_limit(self._name), 0
+        for entry in entries:
+            if entry.size > self._destination.limit:
+                self._results[entry.position] = too_large(entry.size, self._destination.limit)
+                continue
+            if request and size + entry.size > limit:
+                yield request
+                request, size = [], 0
+            request.append(entry)
+            size += entry.size
+        if request:
+            yield request
+
+    def _send(self, request: list[Entry]) -> bool:
+        """Send one request, and set its results. Return False if its entries have to be sent one by one."""
+        # Ids only have to differ within the request; a message's own values may have characters that AWS refuses.
+        entries = [{"Id": str(number), **entry.fields} for number, entry in enumerate(request)]
+        self._in_flight, result = request, None
+        try:
+            answer = self.client.send(self._destination.address, entries, self._is_abandoned)
+        except (Refused, NotSent) as error:
+            if not (isinstance(error, Refused) and error.cause is Cause.CONTENT):
+                result = self._rest = self._result_of_error(error)
+            elif len(request) > 1:
+                if is_about_size(error):  # Otherwise every later call would be refused too, and then sent one by one.
+                    half = sum(entry.size for entry in request) // 2
+                    self.client.call_limits[self._name] = min(self.client.call_limit(self._name), half)
+                return False
+            else:
+                self.client.forget(self._name)  # The cached size limit of the destination may have been lowered.
+                result = refused_alone(error, request[0].size, self._destination.limit)
+        except Exception as error:  # noqa: BLE001 - whatever else failed, the request may have left
+            result = self._unanswered(request, error)
+        else:
+            self._reconcile(request, answer)
+        for entry in request if result is not None else ():
+            self._results[entry.position] = result
+        return True
+
+    def _reconcile(self, request: list[Entry], answer: Mapping[str, Any]) -> None:
+        taken, refused = read_answer(answer)
+        asked = {str(number) for number in range(len(request))}
+        if unexpected := (taken.keys() | refused.keys()) - asked:
+            text = "destination %s: the answer has %d entries that were not sent"
+            log.warning(text, self._name, len(unexpected), code="sqs_unexpected_entries")
+        missing: Result = NOT_IN_RESPONSE
+        if not asked & (taken.keys() | refused.keys()):
+            missing = self._unanswered(request, Unanswered("the answer contains none of the messages"))
+        for number, entry in enumerate(request):
+            if str(number) in refused:
+                result = self._result_of_entry(entry, refused[str(number)])
+            elif str(number) in taken:
+                result = DELIVERED
+                self._receipt(entry, taken[str(number)])
+            else:
+                result = missing
+                self._mark_in_doubt([entry])
+            self._results[entry.position] = result
+        if asked <= taken.keys():
+            self.client.concurrency[self._name].succeeded()
+
+    def _result_of_entry(self, entry: Entry, failure: Refused) -> Result:
+        outcome = outcome_of_entry(failure, self._name, entry.size, self._destination.limit)
+        if not isinstance(outcome, Defer):
+            return outcome
+        if is_internal_failure(failure):
+            self._mark_in_doubt([entry])
+            return Doubt(outcome.reason, outage=outcome)
+        self._rest = outcome  # As if the whole request had been refused.
+        self.client.concurrency[self._name].throttled()
+        return outcome
+
+    def _result_of_error(self, error: AwsError) -> Result:
+        if not isinstance(error, Refused):
+            return failed(SinkUnavailable(str(error), unknown=False))
+        if error.cause in (Cause.MISSING, Cause.TOPIC_MISSING):
+            self.client.forget(self._name)
+        if error.cause in (Cause.THROTTLED, Cause.QUEUE_THROTTLED):
+            self.client.concurrency[self._name].throttled()
+        self.has_bad_credentials |= error.cause is Cause.AUTH
+        outcome = deferral(error, self._name)
+        if error.cause is Cause.UNAVAILABLE:  # It may have failed after it had taken the messages.
+            return self._unanswered(self._in_flight, AwsError(outcome.reason))
+        return outcome
+
+    def _unanswered(self, request: list[Entry], error: Exception) -> Result:
+        self._mark_in_doubt(request)
+        reason = str(error) if isinstance(error, AwsError) else describe(type(error).__name__, str(error))
+        outage = failed(SinkUnavailable(reason, unknown=True))
+        # A later retry would let the next messages of a FIFO group overtake these, unless their key holds them back.
+        return outage if self._name.endswith(".fifo") else Doubt(reason, outage=outage)
+
+    def _receipt(self, entry: Entry, aws_id: str) -> None:
+        if (receipts := self.call.origin.receipts) is not None:
+            message = self.call.messages[entry.position]
+            receipts.by_id[message.id] = Receipt(self._name, digest(message.data), aws_id)
+
+    def _mark_in_doubt(self, entries: list[Entry]) -> None:
+        if (receipts := self.call.origin.receipts) is not None:
+            receipts.in_doubt.update([self.call.messages[entry.position].id for entry in entries])

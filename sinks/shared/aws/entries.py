@@ -1,0 +1,200 @@
+"""Encodes a message as an entry of `SendMessageBatch` or `PublishBatch`, within SQS's limits. They hold for SNS too,
+which drops a message that a subscribed queue refuses. docs/sinks/sqs.md lists an entry's parts.
+
+Emulators accept much that AWS refuses, so this module enforces the limits. AWS has documented both refusing an
+illegal character and silently replacing it, so none is sent.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from abc import ABC, abstractmethod
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+
+from sinks.base import Message, Retry, SinkConfig, Unsendable
+from sinks.basics.deprecation import moved
+from sinks.references import REFERENCE, reference_of
+from sinks.shared.aws.attributes import ENCODING, ILLEGAL, PACKED, STORED_SIZE, add_headers, data_type
+from sinks.shared.aws.options import AwsOptions
+from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, structured
+from sinks.template import Template, TemplateError
+from sinks.wire import json_text, replay_of, rfc3339, uuid_bytes
+
+if not TYPE_CHECKING:
+    __getattr__ = moved(__name__, {"MAX_ATTRIBUTES": "sinks.shared.aws.attributes:MAX_ATTRIBUTES"})
+
+_GROUP_ID = re.compile(r"[!-~]{1,128}")
+_LEGAL_ASCII: Final = bytes(code for code in range(128) if not ILLEGAL.match(chr(code)))
+"""Most payloads have no other bytes, and that is far quicker to check than `ILLEGAL`."""
+
+POINTER: Final = "software.amazon.payloadoffloading.PayloadS3Pointer"
+"""The first element of the body with which Amazon's extended clients refer to an object."""
+
+OWN_GROUP = Template("{key}")
+
+
+class NotYet(Exception):
+    """A scheduled message is not due, and SQS cannot delay it that long, or at all in a FIFO queue. `outcome` is a
+    `Retry` after `seconds`, when SQS can take it.
+    """
+
+    def __init__(self, seconds: float) -> None:
+        reason = "scheduled: SQS holds back for 15 minutes at most, on standard queues only"
+        self.outcome = Retry(reason, seconds, counted=False)
+        super().__init__(self.outcome.reason)
+
+
+class Entry(NamedTuple):
+    """A message encoded for a call."""
+
+    position: int
+    """The message's position in its call."""
+    destination: str
+    """The name, URL or ARN of the queue or topic, from the sink's template."""
+    size: int
+    """Bytes, as SQS counts them: body, and names, types and values of the attributes."""
+    fields: dict[str, Any]
+    """The entry's fields as the API names them, without `Id`."""
+
+    @property
+    def queue(self) -> str:
+        """The former name of `destination`."""
+        return self.destination
+
+
+class EntryMaker(ABC):
+    """Encodes messages as entries, by one sink's options."""
+
+    body_field: ClassVar[str]
+    """The API's name of an entry's body."""
+    has_arrays: ClassVar[bool] = False
+    """True if the service has the attribute type `String.Array`."""
+
+    def __init__(self, config: SinkConfig[AwsOptions]) -> None:
+        self._config = config
+        self._skipped: str | None = None
+        """The name of a header that is not sent."""
+        self._envelope = structured(config)
+
+    @abstractmethod
+    def destination_of(self, message: Message) -> str:
+        """Return a message's queue or topic. Raises `Unsendable` if the template gives no valid one."""
+
+    def make(self, message: Message, position: int, claimed_us: int) -> Entry:
+        """Return the entry of the message at index `position` of its call. `claimed_us` is the time of the claim in
+        microseconds since 1970, from which a delay is counted.
+
+        Raises `Unsendable` if the message can never be sent, and `NotYet` if it is too early to send it.
+        """
+        destination = self.destination_of(message)
+        fifo = destination.endswith(".fifo")
+        content = message if self._envelope is None else self._as_event(message)
+        body, encoded = _body(content)
+        stored = None
+        if message.headers and (reference := reference_of(message)):
+            stored = _length(body)
+            body = json_text([POINTER, {"s3BucketName": reference.bucket, "s3Key": reference.key}])
+        attributes, size = self._attributes(content, encoded, stored)
+        fields: dict[str, Any] = {self.body_field: body, "MessageAttributes": attributes}
+        if fifo:
+            # AWS would drop a replay as a copy of the original for five minutes.
+            replay = replay_of(message)
+            fields["MessageDeduplicationId"] = f"{message.message_id}.{replay}" if replay else str(message.message_id)
+        group = self._group_of(message, fifo)
+        if group is not None:
+            fields["MessageGroupId"] = group
+        return Entry(position, destination, _length(body) + size, fields)
+
+    def body_of(self, message: Message) -> bytes:
+        """Return the body of a message's entry. It is always UTF-8, as the extended clients need it."""
+        return _body(self._as_event(message))[0].encode()
+
+    def _as_event(self, message: Message) -> Message:
+        """Return the message in its envelope, if there is one."""
+        if self._envelope is None:
+            return message
+        event, options = self._envelope.wrap(message).as_message(message), self._config.options
+        # The envelope has moved some headers into the body, and turned the others into text.
+        names = [*options.attributes, *(event.headers if options.attribute_types == "typed" else ())]
+        originals = {name: message.headers[name] for name in names if name in message.headers and name != CONTENT_TYPE}
+        return event._replace(headers={**event.headers, **originals})
+
+    def fifo_group(self, message: Message) -> str | None:
+        """Return the `MessageGroupId` of a message for a FIFO destination; None if it will not be sent."""
+        return self._group_of(message, True)
+
+    def _group_of(self, message: Message, fifo: bool) -> str | None:
+        template = self._config.options.group or (OWN_GROUP if fifo else None)
+        if template is None:
+            return None
+        try:
+            return legal_group(template.render(message, self._config.name))
+        except TemplateError:
+            # The message lacks a value, such as its key, so it needs no order. In its own group it blocks no other.
+            return str(message.message_id) if fifo else None
+
+    def _attributes(self, message: Message, encoded: bool, stored: int | None) -> tuple[dict[str, Any], int]:
+        """Return the message's `MessageAttributes`, and their size in bytes. With `encoded`, they say that the body is
+        in base64. `stored` is the size of a body that is sent by reference.
+
+        Raises `Unsendable` if the kind or a header cannot be sent.
+        """
+        if found := ILLEGAL.search(message.kind):
+            raise Unsendable(f"kind: SQS takes no U+{ord(found[0]):04X}")
+        texts = {
+            "message_id": uuid_bytes(message.message_id).decode(),
+            "kind": message.kind,
+            "created_at": rfc3339(message.created_us),
+        }
+        if encoded:
+            texts[ENCODING] = "base64"
+        headers, options = message.headers, self._config.options
+        if stored is not None:
+            texts[STORED_SIZE] = str(stored)
+            headers = {name: value for name, value in headers.items() if name != REFERENCE}
+        ours = len(texts)
+        if headers:
+            try:
+                add_headers(texts, headers, skip=self._skipped, named=options.attributes)
+            except ValueError:
+                raise Unsendable("headers: one holds NaN or Infinity, which no JSON reader has to take") from None
+        size = _length("".join([*texts, *texts.values()])) + len("String") * len(texts)
+        attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+        if stored is not None:
+            attributes[STORED_SIZE]["DataType"] = "Number"
+        if options.attribute_types == "typed":
+            for name in {*list(texts)[ours:]} - {PACKED}:
+                attributes[name]["DataType"] = type_name = data_type(headers[name], arrays=self.has_arrays)
+                size += len(type_name) - 6
+        return attributes, size
+
+
+@lru_cache(maxsize=4096)
+def legal_group(group: str) -> str:
+    """Return the message group id for this text: the text itself if AWS allows it, else `sha256-` and its SHA-256 in
+    hex."""
+    if _GROUP_ID.fullmatch(group):
+        return group
+    return "sha256-" + hashlib.sha256(group.encode("utf-8", "surrogatepass")).hexdigest()
+
+
+def _body(message: Message) -> tuple[str, bool]:
+    """Return the SQS body, and whether it is in base64: that is so for a binary body, and for a payload with characters
+    that SQS forbids. Raises `Unsendable` if the message is empty.
+    """
+    if not message.data:
+        raise Unsendable("empty: SQS takes no message without a body")
+    if message.payload is not None:
+        # Bytes that are not UTF-8 become surrogates, which are illegal.
+        text = message.payload.decode(errors="surrogateescape")
+        if not (message.payload.translate(None, _LEGAL_ASCII) and ILLEGAL.search(text)):
+            return text, False
+    return base64.b64encode(message.data).decode("ascii"), True
+
+
+def _length(text: str) -> int:
+    """Return the length of `text` in UTF-8 bytes."""
+    return len(text) if text.isascii() else len(text.encode())

@@ -1,0 +1,148 @@
+"""The base class of the SQS and SNS sinks."""
+
+from __future__ import annotations
+
+import sys
+import threading
+from collections.abc import Callable
+from functools import cached_property, partial
+from typing import Final, Generic, TypeVar
+from urllib.parse import urlsplit
+
+from sinks.base import BadOption, Message, SinkConfig
+from sinks.contract.concurrency import Call, Capacity
+from sinks.references import REFERENCE, Reference, Referring
+from sinks.runtime.executors import ThreadPool, Watchdog
+from sinks.runtime.scheduling.batches import ScheduledSink
+from sinks.shared.aws.attributes import MOST_NAMED
+from sinks.shared.aws.call_sender import CallSender
+from sinks.shared.aws.client import AwsClient
+from sinks.shared.aws.entries import EntryMaker
+from sinks.shared.aws.options import LARGEST, AwsOptions, check_options
+from sinks.template import Template
+
+MAX_ENTRIES: Final = 10
+"""The most entries in one request, from botocore's service model."""
+DEDUPLICATION_S: Final = 300.0
+"""Seconds for which a FIFO queue or topic remembers a `MessageDeduplicationId`."""
+
+AwsOptionsT = TypeVar("AwsOptionsT", bound=AwsOptions)
+ClientT = TypeVar("ClientT", bound=AwsClient)
+
+
+def deduplication_of(name: Template) -> float | None:
+    """Return the `Sink.deduplication_s` of a queue's or topic's name. A field at its end may make it a FIFO one."""
+    return DEDUPLICATION_S if name.text.endswith((".fifo", "}")) else None
+
+
+class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, ClientT]):
+    """A sink that sends up to ten messages in each call, with several calls in flight. boto3's own retries are off:
+    only the relay retries.
+    """
+
+    shadows = True
+    # Refused credentials defer the messages, so the relay does not open the sink again.
+    secrets_interval_s = 5.0
+
+    def __init__(
+        self, config: SinkConfig[AwsOptionsT], maker: EntryMaker, connect: Callable[[SinkConfig[AwsOptionsT]], ClientT]
+    ) -> None:
+        """Check the options, without connecting. Raises `ValueError` for an invalid option in `client`, or without a
+        region.
+        """
+        super().__init__(config)
+        check_options(config)
+        self.largest = config.options.size_limit or LARGEST
+        self._maker = maker
+        self._connect = connect
+        self._client: ClientT | None = None
+        self._lock = threading.Lock()
+        self._threads = ThreadPool(f"aws {config.name}")
+        self._watchdog = Watchdog(f"aws {config.name} timeouts", lambda: self.config.send_timeout, self._abandon)
+
+    @property
+    def takes_calls(self) -> bool:
+        # A sole FIFO destination would leave a second claim nothing to do but wait for the first.
+        return super().takes_calls and not self._keeps_order(self.sole_destination)
+
+    def capacity(self, destination: str | None = None) -> Capacity:
+        in_flight, has_rivals = self.config.options.in_flight, self._has_rivals
+        reserved = (in_flight + 2) // 4 if has_rivals else 0
+        calls_each, call_bytes = in_flight - reserved, sys.maxsize
+        if destination is not None and (client := self._client) is not None:
+            limit = client.concurrency.get(destination)
+            calls_each = min(calls_each, limit.calls if limit else in_flight)
+            call_bytes = client.call_limit(destination)
+        keeps_order = self._keeps_order(destination)
+        return Capacity(in_flight, calls_each, MAX_ENTRIES, call_bytes, reserved, has_rivals, keeps_order=keeps_order)
+
+    @property
+    def _endpoint(self) -> str:
+        """The host and port of the client's `endpoint_url`; empty for AWS's own."""
+        return urlsplit(str(self.config.client.get("endpoint_url", ""))).netloc.rpartition("@")[2]
+
+    @cached_property
+    def _has_rivals(self) -> bool:
+        return self.sole_destination is None
+
+    def lane(self, message: Message, destination: str | None) -> str | None:
+        return f"{destination} {self._maker.fifo_group(message)}" if self._keeps_order(destination) else None
+
+    def destination(self, message: Message) -> str | None:
+        return self._maker.destination_of(message)
+
+    def check_references(self) -> None:
+        if len(self.config.options.attributes) >= MOST_NAMED:
+            raise BadOption("attributes", f"at most {MOST_NAMED - 1} names with large_payloads, which needs one more")
+
+    def body_of(self, message: Message) -> bytes:
+        return self._maker.body_of(message)
+
+    def with_reference(self, message: Message, reference: Reference) -> Message:
+        # It keeps its data: the entry states the stored body's size and encoding.
+        return message._replace(headers={**message.headers, REFERENCE: reference})
+
+    def open(self) -> None:
+        self._open()
+
+    def start(self, call: Call) -> None:
+        # With the claim's context, a tracer that instruments botocore finds the span of the batch.
+        self._threads.run(partial(call.origin.context.copy().run, self._send, call), call.fail)
+
+    def close(self) -> None:
+        self._threads.close()
+        self._discard(self._client)
+
+    def _send(self, call: Call) -> Callable[[], None]:
+        sender = CallSender(call, self._maker, self._open(), self.config.send_timeout)
+        self._watchdog.watch(sender)
+        try:
+            results = sender.run()
+        finally:
+            is_in_time = self._watchdog.release(sender)
+        if sender.has_bad_credentials:
+            self._discard(sender.client)  # A fresh session reads fresh credentials.
+        elif sender.client is not self._client:
+            sender.client.close()
+        return partial(call.end, results) if is_in_time else lambda: None
+
+    def _abandon(self, sender: CallSender) -> None:
+        results = sender.abandon()
+        self._discard(sender.client)  # Its connections may hang, and so may the lock of its credentials.
+        sender.call.end(results)
+
+    def _keeps_order(self, destination: str | None) -> bool:
+        return destination is not None and destination.endswith(".fifo") and not self.config.ordered
+
+    def _discard(self, client: AwsClient | None) -> None:
+        with self._lock:
+            if client is self._client:
+                self._client = None
+        if client is not None:
+            client.close()
+
+    def _open(self) -> ClientT:
+        with self._lock:
+            if self._client is None:
+                self._client = self._connect(self.config)
+            return self._client

@@ -1,0 +1,179 @@
+"""Messages as CloudEvents 1.0; docs/sinks/envelopes.md lists the attributes.
+
+Message headers that cannot be CloudEvents attributes are sent as ordinary broker headers. `traceparent` and
+`tracestate` are sent both ways, because tracing libraries look for them among the broker's headers.
+
+Sources: cloudevents/spec v1.0.2, `spec.md`, `formats/json-format.md`, `bindings/kafka-protocol-binding.md`,
+`extensions/partitioning.md`, `extensions/distributed-tracing.md`.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Annotated, Any, Final, Literal
+
+from pydantic import AfterValidator, BeforeValidator, ValidationInfo
+
+from sinks.base import Message, SinkConfig, SinkOptions, Unsendable
+from sinks.shared.envelopes import Enveloped
+from sinks.wire import header_text, json_text, rfc3339
+
+JSON_EVENT: Final = "application/cloudevents+json; charset=UTF-8"
+CONTENT_TYPE: Final = "content-type"
+TRACE: Final = frozenset({"traceparent", "tracestate"})
+_TEXTS: Final = TRACE | {"subject", "dataschema"}
+
+_OURS = frozenset({"specversion", "id", "source", "type", "time", "datacontenttype", "data", "partitionkey"})
+# The specification asks for at most 20 characters, and some readers insist.
+_NAME = re.compile(r"[a-z0-9]{1,20}")
+# Control characters and what Unicode calls noncharacters.
+_NONCHARACTERS = "".join(chr(plane + last) for plane in range(0, 0x110000, 0x10000) for last in (0xFFFE, 0xFFFF))
+_ILLEGAL = re.compile(f"[\x00-\x1f\x7f-\x9f\ufdd0-\ufdef{_NONCHARACTERS}]")
+_URI_REFERENCE = re.compile(r"(?:[A-Za-z0-9._~:/?#\[\]@!$&'()*+,;=-]|%[0-9A-Fa-f]{2})+")
+_ABSOLUTE_URI = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*:.*")
+# A reader takes what begins with application/cloudevents for a structured event.
+_MEDIA_TYPE = re.compile(r"(?!(?i:application/cloudevents))[\w!#$&^.+-]+/[\w!#$&^.+-]+(?:\s*;[ -~]*)?", re.ASCII)
+JSON_TYPE: Final = re.compile(r"[^;]*[/+](?i:json)\s*(?:;.*)?")
+
+
+def _check_source(source: str | None, info: ValidationInfo) -> str | None:
+    if source is None:
+        return None
+    if not _URI_REFERENCE.fullmatch(source):
+        raise ValueError('a URI reference that is not empty, such as "https://example.com/shop" or "/shop"')
+    if not info.data.get("envelope", "cloudevents").startswith("cloudevents"):
+        raise ValueError("no source but with an envelope of CloudEvents")
+    return source
+
+
+Source = Annotated[str | None, AfterValidator(_check_source)]
+"""The type of the option `source`. Declare it after the option `envelope`, which its validator reads."""
+
+
+def check_structured(envelope: object) -> object:
+    """Refuse the envelopes that need a binding to the broker's headers."""
+    if envelope in ("cloudevents", "debezium"):  # No set: the value may be a list or a table.
+        raise ValueError('"raw" or "cloudevents-structured", as this broker has no binding for the others')
+    return envelope
+
+
+class StructuredOptions(SinkOptions):
+    """The options `envelope` and `source`, for a sink whose broker has no CloudEvents protocol binding.
+
+    Such a sink can send a CloudEvent only in structured mode: as one JSON document in place of the payload.
+    """
+
+    envelope: Annotated[Literal["raw", "cloudevents-structured"], BeforeValidator(check_structured)] = "raw"
+    """The format in which a message is sent. See docs/sinks/envelopes.md."""
+    source: Source = None
+    """With a CloudEvents envelope, the events' attribute `source`."""
+
+
+def structured(config: SinkConfig[StructuredOptions]) -> CloudEvents | None:
+    """Return the envelope that a sink's `StructuredOptions` ask for; None if they ask for no CloudEvents."""
+    options = config.options
+    is_event = options.envelope == "cloudevents-structured"
+    return CloudEvents(config.name, options.source, structured=True) if is_event else None
+
+
+class CloudEvents:
+    """Wraps messages as CloudEvents: as one JSON document if `structured`, else as the bare payload with `ce_…`
+    headers. `source` defaults to `urn:outbox-relay:SINK`."""
+
+    def __init__(self, sink: str, source: str | None, *, structured: bool) -> None:
+        self._source = source or f"urn:outbox-relay:{sink}"
+        self._structured = structured
+
+    def wrap(self, message: Message, *, tombstone: bool = False) -> Enveloped:
+        """Return the message as a CloudEvent. A `tombstone` has no value, which makes a compacted topic drop its key.
+        Raises `Unsendable` if the message's kind is no legal event type."""
+        attributes, beside = self._attributes(message)
+        key = None if message.key is None else message.key.encode()
+        if self._structured and not tombstone:
+            return Enveloped(key, _json_event(attributes, message), [(CONTENT_TYPE, JSON_EVENT), *beside])
+        content_type = attributes.pop("datacontenttype")
+        headers = [(f"ce_{name}", header_text(content)) for name, content in attributes.items()] + beside
+        if tombstone:
+            # In binary mode, too: there is no value that could hold a document.
+            return Enveloped(key, None, headers)
+        return Enveloped(key, message.data, [(CONTENT_TYPE, content_type), *headers])
+
+    def _attributes(self, message: Message) -> tuple[dict[str, Any], list[tuple[str, str | None]]]:
+        """Return the message's CloudEvents attributes, and the headers to send as ordinary broker headers.
+
+        Raises `Unsendable` if the kind has a character that CloudEvents forbids.
+        """
+        kind, key = message.kind, message.key
+        if found := _ILLEGAL.search(kind):
+            raise Unsendable(f"kind: the type of a CloudEvent takes no U+{ord(found[0]):04X}")
+        attributes = {
+            "specversion": "1.0",
+            "id": str(message.message_id),
+            "source": self._source,
+            "type": kind,
+            "time": rfc3339(message.created_us),
+            "datacontenttype": content_type_of(message),
+        }
+        if key and not _ILLEGAL.search(key):
+            attributes["partitionkey"] = key
+        extensions, beside = _split_headers(message.headers) if message.headers else ({}, [])
+        return attributes | extensions, beside
+
+
+def _json_event(attributes: Mapping[str, Any], message: Message) -> bytes:
+    beginning = json_text(attributes)[:-1].encode()
+    if message.payload is not None:
+        return b'%b,"data":%b}' % (beginning, message.payload)
+    return b'%b,"data_base64":"%b"}' % (beginning, base64.b64encode(message.data))
+
+
+def content_type_of(message: Message) -> str:
+    """Return the message's header `content-type` if it suits its data; else that of JSON, or of any bytes."""
+    given = next((content for name, content in message.headers.items() if name.lower() == CONTENT_TYPE), None)
+    default = "application/json" if message.body is None else "application/octet-stream"
+    if not isinstance(given, str) or not _MEDIA_TYPE.fullmatch(given):
+        return default
+    return given if message.body is not None or JSON_TYPE.fullmatch(given) else default
+
+
+def _split_headers(headers: Mapping[str, Any]) -> tuple[dict[str, Any], list[tuple[str, str | None]]]:
+    """Split a message's headers into CloudEvents attributes and ordinary broker headers.
+
+    Trace headers can be in both; `content-type` and `ce_…` are in neither.
+    """
+    attributes: dict[str, Any] = {}
+    beside: list[tuple[str, str | None]] = []
+    for name, content in headers.items():
+        text = header_text(content)
+        legal = _is_name(name) and content is not None and _is_legal(name, text)
+        if legal:
+            attributes[name] = text if name in _TEXTS else _typed(content, text)
+        if name in TRACE or not (legal or _would_be_misread(name)):
+            beside.append((name, text))
+    return attributes, beside
+
+
+@lru_cache(maxsize=1024)
+def _is_name(name: str) -> bool:
+    return _NAME.fullmatch(name) is not None and name not in _OURS
+
+
+def _is_legal(name: str, text: str) -> bool:
+    if name == "dataschema":
+        return _ABSOLUTE_URI.fullmatch(text) is not None and _URI_REFERENCE.fullmatch(text) is not None
+    return text != "" and not _ILLEGAL.search(text)
+
+
+def _typed(content: Any, text: str) -> str | int | bool:
+    """Return a header's value as a CloudEvents attribute: `content` if it is a boolean or a 32-bit integer, else its
+    `text`."""
+    return content if isinstance(content, int) and -(2**31) <= content < 2**31 else text
+
+
+def _would_be_misread(name: str) -> bool:
+    """Return whether a reader would mistake a header of this name for a part of the event."""
+    lower = name.lower()
+    return lower == CONTENT_TYPE or lower.startswith("ce_")

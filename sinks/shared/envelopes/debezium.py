@@ -1,0 +1,95 @@
+"""Messages as Debezium's outbox event router sends them to Kafka, so that its consumers need no change.
+docs/sinks/envelopes.md lists the parts of a record.
+
+The converters are Kafka Connect's: `StringConverter`, and `JsonConverter` without and with schemas. A body goes out as
+it is, as by Debezium's `BinaryDataConverter`, or in base64 inside of JSON.
+
+Source: Debezium 3.6.1, `io.debezium.transforms.outbox.EventRouterDelegate`; the tests run it.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from sinks.base import Message
+from sinks.references import REFERENCE, reference_of
+from sinks.shared.envelopes import Enveloped
+from sinks.template import Template, TemplateError
+from sinks.wire import json_text
+
+Converter = Literal["string", "json", "json-schema"]
+
+TOPIC: Final = Template("outbox.event.{header.aggregatetype}")
+"""The topic that Debezium's event router uses by default (its setting `route.topic.replacement`)."""
+
+# The columns as Debezium's documentation lays the table out: all but the payload are "not null".
+_KEY_SCHEMA = '{"type":"string","optional":false}'
+_JSON_SCHEMA = '{"type":"string","optional":true,"name":"io.debezium.data.Json","version":1}'
+_BYTES_SCHEMA = '{"type":"bytes","optional":true}'
+
+
+@dataclass(frozen=True, slots=True)
+class Debezium:
+    """Wraps messages as Debezium's event router does. `headers` has a template for each extra header; a header whose
+    template finds nothing in a message is sent without a value."""
+
+    sink: str
+    headers: Mapping[str, Template]
+    key_converter: Converter = "string"
+    value_converter: Converter = "string"
+
+    def wrap(self, message: Message, *, tombstone: bool = False) -> Enveloped:
+        """Return the message as a Debezium record. A `tombstone` has no value, which makes a compacted topic drop its
+        key."""
+        key = None if message.key is None else _convert(self.key_converter, message.key, _KEY_SCHEMA)
+        headers: list[tuple[str, str | None]] = [("id", str(message.message_id))]
+        headers += [(name, self._render(template, message)) for name, template in self.headers.items()]
+        if reference := reference_of(message):
+            headers.append((REFERENCE, reference))
+        return Enveloped(key, None if tombstone else self._value(message), headers)
+
+    def _render(self, template: Template, message: Message) -> str | None:
+        try:
+            return template.render(message, self.sink)
+        except TemplateError:
+            return None
+
+    def _value(self, message: Message) -> bytes | None:
+        converter = self.value_converter
+        if not message.data:
+            return _convert(converter, None, _JSON_SCHEMA)
+        if converter == "string":
+            return message.data
+        if message.payload is not None:
+            return _convert(converter, message.payload.decode(), _JSON_SCHEMA)
+        return _convert(converter, base64.b64encode(message.data).decode(), _BYTES_SCHEMA)
+
+
+def _convert(converter: Converter, text: str | None, schema: str) -> bytes | None:
+    if converter == "string":
+        return None if text is None else text.encode()
+    quoted = "null" if text is None else _quoted(text)
+    return (quoted if converter == "json" else f'{{"schema":{schema},"payload":{quoted}}}').encode()
+
+
+_DIFFERENT = re.compile(r"\\u00|[\U00010000-\U0010ffff]")
+_CHARACTER = re.compile(r"\\(?:u00([01][a-f])|.)|([\U00010000-\U0010ffff])")
+
+
+def _quoted(text: str) -> str:
+    """Return `text` as a JSON string, byte for byte as Jackson writes it."""
+    quoted = json_text(text)
+    return _CHARACTER.sub(_as_jackson, quoted) if _DIFFERENT.search(quoted) else quoted
+
+
+def _as_jackson(found: re.Match[str]) -> str:
+    if found[1]:
+        return f"\\u00{found[1].upper()}"
+    if found[2]:
+        high, low = divmod(ord(found[2]) - 0x10000, 0x400)
+        return f"\\u{0xD800 + high:X}\\u{0xDC00 + low:X}"
+    return found[0]

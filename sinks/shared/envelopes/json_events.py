@@ -1,0 +1,110 @@
+"""Reads a CloudEvent in the JSON format. Its data is cut out instead of parsed and dumped, so that it keeps its bytes.
+
+Source: cloudevents/spec v1.0.2, `formats/json-format.md`.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+from typing import Any, Final, NamedTuple, NoReturn
+
+from sinks.base import read_headers
+from sinks.shared.envelopes.cloudevents import JSON_TYPE
+
+_SPACE: Final = " \t\n\r"
+_STRING: Final = r'"(?:[^"\\]++|\\.)*+"'
+_NAME: Final = re.compile(rf"[{_SPACE}]*+({_STRING})[{_SPACE}]*+:([{_SPACE}]*+)")
+_SEPARATOR: Final = re.compile(rf"[{_SPACE}]*+([,}}])")
+_STRING_OR_BRACKET: Final = re.compile(rf"{_STRING}|[][{{}}]")
+_DEPTHS: Final = {"[": 1, "{": 1, "]": -1, "}": -1}
+_OUR_BEGINNING: Final = '{"specversion":"1.0","id":"'
+
+
+class Malformed(Exception):
+    """A document is no CloudEvent. The text gives the reason, and nothing of the document."""
+
+
+class Event(NamedTuple):
+    """A CloudEvent that was read."""
+
+    attributes: dict[str, Any]
+    data: bytes
+    is_text: bool = False
+    """True if the data is known not to be JSON, even if it looks so."""
+
+
+def _refuse(constant: str) -> NoReturn:
+    raise ValueError(constant)
+
+
+_CHECKER: Final = json.JSONDecoder(parse_int=len, parse_float=len, parse_constant=_refuse)
+"""Accepts what PostgreSQL's type `json` does: numbers of any length, and no NaN."""
+
+
+def is_json(data: bytes) -> bool:
+    """Return whether `data` can be the payload of a message."""
+    try:
+        _CHECKER.decode(data.decode())
+    except (ValueError, RecursionError):
+        return False
+    return True
+
+
+def read_event(document: bytes) -> Event:
+    """Return the event in a document, without the attributes that are null. Raises `Malformed`."""
+    try:
+        text = document.decode("utf-8-sig")
+        members = _members_of(text)
+        data = members.pop("data", None)
+        attributes = {name: value for name, raw in members.items() if (value := read_headers(raw)) is not None}
+    except (ValueError, RecursionError):
+        raise Malformed("it is not one JSON object in UTF-8") from None
+    bare = None if data is None else data.strip(_SPACE)
+    if "data_base64" in attributes:
+        if bare not in (None, "null"):
+            raise Malformed("it has both data and data_base64")
+        return Event(attributes, _decoded(attributes.pop("data_base64")))
+    if data is None or bare is None:
+        return Event(attributes, b"")
+    if attributes.get("specversion") == "0.3" and attributes.pop("datacontentencoding", None):
+        return Event(attributes, _decoded(json.loads(bare)))
+    if bare.startswith('"') and not JSON_TYPE.fullmatch(str(attributes.get("datacontenttype") or "application/json")):
+        return Event(attributes, json.loads(bare).encode(), is_text=True)
+    # Our sinks add no spaces, so those around the data belong to the payload.
+    return Event(attributes, (data if text.startswith(_OUR_BEGINNING) else bare).encode())
+
+
+def _members_of(text: str) -> dict[str, str]:
+    """Return the text of each member of a JSON object, with the spaces around it. Raises `ValueError`."""
+    text, members, at = text.strip(_SPACE), {}, 1
+    while text.startswith("{") and (name := _NAME.match(text, at)):
+        if not (separator := _SEPARATOR.match(text, _end_of_value(text, name.end()))):
+            break
+        members[json.loads(name[1])], at = text[name.start(2) : separator.start(1)], separator.end()
+        if separator[1] == "}":
+            if at == len(text):
+                return members
+            break
+    raise ValueError("no object")
+
+
+def _end_of_value(text: str, start: int) -> int:
+    try:
+        return _CHECKER.raw_decode(text, start)[1]
+    except RecursionError:
+        # PostgreSQL takes payloads that are nested more deeply than Python can parse.
+        depth = 0
+        for found in _STRING_OR_BRACKET.finditer(text, start):
+            if not (depth := depth + _DEPTHS.get(found[0], 0)):
+                return found.end()
+        raise
+
+
+def _decoded(text: Any) -> bytes:
+    try:
+        # Without the check, Python would skip the characters that it does not know, and return other data.
+        return base64.b64decode("".join(text.split()), validate=True)
+    except (ValueError, AttributeError):
+        raise Malformed("its data is not in base64") from None

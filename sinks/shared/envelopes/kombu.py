@@ -1,0 +1,58 @@
+"""The JSON document in which Celery's library kombu wraps a task for a broker without AMQP: Redis or SQS."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Collection
+from typing import Any, Final
+
+from sinks.base import Message
+from sinks.shared.envelopes.celery import task_id_of, to_task
+from sinks.shared.envelopes.celery_client import JSON, ClientHeader, client_task
+from sinks.template import Template
+from sinks.wire import digits_kept
+
+CHOSEN_BY_TASK: Final = Template("{header.queue:celery}")
+"""The default of a Celery sink's `queue`."""
+
+
+def document_of(
+    message: Message,
+    client: ClientHeader | None,
+    queue: str,
+    *,
+    keeps_route: bool,
+    json_types: Collection[str],
+    content_types: Collection[str],
+) -> dict[str, Any]:
+    """Return the document of a task for the Celery queue `queue`, or raise `Unsendable`.
+
+    `keeps_route` is False if the sink has chosen that queue in place of the task's own.
+    """
+    # A worker sends a retry there, and puts back there what it has not run when it stops.
+    route = {"exchange": "", "routing_key": queue}
+    properties: dict[str, Any]
+    if client is None:
+        task_id = task_id_of(message)
+        headers, body, reply_to = to_task(message, task_id, json_types)
+        properties = {"correlation_id": task_id, "reply_to": reply_to, "delivery_mode": 2}
+        properties |= {"delivery_info": route, "priority": 0}
+    else:
+        headers, properties, body = client_task(message, client, json_types, content_types)
+        if client.exchange and keeps_route:
+            route = {"exchange": client.exchange, "routing_key": client.routing_key}
+        properties["delivery_info"] = route
+    return {
+        "body": b64encode(body).decode(),
+        "content-encoding": client.content_encoding if client else "utf-8",
+        "content-type": client.content_type if client else JSON,
+        "headers": headers,
+        # Workers keep what they hold under this tag, and two rows may have one message_id.
+        "properties": {**properties, "body_encoding": "base64", "delivery_tag": f"{message.message_id}-{message.id}"},
+    }
+
+
+def text_of(document: dict[str, Any], client: ClientHeader | None) -> bytes:
+    """Return a document as JSON. That of a task of Celery's client has the bytes that kombu would write."""
+    return (json.dumps(document) if client else digits_kept(document)).encode()

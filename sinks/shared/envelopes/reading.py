@@ -1,0 +1,199 @@
+"""Turns a broker's record into a message: from our raw format, from a CloudEvent of any producer, or as it is."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import time
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final, NamedTuple
+from uuid import NAMESPACE_URL, UUID, uuid5
+
+from sinks.base import Message, read_headers
+from sinks.contract.sources import JOB, UNREADABLE, Lease, Record
+from sinks.references import REFERENCE
+from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, JSON_EVENT
+from sinks.shared.envelopes.json_events import Event, Malformed, is_json, read_event
+from sinks.wire import header_text
+
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MICROSECOND: Final = timedelta(microseconds=1)
+_ID_BITS: Final = 2**63 - 1
+_LAST_MS: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
+_DEFAULT_TYPES: Final = ("application/json", "application/octet-stream")
+_OWN_ATTRIBUTES: Final = ("specversion", "id", "source", "type", "time", "datacontenttype", "partitionkey")
+"""The attributes that do not become headers."""
+_LEAP_SECOND: Final = re.compile(r"(?<=\d\d:\d\d:)60")
+
+
+class Unreadable(Exception):
+    """A record is neither our message nor a CloudEvent. The text gives the reason, and none of the record's data."""
+
+
+class Foreign(Unreadable):
+    """A record does not even claim to be one of the two."""
+
+
+class Plain(NamedTuple):
+    """A record as its broker has it."""
+
+    place: str
+    """Where an operator finds it."""
+    identity: str
+    """A text that only this record has, at each delivery. Handlers keep the ids made of it, so it must never change."""
+    key: str | None
+    data: bytes
+    headers: dict[str, Any]
+    time_ms: int
+    """The time at which it was written, in milliseconds since 1970; 0 or less if the broker does not tell."""
+
+
+def claims_our_format(fields: dict[str, Any]) -> bool:
+    return "message_id" in fields and "kind" in fields
+
+
+def record_of(
+    fields: dict[str, Any], key: str | None, data: bytes, headers: dict[str, Any], lease: Lease, position: Any
+) -> Record:
+    """Return the record of a message. Raises `Unreadable`.
+
+    Args:
+        fields: the texts `message_id`, `kind` and `created_at`, as far as the broker has them.
+        headers: the other headers. They stay unchanged, for the dead message of a record that cannot be read.
+    """
+    headers, is_text = dict(headers), False
+    try:
+        if REFERENCE in headers:
+            raise Unreadable("its payload is stored elsewhere, and a local sink does not fetch large payloads")
+        if event := _event_of(fields, data, headers):
+            attributes, data, is_text = event
+            fields, key = _unwrap(attributes, headers), key or _text(attributes, "partitionkey")
+        elif "message_id" not in fields or "kind" not in fields:
+            raise Foreign("it has no message_id, or no kind")
+        job = _take_job(headers)
+        message_id, kind = UUID(fields["message_id"]), fields["kind"]
+        created = fields.get("created_at")
+        created_us = (datetime.fromisoformat(created) - _EPOCH) // _MICROSECOND if created else time.time_ns() // 1000
+    except Malformed as error:
+        raise Unreadable(f"it is no valid CloudEvent: {error}") from None
+    except KeyError as error:
+        raise Unreadable(f"it has no {error.args[0]}") from None
+    except (ValueError, TypeError, AttributeError, RecursionError):
+        raise Unreadable("its message_id, its created_at or its envelope is malformed") from None
+    if not (isinstance(kind, str) and 0 < len(kind) <= 255):
+        raise Unreadable("its kind does not have 1 to 255 characters")
+    payload, body = (data, None) if not (is_text or "body" in job) and is_json(data) else (None, data)
+    # No row has this id. It is as unique and as stable as the `message_id`.
+    number = -(message_id.int & _ID_BITS)
+    values = (number, kind, job.get("key", key), payload, body, headers, message_id, 1, created_us, ())
+    return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"))
+
+
+def plain_record(error: Unreadable, plain: Plain, foreign_kind: str | None, lease: Lease, position: Any) -> Record:
+    """Return the record of what `record_of` has refused.
+
+    A foreign one is a job of `foreign_kind`, if there is such a kind. Any other has a `problem`, and its raw content.
+    """
+    place, identity, key, data, headers, time_ms = plain
+    is_foreign, now_us = isinstance(error, Foreign), time.time_ns() // 1000
+    if not (is_foreign and foreign_kind):
+        message = Message(0, UNREADABLE, key, None, data, headers, uuid5(NAMESPACE_URL, place), 1, now_us)
+        return Record(message, lease, position, problem=f"{place} cannot be read: {error}", is_foreign=is_foreign)
+    message_id = uuid5(NAMESPACE_URL, identity)
+    payload, body = (data, None) if is_json(data) else (None, data)
+    created_us = 1000 * time_ms if 0 < time_ms < _LAST_MS else now_us
+    message = Message(
+        -(message_id.int & _ID_BITS), foreign_kind, key, payload, body, headers, message_id, 1, created_us
+    )
+    return Record(message, lease, position)
+
+
+def text_of(value: bytes | None) -> str:
+    """Return a key, or a header's name or value, as a text that PostgreSQL takes. Binary values stay distinct."""
+    try:
+        if "\0" not in (text := value.decode() if value else ""):
+            return text
+    except UnicodeDecodeError:
+        pass
+    return "base64:" + base64.b64encode(value or b"").decode()
+
+
+def _event_of(fields: dict[str, Any], data: bytes, headers: dict[str, Any]) -> Event | None:
+    """Return the CloudEvent of a record, and remove its parts from `headers`; None if the record is raw.
+
+    The record decides and not the configuration, because a log keeps the records from before a change of envelope.
+    """
+    if len(fields) == 3:
+        # Redis and SQS have the raw fields beside our events. A writer's own event has another id, and is a payload.
+        if headers.get(CONTENT_TYPE) != JSON_EVENT:
+            return None
+        if not data.startswith(b'{"specversion":"1.0","id":"%b"' % fields["message_id"].encode()):
+            return None
+        del headers[CONTENT_TYPE]
+        return read_event(data)
+    # Of several spellings, the one in small letters is the greatest.
+    type_header = max((name for name in headers if name.lower() == CONTENT_TYPE), default=CONTENT_TYPE)
+    content_type = headers.get(type_header)
+    is_structured = str(content_type).partition(";")[0].strip().lower() == "application/cloudevents+json"
+    if "ce_specversion" in headers:
+        attributes = {name[3:]: headers.pop(name) for name in list(headers) if name.startswith("ce_")}
+        if not is_structured:
+            headers |= fields
+            return Event({**attributes, "datacontenttype": headers.pop(type_header, None)}, data)
+    elif claims_our_format(fields) and content_type != JSON_EVENT:
+        return None
+    # SQS and Redis have no binding that would make a producer send the content type.
+    if not (is_structured or (b'"specversion"' in data and _has_version(data))):
+        return None
+    headers.pop(type_header, None)
+    return read_event(data)
+
+
+def _has_version(data: bytes) -> bool:
+    try:
+        return "specversion" in read_event(data).attributes
+    except Malformed:
+        return False
+
+
+def _unwrap(attributes: dict[str, Any], headers: dict[str, Any]) -> dict[str, Any]:
+    """Return the raw fields of an event, and add its extensions to `headers`."""
+    headers |= {name: value for name, value in attributes.items() if name not in _OWN_ATTRIBUTES}
+    if attributes.get("datacontenttype") not in (None, *_DEFAULT_TYPES):
+        headers[CONTENT_TYPE] = attributes["datacontenttype"]
+    # RFC 3339 allows small letters and leap seconds, and Python does not.
+    created = _LEAP_SECOND.sub("59", attributes.get("time", "").upper())
+    return {"message_id": _message_id_of(attributes), "kind": attributes["type"], "created_at": created}
+
+
+def _message_id_of(attributes: dict[str, Any]) -> str:
+    """Return an event's id if it is a UUID. Any other is unique only within its source, so both give the UUID.
+
+    Handlers keep these ids to recognize duplicates, so the formula must never change.
+    """
+    if not (given := _text(attributes, "id")):
+        raise Unreadable("it has no id")
+    try:
+        return str(UUID(given))
+    except ValueError:
+        return str(uuid5(NAMESPACE_URL, json.dumps([_text(attributes, "source"), given])))
+
+
+def _text(attributes: dict[str, Any], name: str) -> str | None:
+    """Return an attribute as the text that it has in binary mode. Raises `ValueError` if it is no valid Unicode."""
+    return header_text(attributes[name]).encode().decode() if name in attributes else None
+
+
+def _take_job(headers: dict[str, Any]) -> dict[str, Any]:
+    """Remove the header `JOB` and return its content. Give the other headers their types back."""
+    if JOB not in headers:
+        return {}
+    job: dict[str, Any] = json.loads(headers.pop(JOB))
+    attempts = job.get("max_attempts", 1)
+    if not (isinstance(job.get("key", ""), str) and type(attempts) is int and 0 < attempts < 2**31):
+        raise Unreadable(f'its header "{JOB}" is malformed')
+    for name in job.get("json", ()):
+        if isinstance(headers.get(name), str):
+            headers[name] = read_headers(headers[name])
+    return job

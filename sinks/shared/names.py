@@ -1,0 +1,99 @@
+"""Maps a message's kind to the name that a consumer has for it: a Sidekiq class, a Celery task, or a BullMQ job."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from functools import lru_cache
+from typing import Annotated, Any, ClassVar, Final, Literal
+
+from pydantic import BeforeValidator, Field
+
+from sinks.contract.options import SinkOptions
+from sinks.wire import quoted
+
+Naming = Literal["unchanged", "PascalCase", "camelCase", "snake_case", "kebab-case"]
+
+NAMING_KEYS: Final = ("names", "naming", "name_separator", "name_prefix", "name_suffix")
+MOST_LISTED: Final = 20
+"""The most kinds that one warning names."""
+
+_BETWEEN_NAMESPACES: Final = re.compile(r"[./:\\]+")
+_BETWEEN_WORDS: Final = re.compile(r"[\s_-]+")
+_CHANGE_OF_CASE: Final = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
+
+
+def _check_flat(names: Any) -> Any:
+    if isinstance(names, dict) and any(isinstance(name, dict) for name in names.values()):
+        raise ValueError('a name for each kind, with quotes around a kind that has dots: { "order.paid" = "Paid" }')
+    return names
+
+
+class NamingOptions(SinkOptions):
+    """The keys of a sink whose consumers find a job's code by its name. See docs/sinks/names.md."""
+
+    names_ruby_classes: ClassVar[bool] = False
+    """True if the usual consumers take a name for that of a Ruby class."""
+
+    names: Annotated[dict[str, Annotated[str, Field(min_length=1)]], BeforeValidator(_check_flat)] = Field(default={})
+    """The consumer's name for each of these kinds, such as `{ send_receipt = "Billing::Receipt" }`."""
+    naming: Naming = "unchanged"
+    """The spelling of a kind that `names` does not list. `"PascalCase"` turns `send_receipt` into `SendReceipt`."""
+    name_separator: str = "."
+    """The text that `naming` puts between namespaces. In a kind, dots, slashes, backslashes and colons part them."""
+    name_prefix: str = ""
+    """The beginning of the name of a kind that `names` does not list, such as a module."""
+    name_suffix: str = ""
+    """The end of the name of a kind that `names` does not list, such as `Job`."""
+
+    def name_of(self, kind: str) -> str:
+        """Return the consumer's name for a kind."""
+        return self.names.get(kind) or _by_rule(
+            kind, self.naming, self.name_separator, self.name_prefix, self.name_suffix
+        )
+
+
+def name_warnings(options: SinkOptions, kinds: Iterable[str]) -> list[str]:
+    """Return a warning with its remedy if a sink needs Ruby classes, and gives some of these kinds other names."""
+    if not (isinstance(options, NamingOptions) and options.names_ruby_classes):
+        return []
+    wrong = sorted({kind for kind in kinds if not is_ruby_class(options.name_of(kind))})
+    if not wrong:
+        return []
+    rule = 'naming = "PascalCase", or ' * (options.naming != "PascalCase")
+    remedy = f'give the sink {rule}names = {{ {listed(wrong[:1])} = "TheClass" }}'
+    return [f"a worker raises NameError for kinds that give no Ruby class: {listed(wrong)}; {remedy}"]
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the first `MOST_LISTED` names in quotes, and the number of the others."""
+    more = len(names) - MOST_LISTED
+    return ", ".join(map(quoted, names[:MOST_LISTED])) + (f" and {more:,} more" if more > 0 else "")
+
+
+def is_ruby_class(name: str) -> bool:
+    """Return whether `name` can be the name of a Ruby class, such as `Billing::Receipt`."""
+    return all(part[:1].isupper() and part.isidentifier() for part in name.removeprefix("::").split("::"))
+
+
+@lru_cache(maxsize=4096)
+def _by_rule(kind: str, naming: Naming, separator: str, prefix: str, suffix: str) -> str:
+    # Jobs that name their real class share a sink with the others. A kind in capitals is rather an enum's value.
+    if naming == "PascalCase" and is_ruby_class(kind) and not kind.isupper():
+        return kind
+    name = kind
+    if naming != "unchanged":
+        parts = [_spelled(part, naming) for part in _BETWEEN_NAMESPACES.split(kind)]
+        name = separator.join(filter(None, parts)) or kind
+    if not prefix[-1:].isalnum():  # A kind may have its module already, but `Apply` lacks the prefix `App`.
+        name = name.removeprefix(prefix)
+    return prefix + name.removesuffix(suffix) + suffix
+
+
+def _spelled(text: str, naming: Naming) -> str:
+    if naming in ("snake_case", "kebab-case"):
+        words = _BETWEEN_WORDS.split(_CHANGE_OF_CASE.sub("_", text).lower())
+        return ("_" if naming == "snake_case" else "-").join(filter(None, words))
+    words = [word.lower() if word.isupper() else word for word in _BETWEEN_WORDS.split(text)]
+    name = "".join(word[:1].upper() + word[1:] for word in words)
+    return name if naming == "PascalCase" else name[:1].lower() + name[1:]

@@ -1,0 +1,167 @@
+"""The base class of sinks that publish a batch in waves.
+
+A broker may refuse one message and take the next, as when a full queue has just got room. So with `order = "key"` a
+wave has at most one message of each key, and the next begins when all are answered. Without order, a batch is one wave.
+
+AMQP transactions do not help, because they are not atomic. The header `Nats-Expected-Last-Msg-Id` works only for a
+stream's sole publisher. Revisit this for the atomic batches of NATS.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from abc import abstractmethod
+from collections import deque
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any, Final, Generic, TypeVar
+
+from sinks.base import (
+    BadClient,
+    Batch,
+    Defer,
+    Delivered,
+    Message,
+    Outcome,
+    Reject,
+    Retry,
+    Sink,
+    SinkConfig,
+    SinkUnavailable,
+    Unsendable,
+)
+from sinks.shared.pipelined.connection import Connection, EncodedT, Paused, Transfer
+from sinks.shared.pipelined.connection_loop import ConnectionLoop
+from sinks.shared.pipelined.options import Address, BrokerOptions
+from sinks.wire import check_not_apart
+
+NO_TIME: Final = Retry("not sent: no time was left", counted=False)
+
+T = TypeVar("T")
+OptionsT = TypeVar("OptionsT", bound=BrokerOptions)
+ConnectionT = TypeVar("ConnectionT", bound=Connection[Any])
+
+
+class PipelinedSink(Sink[OptionsT], Generic[OptionsT, EncodedT, ConnectionT]):
+    """A sink with one `Connection` to any of the servers in its `url`. A failed one is replaced at the next call."""
+
+    def __init__(self, config: SinkConfig[OptionsT]) -> None:
+        """Check the options and the files that they name, without connecting."""
+        super().__init__(config)
+        if config.client:
+            raise BadClient(dict.fromkeys(config.client, "no client options: this type has its own keys instead"))
+        config.options.tls_context()
+        self._link: tuple[ConnectionLoop, ConnectionT] | None = None
+        self._connected_at = 0.0
+        addresses = config.options.location.addresses
+        self._addresses = deque(random.sample(addresses, len(addresses)))
+        """The servers in the order in which they are tried. The one that was tried last is at the end."""
+
+    @abstractmethod
+    def new_connection(self, address: Address) -> ConnectionT:
+        """Return an unopened connection to this server."""
+
+    @abstractmethod
+    def encode(self, message: Message, position: int) -> EncodedT:
+        """Return the message at `position` of its batch in the broker's form. May raise `Unsendable`."""
+
+    def open(self) -> None:
+        self._connected()
+
+    def ask(self) -> bool:
+        return self.call(lambda connection: connection.ping())
+
+    def send(self, batch: Batch) -> Sequence[Outcome]:
+        transfer = Transfer(batch, self.config.send_timeout, ordered=self.config.ordered)
+        outcomes = transfer.outcomes
+        encoded: dict[int, EncodedT] = {}
+        for position in outcomes.undecided():
+            try:
+                check_not_apart(batch.messages[position])
+                encoded[position] = self.encode(batch.messages[position], position)
+            except Unsendable as error:
+                outcomes[position] = Reject(str(error))
+            except UnicodeError:
+                outcomes[position] = Reject("a header has half of a surrogate pair, which UTF-8 cannot hold")
+        try:
+            if encoded:
+                self.call(lambda connection: _publish(connection, encoded, transfer), transfer.end)
+        except Paused as error:
+            # Not `SinkUnavailable`, after which the relay would close the connection.
+            transfer.give_up()
+            return outcomes.complete(Defer(str(error)))
+        except SinkUnavailable as error:
+            in_doubt = transfer.give_up()
+            if not any(isinstance(outcome, Delivered | Reject) for outcome in outcomes):
+                raise SinkUnavailable(error.reason, unknown=bool(in_doubt)) from None
+            return outcomes.complete(Defer(error.reason))
+        if transfer.suspects_server:
+            self._leave_server()
+        return outcomes.complete(NO_TIME)
+
+    def call(self, work: Callable[[ConnectionT], Coroutine[Any, Any, T]], end: float | None = None) -> T:
+        """Connect if need be, and run `work` on the connection.
+
+        Args:
+            end: the `time.monotonic()` by which it must have ended; by default `send_timeout` from now.
+
+        Raises:
+            SinkUnavailable: the connection failed, or time ran out. It is closed then.
+        """
+        end = end or time.monotonic() + self.config.send_timeout
+        loop, connection = self._connected()
+        try:
+            return loop.submit(work(connection)).result(max(end - time.monotonic(), 0.0))
+        except TimeoutError:
+            self.close()
+            raise SinkUnavailable(f"no answer within {self.config.send_timeout:g} s", unknown=False) from None
+        except SinkUnavailable:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        link, self._link = self._link, None
+        if link is not None:
+            link[0].end(link[1].close)
+
+    def _leave_server(self) -> None:
+        """Close the connection, so that the next one goes to another server. One that is cut off from its cluster still
+        answers pings, for as long as the partition lasts.
+
+        A young connection is kept, or a missing stream would cost a connection for each batch.
+        """
+        if len(self._addresses) > 1 and time.monotonic() - self._connected_at >= self.config.send_timeout / 2:
+            self.close()
+
+    def _connected(self) -> tuple[ConnectionLoop, ConnectionT]:
+        if self._link is not None and self._link[1].failure is None:
+            return self._link
+        self.close()
+        seconds = self.config.send_timeout / 2 / len(self._addresses)
+        reasons = []
+        for address in list(self._addresses):
+            self._addresses.rotate(-1)
+            try:
+                connection = self.new_connection(address)
+            except ValueError as error:  # A file of credentials has changed since the constructor checked it.
+                raise SinkUnavailable(str(error), unknown=False) from None
+            loop = ConnectionLoop(f"connection {self.config.name}")
+            try:
+                loop.submit(connection.open()).result(seconds)
+                self._link, self._connected_at = (loop, connection), time.monotonic()
+                return self._link
+            except TimeoutError:
+                reasons.append(f"{address}: no answer within {seconds:.2g} s")
+            except SinkUnavailable as error:
+                reasons.append(f"{address}: {error.reason}")
+            finally:
+                if self._link is None:
+                    loop.end(connection.close)
+        raise SinkUnavailable("; ".join(sorted(reasons)), unknown=False)
+
+
+async def _publish(connection: Connection[EncodedT], encoded: Mapping[int, EncodedT], transfer: Transfer) -> None:
+    for wave in transfer.outcomes.waves():
+        if not transfer.may_publish():
+            return
+        await connection.publish([encoded[position] for position in wave], transfer)
