@@ -85,7 +85,7 @@ class Storage:
                 raise ValueError(f"{wrong[0]} must be a string")
             check_files(self._given, ["verify"])
             # Since 1.36, boto3 appends a checksum to the body. Some storage refuses that, and some stores it as data.
-            plain = {_CHECKSUMS: "when_required"} if _CHECKSUMS in Config.OPTION_DEFAULTS else {}
+            plain = {_CHECKSUMS: "when_required"} if hasattr(Config(), _CHECKSUMS) else {}
             ours = Config(connect_timeout=timeout / 2, read_timeout=timeout, **plain)
             once = Config(retries={"total_max_attempts": 1, "mode": "standard"})
             self._config = ours.merge(Config(**self._given.get("config", {}))).merge(once)

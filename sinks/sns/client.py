@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
-from urllib.parse import urlencode
+
+from botocore.awsrequest import AWSRequest
 
 from sinks.base import SinkConfig
 from sinks.shared.aws.client import AwsClient
@@ -28,7 +29,7 @@ class SnsClient(AwsClient):
     def __init__(self, config: SinkConfig[AwsOptions]) -> None:
         super().__init__(config)
         if self._sender.meta.config.signature_version == "v4":  # Other versions add their fields to the form.
-            self._sender.meta.events.register_last("before-call", _encode_form)
+            self._sender.meta.events.register("request-created.sns.PublishBatch", _keep_encoded_form)
 
     def attributes(self, arn: str) -> dict[str, str]:
         """Return all attributes of a topic. Raises `AwsError`."""
@@ -49,7 +50,9 @@ class SnsClient(AwsClient):
         return answer
 
 
-def _encode_form(params: dict[str, Any], **_: Any) -> None:
-    """Encode a request's body. botocore would do that each time it reads the body, up to five times a request."""
-    if isinstance(params["body"], dict):
-        params["body"] = urlencode(params["body"], doseq=True).encode()
+def _keep_encoded_form(request: AWSRequest, **_: Any) -> None:
+    """Keep the body as botocore has encoded it. botocore encodes a form anew each time that its signer reads the body.
+
+    With payloads of 4 kB that triples the CPU time of a call, and the CPU limits the sink also if SNS is far away.
+    """
+    request.data = request.body

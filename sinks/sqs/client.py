@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sinks.base import SinkConfig
-from sinks.basics.deprecation import moved
-from sinks.shared.aws.client import AwsClient
-from sinks.shared.aws.errors import NotSent
-from sinks.shared.aws.options import LARGEST, AwsOptions
-from sinks.sqs.encoding import encode_entries_directly
+from sinks.aws.client import AwsClient
+from sinks.aws.errors import NotSent
+from sinks.aws.options import LARGEST
+from sinks.deprecation import moved
 from sinks.sqs.options import names_of, region_mismatch
 
 if not TYPE_CHECKING:
@@ -40,11 +38,6 @@ class SqsClient(AwsClient):
 
     service = "sqs"
     queue = AwsClient.destination
-
-    def __init__(self, config: SinkConfig[AwsOptions]) -> None:
-        super().__init__(config)
-        if not self._sending_config.parameter_validation:
-            encode_entries_directly(self._sender)
 
     def counts(self, name: str) -> QueueCounts:
         """Return the approximate numbers of a queue's messages. Raises `AwsError`."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from typing import Any, Final
 
-from botocore.exceptions import HTTPClientError
 from urllib3.exceptions import ClosedPoolError
 
 MAX_AGE_S: Final = 30.0
@@ -31,5 +30,4 @@ def _repeat_if_pool_closed(caught_exception: Exception | None, **_: Any) -> int 
 
     Before version 2, urllib3 closes a pool even if another thread is about to take a connection from it.
     """
-    cause = caught_exception.kwargs.get("error") if isinstance(caught_exception, HTTPClientError) else None
-    return 0 if isinstance(cause, ClosedPoolError) else None
+    return 0 if caught_exception and isinstance(caught_exception.__context__, ClosedPoolError) else None

@@ -1,12 +1,16 @@
 """The SNS sink against moto, and against the errors of SNS's service model, which moto never gives."""
 
 import json
+import re
 from contextlib import closing
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlencode
 
 import botocore.session
 import pytest
+from botocore import awsrequest
+from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 from cloudevents.core.formats.json import JSONFormat
 
 from sinks.base import DELIVERED, Defer, Reject, SinkConfig, SinkUnavailable
@@ -148,6 +152,21 @@ def test_a_request_has_the_form_that_botocore_sends(receiver, signature):
     assert form["PublishBatchRequestEntries.member.1.Message"] == one.payload.decode()
     assert request.body == AWSRequest("POST", receiver.url, data=form).body
     assert ("Signature" in form, "Authorization" in request.headers) == (signature == "v2", signature == "v4")
+
+
+def test_a_form_is_encoded_once_and_signed_as_it_is_sent(receiver, monkeypatch):
+    encoded = []
+    monkeypatch.setattr(awsrequest, "urlencode", lambda form, **how: encoded.append(form) or urlencode(form, **how))
+    receiver.answer = lambda request: ACCEPTED
+    with opened({**KEYS, "endpoint_url": receiver.url}, f"{ACCOUNT}:a", size_limit=1024) as sink:
+        assert list(sink.send(batch([message(1, payload='"Zoë & +"'.encode())]))) == [DELIVERED]
+    assert len(encoded) == 1
+    (request,) = receiver.requests
+    names, signature = re.findall(r"(?:SignedHeaders|Signature)=([^,]+)", request.headers["Authorization"])
+    arrived = AWSRequest("POST", receiver.url, {name: request.headers[name] for name in names.split(";")}, request.body)
+    arrived.context["timestamp"] = request.headers["X-Amz-Date"]
+    signer = SigV4Auth(Credentials(KEYS["aws_access_key_id"], KEYS["aws_secret_access_key"]), "sns", "eu-central-1")
+    assert signature == signer.signature(signer.string_to_sign(arrived, signer.canonical_request(arrived)), arrived)
 
 
 def test_publishing_needs_no_other_permission(receiver):

@@ -7,6 +7,7 @@ import boto3
 import pytest
 from botocore import handlers
 from botocore.client import BaseClient
+from botocore.loaders import JSONFileLoader
 
 from sinks.base import DELIVERED
 from sinks.testing import message
@@ -69,23 +70,21 @@ def test_hook_of_the_default_session_changes_each_send_also_after_new_credential
 
 
 @pytest.mark.parametrize("event", ["before-parameter-build", "before-parameter-build.sqs.SendMessageBatch"])
-def test_entries_that_a_hook_changes_are_encoded_as_botocore_does_it(sqs_stub, event):
-    bodies = []
-
+def test_entries_that_a_hook_changes_are_sent_whole(sqs_stub, event):
     def add_trace(params, **_):
         for entry in params.get("Entries", ()):
             entry["MessageAttributes"]["trace"] = {"DataType": "Binary", "BinaryValue": b"\xff\x00"}
 
-    hooks = default_hooks()
-    hooks.register_last(event, add_trace)
-    hooks.register("before-call.sqs.SendMessageBatch", lambda params, **_: bodies.append(params["body"]))
+    default_hooks().register_last(event, add_trace)
     messages = [*MESSAGES[:3], message(3, payload='"Zoë \U0001f600"'.encode(), headers={"é": 1})]
-    # With its own validation, botocore encodes the entries.
     for client in (sqs_stub.client, sqs_stub.client | {"config": {"parameter_validation": True}}):
         with opened(client) as sink:
             assert send(sink, messages) == [DELIVERED] * 4
-    ours, botocores = bodies
-    assert (ours, ours.count(b'"/wA="')) == (botocores, 4)
+    unchecked, validated = (call.entries for call in sqs_stub.sends())
+    assert unchecked == validated
+    assert [(one["MessageBody"].encode(), one["MessageAttributes"]["trace"]["BinaryValue"]) for one in unchecked] == [
+        (one.payload, "/wA=") for one in messages
+    ]
 
 
 def test_default_session_gives_only_its_hooks_and_gets_none(sqs_stub, monkeypatch):
@@ -103,6 +102,18 @@ def test_default_session_gives_only_its_hooks_and_gets_none(sqs_stub, monkeypatc
     answer = theirs.send_message_batch(QueueUrl=sqs_stub.queue_url("q"), Entries=[{"Id": "0", "MessageBody": "x"}])
     theirs.close()
     assert len(answer["Successful"]) == 1
+
+
+def test_further_sinks_read_no_service_model_again(sqs_stub, monkeypatch):
+    with opened(sqs_stub.client) as sink:
+        assert send(sink, [message(1)]) == [DELIVERED]
+    read, load = [], JSONFileLoader.load_file
+    monkeypatch.setattr(JSONFileLoader, "load_file", lambda loader, path: read.append(path) or load(loader, path))
+    with opened(sqs_stub.client) as sink:
+        assert send(sink, [message(2)]) == [DELIVERED]
+    assert read == []
+    boto3.client("sqs", **sqs_stub.client).close()
+    assert read, "a session with a loader of its own reads them"
 
 
 def test_call_that_a_hook_delays_beyond_its_batch_is_not_sent(sqs_stub):
