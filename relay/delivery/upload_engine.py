@@ -3,54 +3,25 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import cast
 
-from relay.claims.queue import Queue
 from relay.claims.regrouping import regroup
 from relay.delivery.active import USUAL, ActiveClaim
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.endings import Ending, ids_by_claim
-from sinks.base import DELIVERED, Message, Outcome, Sink
-from sinks.contract.concurrency import Call, Capacity, Concurrent, Uploading
-from sinks.runtime.executors import ThreadPool
-from sinks.runtime.scheduling.jobs import Job, link_lanes
-
-UPLOADS = Capacity(2, 2, has_rivals=True)
-"""The uploads that a worker runs at once. Each keeps a large payload in memory."""
-
-
-class _Uploads(Concurrent):
-    """Runs uploads as the scheduler's calls. `DELIVERED` means that the message is ready for its batch."""
-
-    def __init__(self, name: str) -> None:
-        self.planned: dict[int, Callable[[], Message]] = {}
-        self.done: dict[int, Message] = {}
-        self.threads = ThreadPool(f"uploads {name}")
-
-    def capacity(self, destination: str | None = None) -> Capacity:
-        return UPLOADS
-
-    def start(self, call: Call) -> None:
-        self.threads.run(partial(self._upload, call), call.fail)
-
-    def _upload(self, call: Call) -> Callable[[], None]:
-        number = call.messages[0].id
-        self.done[number] = call.origin.context.copy().run(self.planned[number])
-        return partial(call.end, [DELIVERED])
+from sinks.base import DELIVERED, Message, Outcome
+from sinks.concurrency import Uploading
+from sinks.scheduling.jobs import Job, link_lanes
 
 
 class UploadEngine(CallEngine):
-    """Schedules only the uploads. A key's messages wait for them together, and all others are sent at once."""
+    """Makes only the uploads as calls. A key's messages wait for them together, and all others are sent at once.
 
-    def __init__(self, queue: Queue, sink: Sink, **arguments: Any) -> None:
-        super().__init__(queue, sink, **arguments)
-        self._uploads = _Uploads(self.name)
-
-    def _callee(self) -> Concurrent:
-        return self._uploads
+    For a job here, `DELIVERED` means that its message is ready for a batch.
+    """
 
     def _room(self, *, top_up: bool = False) -> int:
         return self._scheduler.space(self._feed) if self._may_claim() else 0
@@ -75,17 +46,12 @@ class UploadEngine(CallEngine):
         for job in large:
             job.outcome = DELIVERED
             with suppress(Exception):  # The send tries again, and its error is handled like any other.
-                self._uploads.planned[job.message.id], job.outcome = sink.upload(job.message), None
+                job.message, job.outcome = sink.plan_upload(job.message), None
         if large and first.next is not None:
             self._endings.expect(active, [first])
 
     def _settle(self, ending: Ending) -> None:
-        uploaded = {}
-        for job in ending.jobs:
-            self._uploads.planned.pop(job.message.id, None)
-            message = self._uploads.done.pop(job.message.id, job.message)
-            if job.outcome is DELIVERED:
-                uploaded[message.id] = message
+        uploaded = {job.message.id: job.message for job in ending.jobs if job.outcome is DELIVERED}
         rest = [job for job in ending.jobs if job.message.id not in uploaded]
         if rest or not uploaded:
             super()._settle(ending._replace(jobs=rest))
@@ -109,7 +75,3 @@ class UploadEngine(CallEngine):
 
     def _time_calls(self, jobs: Sequence[Job]) -> None:
         """An upload is no send."""
-
-    def close(self) -> None:
-        self._uploads.threads.close()
-        super().close()

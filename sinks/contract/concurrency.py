@@ -112,7 +112,7 @@ class Call:
 
 
 class Concurrent(ABC):
-    """A sink without a fence that makes single calls. The scheduler decides which call starts when."""
+    """A sink that makes single calls, which have no fence. The scheduler decides which call starts when."""
 
     has_broker: bool = True
     """False if the destinations have nothing in common, so that a fault of one says nothing about the sink."""
@@ -142,15 +142,17 @@ class Concurrent(ABC):
         return None
 
 
-class Uploading(ABC):
-    """A sink that has to upload some messages before it can send them."""
+class Uploading(Concurrent):
+    """A sink that has to upload some messages before it can send them. Each upload is a call."""
 
     @abstractmethod
     def is_large(self, message: Message) -> bool:
         """Return whether a message needs an upload."""
 
     @abstractmethod
-    def upload(self, message: Message) -> Callable[[], Message]:
-        """Return a function that uploads a large message, in any thread. `send` takes its result in the message's
-        place, also if the upload has failed.
+    def plan_upload(self, message: Message) -> Message:
+        """Return a large message with its body encoded. Call it in the thread that sends, which owns the encoders.
+
+        If the sink does not take calls, `start` only uploads such a message. `send` then takes it, also if the upload
+        has failed.
         """

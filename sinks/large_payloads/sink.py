@@ -9,15 +9,27 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 from uuid import UUID, uuid4
 
-from sinks.base import BadOption, Batch, Defer, Message, MissingExtra, Outcome, Reject, Retry, Sink, Unsendable
-from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
+from sinks.base import (
+    DELIVERED,
+    BadOption,
+    Batch,
+    Defer,
+    Message,
+    MissingExtra,
+    Outcome,
+    Reject,
+    Retry,
+    Sink,
+    Unsendable,
+)
+from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.labels import label_of
@@ -31,8 +43,10 @@ if TYPE_CHECKING:
 COLLECT_AFTER_BYTES: Final = 32 * 2**20
 """The bytes of large payloads after which garbage is collected. Python's own trigger counts objects and not bytes, and
 a client's exception can keep a whole batch alive in a cycle."""
-UPLOADS: Final = Capacity(4, 4, has_rivals=True, is_apart=True)
-"""The large messages that a sink with single calls uploads and sends at once. Each is kept in memory meanwhile."""
+UPLOADS: Final = Capacity(2, 2, has_rivals=True)
+"""The large messages that a sink with whole batches uploads at once. Each is kept in memory meanwhile."""
+UPLOADS_WITH_SENDS: Final = Capacity(4, 4, has_rivals=True, is_apart=True)
+"""The same for a sink with single calls, where a message keeps its slot until it is sent."""
 SLOWEST_UPLOAD: Final = 100_000
 """The bytes per second below which an upload counts as stuck."""
 
@@ -46,11 +60,13 @@ class _Prepared(NamedTuple):
     """For each message of the original batch: its outcome, or None if the sink gets it."""
 
 
-class _Uploaded(Message):
-    """A large message whose upload has ended."""
+class _Upload(Message):
+    """A large message on its way to the storage."""
 
+    pending: bytes | None = None
+    """The body that is still to be stored."""
     result: Message | Defer
-    """What the sink gets in its place, or else its outcome."""
+    """Once nothing is pending: what the sink gets in the message's place, or else its outcome."""
 
 
 def open_storage(options: LargePayloads, sink: str, timeout: float, *, patient: bool = False) -> Storage:
@@ -62,7 +78,7 @@ def open_storage(options: LargePayloads, sink: str, timeout: float, *, patient: 
     return Storage(options, sink, timeout, patient=patient)
 
 
-class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
+class LargePayloadSink(Sink, Uploading, Examined):
     """Stands in front of `sink`. To the relay, the storage is one more destination of that sink: while it is down, the
     large messages and the later ones of their keys wait, and all others go on.
 
@@ -113,24 +129,26 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
         return isinstance(self._sink, Concurrent) and self._sink.takes_calls
 
     def capacity(self, destination: str | None = None) -> Capacity:
-        return UPLOADS if destination == self._url else cast(Concurrent, self._sink).capacity(destination)
+        if not self.takes_calls:
+            return UPLOADS
+        return UPLOADS_WITH_SENDS if destination == self._url else cast(Concurrent, self._sink).capacity(destination)
 
     def lane(self, message: Message, destination: str | None) -> str | None:
         return cast(Concurrent, self._sink).lane(message, destination) if self.takes_calls else None
 
     def start(self, call: Call) -> None:
-        if any(map(self.is_large, call.messages)):
-            self._threads.run(partial(call.origin.context.copy().run, self._prepare_call, call), call.fail)
-        else:
+        if self.takes_calls and not any(map(self.is_large, call.messages)):
             self._prepare_call(call)()
+        else:
+            self._threads.run(partial(call.origin.context.copy().run, self._prepare_call, call), call.fail)
 
     def _prepare_call(self, call: Call) -> Callable[[], None]:
         """Upload what is large. Return the function that passes the call on to the sink, or else ends it."""
+        if not self.takes_calls:
+            self._store(call.messages[0])
+            return partial(call.end, [DELIVERED])  # The message is ready for its batch.
         origin, above = call.origin, self._above
-        try:
-            prepared = self._prepare(Batch(uuid4(), call.messages, origin.claimed_us))
-        except BaseException as error:  # noqa: BLE001 - no message may stop the relay
-            return partial(call.fail, error)
+        prepared = self._prepare(Batch(uuid4(), call.messages, origin.claimed_us))
 
         def end(_: Call, results: Sequence[Result]) -> None:
             rest = iter(results)
@@ -149,7 +167,7 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
                     cast(Concurrent, self._sink).start(inner)
                 else:
                     inner.end([NOT_SENT] * len(inner.messages))
-            except BaseException as error:  # noqa: BLE001 - as above
+            except BaseException as error:  # noqa: BLE001 - no message may stop the relay
                 call.fail(error)
 
         return pass_on
@@ -157,30 +175,31 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
     def is_large(self, message: Message) -> bool:
         return _is_above(message, self._above)
 
-    def upload(self, message: Message) -> Callable[[], _Uploaded]:
+    def plan_upload(self, message: Message) -> _Upload:
+        upload = _Upload(*message)
+        upload.result = message = _without_references(message)
+        # The sink rejects such a message, after asking its fence whether an earlier claim delivered it.
+        with suppress(Unsendable, UnicodeError):
+            if isinstance(body := self._referring.body_of(message), Defer):
+                upload.result = body
+            else:
+                upload.pending = body
+        return upload
+
+    def _store(self, message: Message) -> Message | Defer:
+        """Upload a large message unless that has been tried. Return what the sink gets for it, or else its outcome."""
         from sinks.large_payloads.storage import StorageError
 
-        uploaded = _Uploaded(*message)
-        uploaded.result = message = _without_references(message)
-        try:
-            body = self._referring.body_of(message)  # A sink's encoders belong to the calling thread.
-        except (Unsendable, UnicodeError):
-            return lambda: (
-                uploaded
-            )  # The sink rejects it, after asking its fence whether an earlier claim delivered it.
-
-        def store() -> _Uploaded:
+        upload = message if isinstance(message, _Upload) else self.plan_upload(message)
+        if upload.pending is not None:
+            plain = cast(Message, upload.result)
             try:
-                if isinstance(body, Defer):
-                    uploaded.result = body
-                else:
-                    reference = self._storage.put(message.message_id, body, label_of(message))
-                    uploaded.result = self._referring.with_reference(message, reference)
+                reference = self._storage.put(plain.message_id, upload.pending, label_of(plain))
+                upload.result = self._referring.with_reference(plain, reference)
             except StorageError as error:
-                uploaded.result = Defer(f"the payload cannot be stored: {error}", self._url)
-            return uploaded
-
-        return store
+                upload.result = Defer(f"the payload cannot be stored: {error}", self._url)
+            upload.pending = None
+        return upload.result
 
     def _prepare(self, batch: Batch) -> _Prepared:
         if self._uncollected_bytes > COLLECT_AFTER_BYTES:
@@ -195,12 +214,10 @@ class LargePayloadSink(Sink, Concurrent, Uploading, Examined):
                 messages[position] = _without_references(message)
                 continue
             self._uncollected_bytes += len(message.data)
-            if isinstance(message, _Uploaded):
-                result = message.result
-            elif outage or batch.lost() or batch.stopping():
-                result = outage or NOT_SENT
+            if isinstance(message, _Upload) or not (outage or batch.lost() or batch.stopping()):
+                result = self._store(message)
             else:
-                result = self.upload(message)().result
+                result = outage or NOT_SENT
             if isinstance(result, Defer):
                 outcomes[position] = result
                 outage = result if result.destination == self._url else outage

@@ -2,6 +2,8 @@
 
 import gc
 import json
+import signal
+import threading
 import weakref
 from contextlib import suppress
 from unittest.mock import ANY
@@ -20,7 +22,7 @@ from sinks.testing import batch, message
 from tests import redis_sinks
 from tests.harness.cutover import PATIENT
 from tests.servers.base import wait_until
-from tests.servers.moto import REGION
+from tests.servers.moto import KEYS, REGION
 from tests.servers.proxy import Direction
 from tests.servers.webhooks import Raw
 
@@ -187,6 +189,23 @@ def test_an_outage_counts_no_attempt_and_other_keys_flow(outbox, redis_url, buck
     rest = received()[2:]
     assert (sorted(rest), rest[0]) == ([large.encode()] * 2 + [b"1"], large.encode())
     assert outbox.count(table="dead") == 0
+
+
+def test_a_stop_waits_for_a_running_upload_and_sends_its_message_once(outbox, redis_url, redis_client, receiver):
+    may_answer = threading.Event()
+    receiver.answer = lambda request: may_answer.wait(60) and 200
+    table = {"bucket": "payloads", "above": "1KiB", "client": {**KEYS, "region_name": REGION}}
+    table["client"]["endpoint_url"] = receiver.url
+    stream = {"type": "redis-stream", "url": redis_url, "order": "key", "large_payloads": table}
+    outbox.configure({"main": stream}, send_timeout="1h", lease="2h")
+    outbox.insert(key="a", payload=LARGE.decode())
+    with outbox.relay("--grace", "1h") as relay:
+        wait_until(lambda: receiver.requests)
+        relay.signal(signal.SIGTERM)
+        wait_until(lambda: relay.events("relay_draining"))
+        may_answer.set()
+        assert relay.exit_code() == 0
+    assert ([one.body for one in receiver.requests], redis_client.xlen("main"), outbox.count()) == ([LARGE], 1, 0)
 
 
 def rule(**parts):
