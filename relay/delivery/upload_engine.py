@@ -13,8 +13,8 @@ from relay.delivery.active import USUAL, ActiveClaim
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.endings import Ending, ids_by_claim
 from sinks.base import DELIVERED, Message, Outcome
-from sinks.concurrency import Uploading
-from sinks.scheduling.jobs import Job, link_lanes
+from sinks.contract.concurrency import Uploading
+from sinks.runtime.scheduling.jobs import Job, link_lanes
 
 
 class UploadEngine(CallEngine):

@@ -29,7 +29,7 @@ from sinks.base import (
     Sink,
     Unsendable,
 )
-from sinks.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
+from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Result, Uploading
 from sinks.doctor import Backlog, Examined, Finding
 from sinks.key_order import NOT_SENT, BatchOutcomes
 from sinks.large_payloads.labels import label_of

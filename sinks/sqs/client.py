@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from sinks.aws.client import AwsClient
-from sinks.aws.errors import NotSent
-from sinks.aws.options import LARGEST
-from sinks.deprecation import moved
+from sinks.basics.deprecation import moved
+from sinks.shared.aws.client import AwsClient
+from sinks.shared.aws.errors import NotSent
+from sinks.shared.aws.options import LARGEST
 from sinks.sqs.options import names_of, region_mismatch
 
 if not TYPE_CHECKING:
