@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Any
 
 from urllib3.exceptions import ClosedPoolError
 
-MAX_AGE_S: Final = 30.0
-"""The age in seconds from which a connection gets no further request, so that a busy client follows a change of DNS."""
+from sinks.contract.options import MAX_AGE_S
 
 
 def limit_connection_age(client: Any) -> None:

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 from sinks.base import BadOption, Message, SinkConfig
 from sinks.contract.concurrency import Call, Capacity
 from sinks.references import REFERENCE, Reference, Referring
-from sinks.runtime.executors import ThreadPool, Watchdog
+from sinks.runtime.executors import ThreadPool
+from sinks.runtime.hosting.watcher import WATCHER
 from sinks.runtime.scheduling.batches import ScheduledSink
 from sinks.shared.aws.attributes import MOST_NAMED
 from sinks.shared.aws.call_sender import CallSender
@@ -58,7 +59,6 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
         self._client: ClientT | None = None
         self._lock = threading.Lock()
         self._threads = ThreadPool(f"aws {config.name}")
-        self._watchdog = Watchdog(f"aws {config.name} timeouts", lambda: self.config.send_timeout, self._abandon)
 
     @property
     def takes_calls(self) -> bool:
@@ -115,16 +115,13 @@ class AwsSink(ScheduledSink[AwsOptionsT], Referring, Generic[AwsOptionsT, Client
 
     def _send(self, call: Call) -> Callable[[], None]:
         sender = CallSender(call, self._maker, self._open(), self.config.send_timeout)
-        self._watchdog.watch(sender)
-        try:
+        with WATCHER.time_limit(self.config.send_timeout, partial(self._abandon, sender)):
             results = sender.run()
-        finally:
-            is_in_time = self._watchdog.release(sender)
         if sender.has_bad_credentials:
             self._discard(sender.client)  # A fresh session reads fresh credentials.
         elif sender.client is not self._client:
             sender.client.close()
-        return partial(call.end, results) if is_in_time else lambda: None
+        return partial(call.end, results)  # It has no effect if `_abandon` has ended the call.
 
     def _abandon(self, sender: CallSender) -> None:
         results = sender.abandon()
