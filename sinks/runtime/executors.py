@@ -1,4 +1,4 @@
-"""The places where calls run: a pool of threads, an event loop, and a watchdog for their time limits.
+"""The places where calls run: a pool of threads, and an event loop.
 
 All threads are daemons. The standard library's pool would delay the exit of the process until its work has ended.
 """
@@ -8,14 +8,13 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -148,54 +147,3 @@ class EventLoop:
                 self._on_error(error)
         # Unlike `asyncio.run`, this does not wait for a DNS look-up that hangs.
         self.loop.close()
-
-
-class Watchdog(Generic[T]):
-    """Gives each item the same time limit. Its one thread runs only while there are items, and for a second more.
-
-    Args:
-        expire: called in that thread with an item whose time is up.
-    """
-
-    def __init__(self, name: str, seconds: Callable[[], float], expire: Callable[[T], None]) -> None:
-        self._name = name
-        self._seconds = seconds
-        self._expire = expire
-        self._started: dict[T, float] = {}
-        self._lock = threading.Lock()
-        self._is_running = False
-
-    def watch(self, item: T) -> None:
-        """Raises `RuntimeError` if the thread cannot be started."""
-        self._started[item] = time.monotonic()
-        if self._is_running:
-            return
-        with self._lock:
-            if not self._is_running:
-                try:
-                    threading.Thread(target=self._serve, name=self._name, daemon=True).start()
-                except RuntimeError:
-                    del self._started[item]
-                    raise
-                self._is_running = True
-
-    def release(self, item: T) -> bool:
-        """Stop watching an item. Return False if its time was up, so that `expire` gets it."""
-        return self._started.pop(item, None) is not None
-
-    def _serve(self) -> None:
-        while True:
-            time.sleep(self._until_next())
-            started_by = time.monotonic() - self._seconds()
-            for item in [item for item, at in self._started.copy().items() if at <= started_by and self.release(item)]:
-                self._expire(item)
-            with self._lock:
-                # In this order, because `watch` adds its item before it reads the flag.
-                self._is_running = False
-                if not self._started:
-                    return
-                self._is_running = True
-
-    def _until_next(self) -> float:
-        now = time.monotonic()
-        return max(0.0, min(min(self._started.copy().values(), default=now) + self._seconds() - now, 1.0))
