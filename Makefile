@@ -154,6 +154,7 @@ check: venv docs
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
+	$(BIN)/pytest -q tests/unit/test_layers.py
 
 # `python -m` lets Zensical import release/. Its cache would miss a change of a command's help.
 docs: venv

@@ -15,79 +15,25 @@ from __future__ import annotations
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import asdict, dataclass, field, replace
-from itertools import chain, groupby, islice
-from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple
-from uuid import UUID
+from dataclasses import dataclass, field
+from itertools import groupby, islice
+from typing import Any
 
 from psycopg import Connection
 from psycopg.errors import DeadlockDetected
 
-from relay.admin import audit, jids
+from relay.admin import audit, erase_search
+from relay.admin.erase_search import UNDELIVERED, Found, Place, Progress, Selection, Step
+from relay.admin.stored_payloads import StoredPayloads
 from relay.basics.statements import statement
 from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.errors import RelayError
 
-if TYPE_CHECKING:
-    from relay.admin.stored_payloads import StoredPayloads
-
-Place = Literal["pending", "dead", "history"]
-PLACES: Final[tuple[Place, ...]] = ("pending", "dead", "history")
-
-PAGE_MESSAGES = 100_000
-"""The most messages of one sink and place that one search returns."""
-STEP_BYTES = 1_000_000
-"""The stored size of the message_ids, keys and headers that one step reads from the history."""
-STEP_ROWS = 2000
-"""The most history rows that one step reads."""
 BATCH_MESSAGES = 1000
 BATCH_ROWS = 20
 """The most history rows that one transaction rewrites. Each has all the payloads of one settle."""
 POLL_INTERVAL_S = 0.25
-
-Progress = Callable[[str, int | None], AbstractContextManager[Callable[[int], None]]]
-"""A reporter of progress, such as `relay.runtime.terminal.progress`."""
-
-
-class Step(NamedTuple):
-    """The first and the last history batch that one search reads."""
-
-    lowest: int | None
-    highest: int | None
-
-
-UNDELIVERED: Final = Step(None, None)
-"""The search of pending and dead messages."""
-
-
-@dataclass(frozen=True, slots=True)
-class Selection:
-    """The messages to erase. All given conditions must match; the fields are as in `relay.admin.messages.Filters`."""
-
-    message_ids: list[UUID] | None = None
-    key: str | None = None
-    header: str | None = None
-    header_values: list[str] | None = None
-    sink: str | None = None
-    kind: str | None = None
-    last: int = 0
-    """The highest id when `select` ran. Later messages match only as copies of one created before `began`."""
-    began: str = "-infinity"
-
-
-class Found(NamedTuple):
-    """The selected messages of one sink in one place."""
-
-    place: Place
-    sink: str
-    messages: int
-    ids: list[int]
-    """The ids of the first `PAGE_MESSAGES`."""
-    addresses: list[str | None]
-    """For each of `ids`: its ctid if it is pending, or its batch in the history."""
-    message_ids: list[UUID]
 
 
 @dataclass(slots=True)
@@ -108,50 +54,12 @@ class Erasure:
     """The objects of large payloads, which are deleted with their messages; None if no sink has any."""
 
 
-def _silent(what: str, total: int | None) -> AbstractContextManager[Callable[[int], None]]:
-    return nullcontext(lambda more: None)
-
-
-def select(
-    database: Database, wanted: Selection, ids: list[int] | None = None, on_progress: Progress = _silent
-) -> Selection:
-    """Return `wanted` without messages that are written from now on.
-
-    Args:
-        ids: row ids. Their message_ids are added to the selection, so that the copies in other sinks match too.
-            So are those of the jids among `wanted.message_ids`.
-
-    Raises:
-        ValueError: there is no message, key or header to select by, so everything would match.
-    """
-    if ids is None and wanted.message_ids is None and wanted.key is None and wanted.header is None:
-        raise ValueError("expected a message, a key or a header to select by, got none")
-    ((last, began),) = database.query(statement("erase/begin"))
-    named = {"ids": ids or [], "jids": jids.prefixes(wanted.message_ids)}
-    if ids is not None or named["jids"]:
-        rows = _query(database, "undelivered_ids", **named)
-        for step in _history_steps(database, Selection(), on_progress):
-            rows += _query(database, "delivered_ids", **named, **step._asdict())
-        wanted = replace(wanted, message_ids=[*(wanted.message_ids or ()), *dict.fromkeys(one for (one,) in rows)])
-    return replace(wanted, last=last, began=began)
-
-
-def find(database: Database, selection: Selection, on_progress: Progress = _silent) -> list[Found]:
-    """Return the selected messages in groups, each of one sink and place. `selection` is a result of `select`. A
-    message that is delivered meanwhile may be in two groups.
-    """
-    groups = _find(database, selection, UNDELIVERED)
-    for step in _history_steps(database, selection, on_progress):
-        groups += _find(database, selection, step)
-    return groups
-
-
 def erase(
     database: Database,
     selection: Selection,
     *,
     wait: float,
-    on_progress: Progress = _silent,
+    on_progress: Progress = erase_search.silent,
     payloads: StoredPayloads | None = None,
 ) -> Erasure:
     """Erase the selected messages. A claimed one is erased from wherever its settle leaves it.
@@ -163,7 +71,7 @@ def erase(
     result = Erasure(payloads=payloads)
     if payloads is not None:
         # First, because after an interruption nothing would lead from the selection to an object without a label.
-        payloads.note(find(database, selection, on_progress))
+        payloads.note(erase_search.find(database, selection, on_progress))
         payloads.delete(everywhere=False)
     after = 0
     while True:
@@ -172,72 +80,17 @@ def erase(
         with on_progress("erased", None) as advance:
             _erase_all(database, selection, UNDELIVERED, result, wait=wait, advance=advance)
         before = result.erased.total()
-        for step in _history_steps(database, selection, on_progress, after):
+        for step in erase_search.history_steps(database, selection, on_progress, after):
             _erase_all(database, selection, step, result, wait=wait)
         if result.remaining or result.erased.total() == before:
             break
         after = drawn
     if payloads is not None:
         payloads.delete(everywhere=True)
-    for sink, key_hash in stuck_keys(database, selection):
+    for sink, key_hash in erase_search.stuck_keys(database, selection):
         with database.transaction() as conn:
             audit.record(conn, _clean_keys(conn, sink, [key_hash], [], result))
     return result
-
-
-def named_alone(selection: Selection) -> list[UUID]:
-    """Return the message_ids that are selected even if the database has forgotten them: those without conditions."""
-    return list(selection.message_ids or ()) if (selection.key, selection.header, selection.kind) == (None,) * 3 else []
-
-
-def owners(database: Database, selection: Selection, message_ids: list[UUID]) -> Iterator[tuple[Any, ...]]:
-    """Yield each message that has one of these ids: its sink, its message_id, whether it is selected, and the SHA-256
-    of its content."""
-    for step in chain([UNDELIVERED], _history_steps(database, selection, _silent)):
-        yield from _query(database, "owners", **asdict(selection), **step._asdict(), shared=message_ids)
-
-
-def stuck_keys(database: Database, selection: Selection) -> list[tuple[Any, ...]]:
-    """Return sink and hash of the stuck keys that `erase` deletes even without messages: the selection is their key."""
-    if selection.key is None or (selection.message_ids, selection.header, selection.kind) != (None, None, None):
-        return []
-    return database.query(statement("erase/keys_named"), asdict(selection))
-
-
-def mentions(database: Database, selection: Selection) -> dict[str, int]:
-    """Return, by table, the number of operators' records that have the selection's key or header value."""
-    return dict(database.query(statement("erase/mentions"), asdict(selection)))
-
-
-def old_statistics(database: Database) -> list[str]:
-    """Return the tables whose planner statistics still have content from before the schema kept it out."""
-    return [name for (name,) in database.query(statement("erase/old_statistics"))]
-
-
-def _query(database: Database, name: str, **params: Any) -> list[tuple[Any, ...]]:
-    with database.transaction() as conn:
-        # Not prepared: only a plan for these values leaves out the filters that are not given.
-        return conn.execute(statement(f"erase/{name}"), params, binary=True, prepare=False).fetchall()
-
-
-def _find(database: Database, selection: Selection, step: Step) -> list[Found]:
-    return [Found(*row) for row in _query(database, "find", **asdict(selection), **step._asdict(), most=PAGE_MESSAGES)]
-
-
-def _history_steps(database: Database, selection: Selection, on_progress: Progress, after: int = 0) -> Iterator[Step]:
-    """Yield the steps through the batches behind `after` that exist now, oldest first."""
-    ((upto,),) = _query(database, "last_batch", sink=selection.sink)
-    asked = {**asdict(selection), "upto": upto, "bytes": STEP_BYTES, "batches": STEP_ROWS}
-    first, percent = None, 0
-    with on_progress("percent of the history searched", 100) as advance:
-        while after < upto:
-            ((lowest, after),) = _query(database, "next_batches", **asked, after=after)
-            if lowest is None:
-                return
-            yield Step(lowest, after)
-            first = first or lowest
-            before, percent = percent, 100 * (after - first + 1) // (upto - first + 1)
-            advance(percent - before)
 
 
 def _erase_all(
@@ -254,7 +107,7 @@ def _erase_all(
     while True:
         if step == UNDELIVERED:
             database.query(statement("erase/await_replays"))
-        groups = _find(database, selection, step)
+        groups = erase_search.find_in_step(database, selection, step)
         before = result.erased.total()
         if result.payloads is not None:
             result.payloads.note(groups)

@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 from uuid import UUID
 
-from relay.admin.erase import Found, Selection, named_alone, owners
+from relay.admin.erase_search import Found, Selection, named_alone, owners
 from relay.basics.installation import install_command
 from relay.basics.statements import statement
 from relay.config.settings import BaseSettings
@@ -35,7 +35,7 @@ _AGAIN: Final = bytes.fromhex("4a6aa1")
 
 class StoredPayloads:
     """The selected objects in these storages, which are given by their sinks' names. A storage that fails stops
-    nothing. `selection` is a result of `erase.select`."""
+    nothing. `selection` is a result of `erase_search.select`."""
 
     def __init__(self, storages: Mapping[str, Storage], database: Database, selection: Selection) -> None:
         self._storages = storages

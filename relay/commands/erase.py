@@ -18,7 +18,8 @@ from relay.errors import RelayError, UsageError
 from relay.runtime.terminal import counted, progress, shown
 
 if TYPE_CHECKING:
-    from relay.admin.erase import Erasure, Place
+    from relay.admin.erase import Erasure
+    from relay.admin.erase_search import Place
 
 
 @click.command()
@@ -48,7 +49,7 @@ def erase(
     must match. The copies of all sinks are erased, unless you give --sink. The audit log gets neither the key nor the
     header's value. Brokers and backups keep what they have.
     """
-    from relay.admin import audit
+    from relay.admin import audit, erase_search
     from relay.admin import erase as work
     from relay.admin.messages import header_values
     from relay.admin.stored_payloads import StoredPayloads, open_storages
@@ -62,18 +63,18 @@ def erase(
     name, values = (header[0], header_values(header[1])) if header else (None, None)
     if header and values and isinstance(header[1], ExactText):
         values = values[:1]
-    wanted = work.Selection(message_ids, key, name, values, sink, kind)
+    wanted = erase_search.Selection(message_ids, key, name, values, sink, kind)
     with (
         database_of(options, "relay erase", SCAN_TIMEOUT_S) as (database, settings),
         open_storages(settings, sink) as storages,
     ):
         warn_if_unknown_sink(database, sink)
-        selection = work.select(database, wanted, ids, progress)
+        selection = erase_search.select(database, wanted, ids, progress)
         payloads = StoredPayloads(storages, database, selection) if storages else None
         unknown = [one for one in applied_sinks(database) if one not in settings.shards and sink in (None, one)]
         result = work.Erasure(payloads=payloads)
         if dry_run or not yes:
-            groups = work.find(database, selection, progress)
+            groups = erase_search.find(database, selection, progress)
             for found in groups:
                 result.erased[found.sink, found.place] += found.messages
             if payloads is not None:
@@ -84,7 +85,7 @@ def erase(
                 print_notice(line)
             objects = f" and {counted(len(payloads.found), 'stored payload')}" if payloads else ""
             confirm(f"Erase {counted(result.erased.total(), 'message')}{objects}? This cannot be undone.")
-        elif not (dry_run or yes) and work.stuck_keys(database, selection):
+        elif not (dry_run or yes) and erase_search.stuck_keys(database, selection):
             confirm("The key has no messages, but is stuck or blocked. Erase that record?")
         if not dry_run:
             audited = {
@@ -97,8 +98,8 @@ def erase(
             chosen = {option: value for option, value in audited.items() if value is not None}
             with audit.acting(context.command_path, chosen, reason):
                 result = work.erase(database, selection, wait=wait, on_progress=progress, payloads=payloads)
-        mentions = work.mentions(database, selection)
-        statistics = work.old_statistics(database)
+        mentions = erase_search.mentions(database, selection)
+        statistics = erase_search.old_statistics(database)
     if unknown:
         print_notice(f"Warning: these sinks are not configured here, so any payloads in S3 stay: {', '.join(unknown)}")
     if statistics:
@@ -147,7 +148,7 @@ def _lines(counts: Counter[tuple[str, Place]]) -> list[str]:
 
 
 def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: bool) -> None:
-    from relay.admin.erase import PLACES
+    from relay.admin.erase_search import PLACES
 
     counts = result.erased
     left = sorted(result.payloads.left) if result.payloads else []

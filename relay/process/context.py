@@ -20,7 +20,7 @@ from relay.database.scans import NO_FLOORS
 from relay.delivery.leases import Leases
 from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
-from relay.telemetry.traces import traces_from
+from relay.telemetry.trace_setup import traces_from
 
 
 class Context:

@@ -68,7 +68,7 @@ BOUNDS = {
     "relay.claims.priority.overtaking.MOST_OF_A_SHARD": 100,
     "relay.admin.messages.BATCH_MESSAGES": 100,
     "relay.admin.apply.SCAN_PAGES": 20,
-    "relay.admin.erase.STEP_ROWS": 500,
+    "relay.admin.erase_search.STEP_ROWS": 500,
     "relay.admin.reshard.PAGES": 20,
 }
 """The limits of one statement's work, lowered so that the smaller outbox reaches them too."""

@@ -8,7 +8,7 @@ from contextlib import closing, nullcontext
 
 import pytest
 
-from relay.admin import erase
+from relay.admin import erase, erase_search
 from relay.claims.settlement import Settlement
 from relay.cli import main
 from relay.database.connection import Database
@@ -146,7 +146,7 @@ def test_a_claimed_message_is_erased_after_its_settle(site):
         claim = queue.claim(10)
         assert "a relay has claimed them" in site.run("erase", "--key", SECRET, "--yes", "--wait", "10ms", code=1)
         batches = []
-        selection = erase.select(database, erase.Selection(key=SECRET))
+        selection = erase_search.select(database, erase_search.Selection(key=SECRET))
         running = pool.submit(
             erase.erase, database, selection, wait=60, on_progress=lambda *_: nullcontext(batches.append)
         )
@@ -164,7 +164,7 @@ def test_the_copy_of_a_replay_step_that_is_under_way_is_erased_too(site):
     with closing(Database(site.url)) as database, ThreadPoolExecutor() as pool:
         one = replay.Replay(None, "old", "old", "relay replay", last_batch=replay.horizon(database))
         replay.begin(database, one)
-        selection = erase.select(database, erase.Selection(key="1"))
+        selection = erase_search.select(database, erase_search.Selection(key="1"))
         with closing(Database(site.url)) as replaying:
             first, *rest = replay.steps(replaying.query, one, one.last_batch, 9)
             with replaying.transaction() as conn:
@@ -192,7 +192,7 @@ def test_an_erased_job_of_a_cut_over_counts_as_taken_back(site):
 
 
 def test_more_messages_than_a_search_returns(site, monkeypatch):
-    monkeypatch.setattr(erase, "PAGE_MESSAGES", 7)
+    monkeypatch.setattr(erase_search, "PAGE_MESSAGES", 7)
     monkeypatch.setattr(erase, "BATCH_MESSAGES", 3)
     site.write(100)
     site.deliver()
@@ -227,21 +227,21 @@ def test_a_key_that_is_still_blocked_after_a_discard(site):
 @pytest.fixture
 def searches(site, monkeypatch):
     """The steps that erasures search, in a history of ten batches of which a step reads two."""
-    monkeypatch.setattr(erase, "STEP_ROWS", 2)
+    monkeypatch.setattr(erase_search, "STEP_ROWS", 2)
     site.configure(old={"type": "redis-stream", "url": site.redis_url, "history": "7d", "batch_messages": 5})
     site.write(50)
     site.deliver()
-    steps, find = [], erase._find
-    monkeypatch.setattr(erase, "_find", lambda *given: steps.append(given[-1]) or find(*given))
+    steps, find = [], erase_search.find_in_step
+    monkeypatch.setattr(erase_search, "find_in_step", lambda *given: steps.append(given[-1]) or find(*given))
     return steps
 
 
-@pytest.mark.parametrize(("step_bytes", "batches"), [(erase.STEP_BYTES, 2), (1, 1)])
+@pytest.mark.parametrize(("step_bytes", "batches"), [(erase_search.STEP_BYTES, 2), (1, 1)])
 def test_the_history_is_read_once_in_steps_with_progress(site, searches, monkeypatch, step_bytes, batches):
-    monkeypatch.setattr(erase, "STEP_BYTES", step_bytes)
+    monkeypatch.setattr(erase_search, "STEP_BYTES", step_bytes)
     monkeypatch.setattr("relay.runtime.terminal.PROGRESS_INTERVAL_S", 0)
     assert site.json("erase", "--key", "1", "--dry-run")["history"] == 10
-    steps = [step for step in searches if step != erase.UNDELIVERED]
+    steps = [step for step in searches if step != erase_search.UNDELIVERED]
     read = [site.outbox.count("batch between %s and %s", *step, table="history_batches") for step in steps]
     assert read == [batches] * (10 // batches)
     searches.clear()
@@ -249,19 +249,19 @@ def test_the_history_is_read_once_in_steps_with_progress(site, searches, monkeyp
         main(["erase", "50", "--yes"])
     assert "100 of 100" in site.capture.readouterr().err
     # The step with the message is searched again after its erasure.
-    assert [step for step in searches if step != erase.UNDELIVERED] == [*steps, steps[-1]]
+    assert [step for step in searches if step != erase_search.UNDELIVERED] == [*steps, steps[-1]]
     assert len(history(site)) == 49
 
 
 @pytest.mark.parametrize("delivered", [False, True])
 def test_copies_that_a_replay_makes_between_two_steps_are_erased(site, searches, delivered):
     def replay_once(_):
-        if searches[-1] != erase.UNDELIVERED and not site.outbox.count(table="replays"):
+        if searches[-1] != erase_search.UNDELIVERED and not site.outbox.count(table="replays"):
             site.run("replay", "--sink", "old", "--key", "1", "--yes")
             if delivered:
                 site.deliver()
 
     with closing(Database(site.url)) as database:
-        selection = erase.select(database, erase.Selection(key="1"))
+        selection = erase_search.select(database, erase_search.Selection(key="1"))
         result = erase.erase(database, selection, wait=60, on_progress=lambda *_: nullcontext(replay_once))
     assert (result.erased.total(), site.outbox.count(), len(history(site))) == (10 + 8, 0, 40)

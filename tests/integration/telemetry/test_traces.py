@@ -14,7 +14,8 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from structlog.testing import capture_logs
 
-from relay.telemetry.traces import Traces, traces_from
+from relay.telemetry.trace_setup import traces_from
+from relay.telemetry.traces import Traces
 from tests.harness.outbox import LONG_LEASE, Outbox
 from tests.servers.base import LOCALHOST, wait_until
 
@@ -89,7 +90,7 @@ def test_a_batch_is_a_span_that_links_to_the_writers(outbox: Outbox, received: R
 
 def test_without_the_variables_the_library_is_not_imported() -> None:
     code = """if True:
-        import sys, relay.process.service, relay.telemetry.traces as t
+        import sys, relay.process.service, relay.telemetry.trace_setup as t
         on = {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://localhost:4318"}
         for env in ({}, {**on, "OTEL_SDK_DISABLED": "true"}, {**on, "OTEL_TRACES_EXPORTER": "none"}):
             t.traces_from(env)
