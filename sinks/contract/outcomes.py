@@ -10,6 +10,8 @@ from typing import Final
 
 LONGEST_TRACEBACK: Final = 8000
 """The most characters of a traceback that are stored."""
+MISFIT: Final = "the payload does not fit the arguments"
+"""The beginning of the reason of a `Defer` that is no outage: the message waits for another version of its job."""
 
 
 @dataclass(frozen=True, slots=True)

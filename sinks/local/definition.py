@@ -10,15 +10,13 @@ from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 from zlib import crc32
 
+from sinks.contract.outcomes import MISFIT
 from sinks.local.arguments.codecs import PLAIN, Mismatch
 from sinks.local.arguments.plan import ALL, TYPED, Plan, named_in, parse_exactly
 from sinks.local.message import JobFailure, Message, Reject
 from sinks.local.running import RUNNING, Running
 
 _parse: Final = json.JSONDecoder().decode
-
-MISFIT: Final = "the payload does not fit the arguments"
-"""The beginning of the text of a `Misfit`."""
 
 
 class Misfit(JobFailure):

@@ -17,8 +17,8 @@ from typing import Final
 
 from relay.runtime.log import log
 from sinks.base import Defer, Outcome, Retry
+from sinks.contract.outcomes import MISFIT
 from sinks.contract.sources import NO_HANDLER
-from sinks.local.definition import MISFIT
 
 LONGEST_HOLD_S: Final = 5.0
 """The seconds after which a job that is held back is set aside. Most first retries have ended by then."""
