@@ -28,6 +28,7 @@ from relay.database.connection import Connection, Database
 from relay.errors import DatabaseFull, DatabaseUnavailable
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
+from relay.runtime.timers import Interval
 
 RESERVED: Final = 2
 """The connections that only a sink without one may take, so that a sink whose statements hang leaves some to others."""
@@ -67,7 +68,8 @@ class Pool:
         """The number of connections that sinks are using."""
         self._busy_by_sink: Counter[str] = Counter()
         self._waiting: list[_Request] = []
-        self._refused_at = self._logged_at = -math.inf
+        self._refused_at = -math.inf
+        self._log_timer = Interval(LOG_INTERVAL_S)
 
     def add_owned(self, database: Database) -> None:
         with self._lock:
@@ -109,10 +111,9 @@ class Pool:
     def note_refusal(self, error: DatabaseFull) -> bool:
         """Note that the server had no room for a connection. Return whether there is one to borrow."""
         with self._lock:
-            self._refused_at = now = time.monotonic()
+            self._refused_at = time.monotonic()
             can_borrow = self._must_borrow()
-            if is_news := can_borrow and now >= self._logged_at + LOG_INTERVAL_S:
-                self._logged_at = now
+            is_news = can_borrow and self._log_timer.fire()
         if is_news:
             log.warning("threads take turns on the open connections", code="connections_scarce", reason=str(error))
         return can_borrow
