@@ -90,7 +90,7 @@ class Feed:
     """The time of the next collection that the owner was last told."""
 
     def due_at(self) -> float:
-        """Return when the owner should collect. While enough jobs wait, that is put off until the next fetch."""
+        """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
         gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
         return gathered if gathered < self.collect_at else self.collect_at
 
