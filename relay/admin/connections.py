@@ -46,5 +46,5 @@ def crowding(database: Database, settings: Settings) -> str | None:
 
 def _users(sink: SinkSettings) -> int:
     """Return the number of a sink's threads that use the pool."""
-    consumers = 0 if sink.source is None else sink.workers
-    return sink.workers + consumers + bool(sink.window) + sink.awaits_consumers
+    fetchers = 0 if sink.source is None else sink.workers
+    return sink.workers + fetchers + bool(sink.window) + sink.awaits_consumers

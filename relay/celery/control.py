@@ -23,7 +23,7 @@ from relay.celery.joined import cancel_on
 from relay.celery.rows import message_id_of
 from relay.celery.sends import at_once
 from relay.errors import ConfigError
-from relay.write.connections import Call, run_sync
+from relay.write.connections import SqlCall, run_sync
 
 with private_parts("celery"):
     _ = control.Inspect._request
@@ -172,7 +172,9 @@ def _waiting(app: Any, *, only_scheduled: bool = False) -> Iterator[_Waiting]:
     if not app._uses_outbox():
         return
     prefix = app.conf.broker_transport_options.get("global_keyprefix", "")
-    call = Call(statement("celery/waiting_tasks"), {"prefix": prefix, "scheduled": only_scheduled}, returns_rows=True)
+    call = SqlCall(
+        statement("celery/waiting_tasks"), {"prefix": prefix, "scheduled": only_scheduled}, returns_rows=True
+    )
     try:
         read = partial(run_sync, calls=[call], require_transaction=False)
         ((rows,),) = at_once(app, transactions.own_database(app), [read])

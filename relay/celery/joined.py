@@ -14,7 +14,7 @@ from relay.celery.bypasses import first_of, log
 from relay.celery.failures import is_database_error, sqlstate_of
 from relay.celery.rows import insert
 from relay.celery.sends import Ending, Send, end, names_in, rows_in, send_alone
-from relay.write.connections import Call, run_sync
+from relay.write.connections import SqlCall, run_sync
 
 _IDLE: Final = 0
 _IN_TRANSACTION: Final = 2
@@ -280,7 +280,7 @@ def try_insert(conn: Any, sends: Sequence[Send], driver: Any) -> bool:
 
 
 def cancel_on(conn: Any, message_id: str) -> bool | None:
-    call = Call(statement("celery/cancel_task"), {"message_id": message_id}, returns_rows=True)
+    call = SqlCall(statement("celery/cancel_task"), {"message_id": message_id}, returns_rows=True)
     cancelled: bool | None = run_sync(conn, [call], require_transaction=False)[0][0][0]
     return cancelled
 
@@ -294,4 +294,4 @@ def _seems_read_only(driver: Any) -> bool:
 
 
 def _run(conn: Any, name: str) -> None:
-    run_sync(conn, [Call(statement(name), {}, returns_rows=False)])
+    run_sync(conn, [SqlCall(statement(name), {}, returns_rows=False)])

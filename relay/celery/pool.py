@@ -22,7 +22,7 @@ from relay.celery.connections import OwnConnection
 from relay.celery.databases import Database
 from relay.celery.failures import NoAnswer, Skipped, cause_of, unreachable
 from relay.errors import UsageError
-from relay.write.connections import Call, run_sync
+from relay.write.connections import SqlCall, run_sync
 
 SIZE: Final = 4
 """The most connections of one process to one database."""
@@ -108,7 +108,7 @@ class _Link:
         job.allow(job.timeout_s)
         # In a transaction, a statement that the caller has given up on cannot take effect later.
         own.begin()
-        limits = Call(statement("celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
+        limits = SqlCall(statement("celery/limits"), {"ms": str(round(job.timeout_s * 3000))}, returns_rows=True)
         run_sync(own.conn, [limits], require_transaction=False)
         job.results, job.began_steps = [], True
         for step in job.steps:

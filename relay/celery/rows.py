@@ -23,8 +23,8 @@ from relay.basics.statements import statement
 from relay.celery.addresses import BROKERS, addresses
 from relay.errors import ConfigError, InvalidMessage
 from relay.write import calls
-from relay.write.connections import Call, run_sync
-from relay.write.messages import Event, Row, row_of
+from relay.write.connections import SqlCall, run_sync
+from relay.write.messages import Event, NewRow, row_of
 
 JSON: Final = "application/json"
 
@@ -77,7 +77,7 @@ def message_bytes_of(app: Any) -> int:
     return int(given)
 
 
-def unfit(app: Any, row: Row, content_type: str) -> str | None:
+def unfit(app: Any, row: NewRow, content_type: str) -> str | None:
     """Return the reason why the relay would refuse this task, or None."""
     if problem := content_type_problem(app, content_type):
         return f"its serializer is not listed: {problem}"
@@ -91,7 +91,7 @@ def unfit(app: Any, row: Row, content_type: str) -> str | None:
 
 def rows_of(
     app: Any, connection: Any, body: Any, options: Mapping[str, Any], fields: Mapping[str, Any]
-) -> tuple[list[Row], dict[str, Any]]:
+) -> tuple[list[NewRow], dict[str, Any]]:
     """Return the rows of one task: one, unless an exchange on Redis routes it to several queues.
 
     The second result has the serialized body, as arguments of `publish`. The caller may change its objects later.
@@ -130,7 +130,7 @@ def rows_of(
         shared["compression"] = get_encoder(options["compression"])[1]
     if isinstance(wait := fields.get("max_wait"), int | float):  # A signature in a chain cannot carry a timedelta.
         fields = {**fields, "max_wait": timedelta(seconds=wait)}
-    message_id, rows = message_id_of(headers["id"]), list[Row]()
+    message_id, rows = message_id_of(headers["id"]), list[NewRow]()
     for queue, address in addresses(app, connection, declared, exchange, routing_key, priority):
         ours = {"queue": queue, "celery": shared | address}
         if str(message_id) != headers["id"]:
@@ -142,13 +142,13 @@ def rows_of(
     return rows, {**encoded, "body": content["body"] if "content_type" in shared else text}
 
 
-def insert(conn: Any, rows: Sequence[Row], *, require_transaction: bool = True) -> None:
+def insert(conn: Any, rows: Sequence[NewRow], *, require_transaction: bool = True) -> None:
     """Write the rows of tasks on a synchronous connection or session."""
     match rows:
         case []:
             pass
-        case [Row(body=None, dedupe_key=None, priority=None) as row]:
-            call = Call(statement("celery/insert_task"), row._asdict(), returns_rows=False)
+        case [NewRow(body=None, dedupe_key=None, priority=None) as row]:
+            call = SqlCall(statement("celery/insert_task"), row._asdict(), returns_rows=False)
             run_sync(conn, [call], require_transaction=require_transaction)
         case _:
             calls.write(conn, rows, list, require_transaction=require_transaction)

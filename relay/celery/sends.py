@@ -14,7 +14,7 @@ from relay.celery.pool import pool_of
 from relay.celery.rows import insert
 from relay.errors import ConfigError
 from relay.write.calls import BATCH_ROWS
-from relay.write.messages import Row, batches
+from relay.write.messages import NewRow, batches
 
 Ending = Literal["committed", "dropped", "alone"]
 """The fate of a task that was sent in a transaction. "alone": it leaves without that transaction."""
@@ -25,7 +25,7 @@ class Send:
     """One call of a task. The send report makes some without rows, to learn only their ending."""
 
     on_end: Callable[[Ending], object] | None = None
-    rows: Sequence[Row] = ()
+    rows: Sequence[NewRow] = ()
     app: Any = None
     database: Any = None
     """The alias, URL or engine for a write outside a transaction."""
@@ -40,7 +40,7 @@ class Send:
         return self.rows[0].message_id if self.rows else None
 
 
-def rows_in(sends: Sequence[Send]) -> list[Row]:
+def rows_in(sends: Sequence[Send]) -> list[NewRow]:
     return [row for send in sends if not send.unfit for row in send.rows]
 
 

@@ -226,7 +226,7 @@ class Claim:
     """Rows that are not sent, because an earlier message of their key waits."""
     switching: Mapping[int, str] = field(default_factory=dict)
     """The reason, by id, for each message that waits in a sink switch for earlier ones in the old sink."""
-    stuck: bool = False
+    has_stuck_key: bool = False
     """True if one of its keys is in `relay.stuck_keys`."""
     is_narrowed: bool = False
     """True once other workers may take the other keys of its shards."""

@@ -27,7 +27,7 @@ from relay.claims.outages.destinations import Destinations
 from relay.claims.outages.parking import unpark_surplus, write_destinations
 from relay.claims.outages.searches import Found
 from relay.claims.outcomes import sanitize
-from relay.claims.priority.scheduler import PriorityScheduler
+from relay.claims.priority.chooser import PriorityChooser
 from relay.claims.priority.shares import PRIORITIES, Share
 from relay.claims.regrouping import columns_of
 from relay.claims.rewrites import write_again
@@ -49,7 +49,7 @@ CLAIM_MESSAGES = 32
 """Each claim counts as this many further messages towards `UPKEEP_MESSAGES`."""
 
 
-class Mismatch(NamedTuple):
+class UnfitSchema(NamedTuple):
     """A database schema that does not fit this release, so that a settle kept failing."""
 
     reason: str
@@ -71,7 +71,7 @@ class SharedState:
         """The start of the next scan in an unordered sink."""
         self.watermarks = Watermarks(settings.name, settings.shards or 1)
         """The start of each shard's next read. In an unordered sink, the start of its full scans."""
-        self.mismatch: Mismatch | None = None
+        self.mismatch: UnfitSchema | None = None
         """Set while no worker may claim, because the schema would refuse its settle."""
         self.source_problems: dict[object, str] = {}
         """For each fetcher that cannot read its broker, the reason."""
@@ -120,7 +120,7 @@ class Queue(ABC):
         self._sizer = BatchSizer(settings.batch_messages, settings.batch_bytes)
         self._bounds = SinkBounds(database, settings.name)
         self._watermarks = self.shared.watermarks
-        self._scheduler = PriorityScheduler(database, settings, self._bounds, self._watermarks)
+        self._chooser = PriorityChooser(database, settings, self._bounds, self._watermarks)
         self._until_upkeep = 0
         """The number of messages until the bounds are next advanced."""
         self.in_flight: dict[UUID, Claim] = {}
@@ -146,12 +146,12 @@ class Queue(ABC):
     @property
     def can_claim_ahead(self) -> bool:
         """True if the next claim takes the oldest messages, so that a plain settle can make it in the same call."""
-        return not (self._scheduler.is_choosing or self._sizer.without_data)
+        return not (self._chooser.is_choosing or self._sizer.without_data)
 
     @property
     def has_backlog(self) -> bool:
         """True if the last claim may have left messages for other workers."""
-        return self._scheduler.has_backlog
+        return self._chooser.has_backlog
 
     def claim(self, limit: int, token: UUID | None = None) -> Claim | None:
         """Claim up to `limit` due messages, or return None if there are none.
@@ -161,7 +161,7 @@ class Queue(ABC):
         token, limit = token or uuid4(), min(limit, self._sizer.limit)
         try:
             if (answer := self._claim_chosen(limit, token)) is None:
-                shares = self._scheduler.gave_up()
+                shares = self._chooser.gave_up()
                 answer = self._claim_oldest(limit, token, NO_SETTLE, None)._replace(shares=shares)
         except BaseException:
             self._sizer.failed()
@@ -172,7 +172,7 @@ class Queue(ABC):
 
     def _take(self, answer: ClaimResult, limit: int, token: UUID) -> Claim | None:
         if answer.info["has_turns"]:
-            self._scheduler.enable()
+            self._chooser.enable()
             return self.claim(limit, token)
         if not answer.rows:
             self._sizer.took(0, 0)
@@ -315,7 +315,7 @@ class Queue(ABC):
             _write_undelivered(conn, claim, settlement, self._settings)
             for hold, rows in settlement.on_hold.items():
                 park_on_hold(conn, lock_rows(conn, claim.sink, rows), hold)
-            if settlement.stuck or settlement.waiting:
+            if settlement.stuck_keys or settlement.waiting:
                 write_stuck_keys(conn, claim.sink, settlement, self._settings)
             # This must follow the keys. A destination that works again is forgotten if nothing is seen to wait for it.
             write_destinations(conn, claim.sink, settlement.destinations, settlement.unknown)

@@ -32,7 +32,7 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         }
         new.sources = [*new.sources, source]
         new.waiting += claim.waiting
-        new.stuck |= claim.stuck
+        new.has_stuck_key |= claim.has_stuck_key
         new.unsent |= {number: reason for number, reason in claim.unsent.items() if number in ids}
         new.switching = {**new.switching, **claim.switching}
         if claim.receipts is not None and not (new.receipts and new.receipts.ledger):

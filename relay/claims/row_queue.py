@@ -9,7 +9,7 @@ from uuid import UUID
 from relay.claims.claim import Claim, ClaimResult
 from relay.claims.ctid import Ctids
 from relay.claims.outages.searches import Found
-from relay.claims.priority.scheduler import CHOICES
+from relay.claims.priority.chooser import CHOICES
 from relay.claims.queue import Queue
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import StartHint
@@ -32,13 +32,13 @@ class RowQueue(Queue):
     def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
         skip: list[int] = []
         for _ in range(CHOICES):
-            choice = self._scheduler.choose(limit, skip)
+            choice = self._chooser.choose(limit, skip)
             if not (choice and (chosen := choice.messages)):
                 break
             answer = self._claim_rows(limit, token, chosen=Ctids([one.ctid for one in chosen]))
             if ids := {row.id for row in answer.rows}:
                 return answer._replace(
-                    shares=self._scheduler.charge_shares(choice, [one for one in chosen if one.id in ids])
+                    shares=self._chooser.charge_shares(choice, [one for one in chosen if one.id in ids])
                 )
             skip += [one.id for one in chosen]
         return None
@@ -47,7 +47,7 @@ class RowQueue(Queue):
         self._watermarks.follow(self._database)
         snapshot = self._watermarks.snapshot
         scan = self._hint.start(snapshot.after[0])
-        start = {"after": scan.after, "with_returned": True, "stop_if_prioritized": self._scheduler.stop_if_prioritized}
+        start = {"after": scan.after, "with_returned": True, "stop_if_prioritized": self._chooser.stop_if_prioritized}
         try:
             answer = self._claim_rows(limit, token, **start, **settle)
         except BaseException:
@@ -59,7 +59,7 @@ class RowQueue(Queue):
             self._hint.found(scan, answer.rows[-1].id if answer.rows else None, answer.info["seconds"])
         else:
             self._hint.failed(scan)
-        self._scheduler.claimed_oldest(answer.rows, limit)
+        self._chooser.claimed_oldest(answer.rows, limit)
         return answer
 
     def _claim_rows(self, limit: int, token: UUID, **params: Any) -> ClaimResult:

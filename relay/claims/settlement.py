@@ -21,7 +21,7 @@ UNCOUNTED_RETRY_S = 1.0
 """The minimum delay of a `Retry` that counts no attempt, in seconds."""
 
 
-class Failed(NamedTuple):
+class FailedRow(NamedTuple):
     """A message that is retried later, or dies."""
 
     row: Row
@@ -55,7 +55,7 @@ class StuckKey(NamedTuple):
     traced: Traced = Traced()
 
 
-def failure_params(failures: Sequence[Failed | StuckKey]) -> dict[str, Any]:
+def failure_params(failures: Sequence[FailedRow | StuckKey]) -> dict[str, Any]:
     """Return the parameters that the statements of a settle need for the failures of these messages."""
     return {
         "ids": [one.row.id for one in failures],
@@ -74,8 +74,8 @@ class Settlement:
     delivered: list[Row] = field(default_factory=list)
     arrived: list[Row] = field(default_factory=list)
     """The rows of `delivered` that an earlier claim had delivered, and that were not sent again."""
-    retry: list[Failed] = field(default_factory=list)
-    dead: list[Failed] = field(default_factory=list)
+    retry: list[FailedRow] = field(default_factory=list)
+    dead: list[FailedRow] = field(default_factory=list)
     uncounted: dict[tuple[float, str], list[Row]] = field(default_factory=dict)
     """Rows that are released without an attempt and not parked, by delay in seconds and reason."""
     rewrites: list[tuple[Row, Declared]] = field(default_factory=list)
@@ -84,7 +84,7 @@ class Settlement:
     """Rows that stay ready, and for which nothing is written."""
     on_hold: dict[int, list[Row]] = field(default_factory=dict)
     """Rows to park for an operator's hold, by the hold's id."""
-    stuck: list[StuckKey] = field(default_factory=list)
+    stuck_keys: list[StuckKey] = field(default_factory=list)
     """Ordered sinks: keys whose first message was not delivered, or whose death blocks them."""
     waiting: list[Row] = field(default_factory=list)
     """Ordered sinks: messages that wait for an earlier one of their key."""
@@ -99,9 +99,10 @@ class Settlement:
     is_plain: bool = False
     """True in the usual case: all messages are delivered, and nothing else is to be written."""
 
-    def failed(self) -> list[Failed]:
+    def failed(self) -> list[FailedRow]:
         """Return the messages whose attempt failed and that will be retried."""
-        return self.retry + [Failed(key.row, key.reason or "") for key in self.stuck if key.counted and not key.blocked]
+        of_keys = [FailedRow(key.row, key.reason or "") for key in self.stuck_keys if key.counted and not key.blocked]
+        return self.retry + of_keys
 
 
 def decide(claim: Claim, outcomes: Sequence[Outcome], settings: SinkSettings, destinations: Destinations) -> Settlement:
@@ -109,7 +110,7 @@ def decide(claim: Claim, outcomes: Sequence[Outcome], settings: SinkSettings, de
     count as not sent.
     """
     found = destinations.results(claim, outcomes)
-    special = claim.waiting or claim.stuck or found
+    special = claim.waiting or claim.has_stuck_key or found
     if not special and all(outcome is DELIVERED for outcome in outcomes):
         return Settlement(delivered=claim.rows, is_plain=True)
     decision = _Decision(claim, settings, destinations.sole)
@@ -178,14 +179,14 @@ class _Decision:
             if key is None:
                 self._uncounted(row, reason, after)
             else:
-                self._stuck(row, key, reason, after=after, counted=False)
+                self._stick(row, key, reason, after=after, counted=False)
         elif row.attempts >= (row.max_attempts or outcome.max_attempts or self._settings.max_attempts):
             self._dead(row, key, outcome)
         elif key is None:
-            self.settlement.retry.append(Failed(row, reason, after, outcome.has_own_backoff, outcome))
+            self.settlement.retry.append(FailedRow(row, reason, after, outcome.has_own_backoff, outcome))
         else:
             is_own = outcome.has_own_backoff
-            self._stuck(row, key, reason, after=after, attempts=row.attempts, has_own_backoff=is_own, traced=outcome)
+            self._stick(row, key, reason, after=after, attempts=row.attempts, has_own_backoff=is_own, traced=outcome)
 
     def _defer(self, row: Row, key: str | None, outcome: Defer) -> None:
         reason, name = outcome.reason, outcome.destination
@@ -197,14 +198,14 @@ class _Decision:
         elif key is None:
             self.settlement.destinations[name].rows.append(row)
         else:
-            self._stuck(row, key, reason, counted=False, destination=name)
+            self._stick(row, key, reason, counted=False, destination=name)
 
     def _dead(self, row: Row, key: str | None, outcome: Retry | Reject) -> None:
-        self.settlement.dead.append(Failed(row, outcome.reason, traced=outcome))
+        self.settlement.dead.append(FailedRow(row, outcome.reason, traced=outcome))
         if key is None:
             return
         if self._settings.after_dead == "block" and not row.expired:
-            self._stuck(row, key, outcome.reason, blocked=True)
+            self._stick(row, key, outcome.reason, blocked=True)
         else:
             # The sink did not send the key's later messages. They stay ready for the next claim.
             self._ready_keys.add(key)
@@ -218,6 +219,6 @@ class _Decision:
     def _uncounted(self, row: Row, reason: str, after: float) -> None:
         self.settlement.uncounted.setdefault((after, reason), []).append(row)
 
-    def _stuck(self, row: Row, key: str, reason: str, **facts: Any) -> None:
-        self.settlement.stuck.append(StuckKey(row, reason, **facts))
+    def _stick(self, row: Row, key: str, reason: str, **facts: Any) -> None:
+        self.settlement.stuck_keys.append(StuckKey(row, reason, **facts))
         self._parked_keys.add(key)

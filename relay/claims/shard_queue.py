@@ -24,8 +24,8 @@ from relay.basics.statements import statement
 from relay.claims.claim import Claim, ClaimResult
 from relay.claims.ctid import Ids
 from relay.claims.outages.searches import Found
+from relay.claims.priority.chooser import CHOICES
 from relay.claims.priority.overtaking import Overtaking
-from relay.claims.priority.scheduler import CHOICES
 from relay.claims.priority.shares import Candidate
 from relay.claims.queue import Queue, SharedState
 from relay.claims.settlement import Settlement
@@ -50,7 +50,7 @@ class ShardQueue(Queue):
         self, database: Database, settings: SinkSettings, worker: str, shared: SharedState | None = None
     ) -> None:
         super().__init__(database, settings, worker, shared)
-        self._overtaking = Overtaking(settings, self._scheduler, self._watermarks)
+        self._overtaking = Overtaking(settings, self._chooser, self._watermarks)
         self._shards_per_claim = settings.shards
         """The number of shards that the next claim takes."""
         self._busy_shards: set[int] = set()
@@ -100,7 +100,7 @@ class ShardQueue(Queue):
 
         self._busy_shards = set()
         for _ in range(0 if self._sizer.without_data else CHOICES):
-            choice = self._scheduler.choose(limit, busy_shards=self._busy_shards)
+            choice = self._chooser.choose(limit, busy_shards=self._busy_shards)
             self._busy_shards = choice.view.busy_shards if choice else set()
             if not (choice and choice.messages):
                 break
@@ -120,14 +120,14 @@ class ShardQueue(Queue):
         which = {
             "wanted": min(self._shards_per_claim, limit),
             "skip_shards": list(self._busy_shards),
-            "stop_if_prioritized": self._scheduler.stop_if_prioritized,
+            "stop_if_prioritized": self._chooser.stop_if_prioritized,
         }
         self._busy_shards = set()
         if self._narrowed:
             self.look_for_narrowed()  # Their keys must not be skipped for longer than they run.
         own = self._running(delivered) | self._narrowed
         # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
-        skipped = _describe(own) if own and not self._scheduler.is_choosing else None
+        skipped = _describe(own) if own and not self._chooser.is_choosing else None
         answer = self._claim_shards(limit, token, snapshot, settle | which | {"max_id_by_key": skipped})
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(own and answer.rows)
         deep = sum(count >= answer.info["each"] for count in Counter([row.shard for row in answer.rows]).values())
@@ -138,7 +138,7 @@ class ShardQueue(Queue):
             self._shards_per_claim = (
                 share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
             )
-        self._scheduler.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
+        self._chooser.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
         return answer._replace(snapshot=None if skipped else snapshot)
 
     def _running(self, delivered: Claim | None) -> dict[UUID, list[_Held]]:
@@ -169,8 +169,8 @@ class ShardQueue(Queue):
     def _claim_of(self, answer: ClaimResult, token: UUID) -> Claim:
         claim = super()._claim_of(answer, token)
         claim.shards = tuple({row.shard or 0 for row in claim.rows})
-        claim.stuck = bool([row for row in claim.rows if row.send_limit is not None])
-        if claim.unread_bytes is None and (claim.stuck or claim.unsent):
+        claim.has_stuck_key = bool([row for row in claim.rows if row.send_limit is not None])
+        if claim.unread_bytes is None and (claim.has_stuck_key or claim.unsent):
             _leave_out(claim)
         if answer.info["has_switch"]:
             shards = [row.shard for row in claim.rows]

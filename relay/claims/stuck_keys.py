@@ -24,11 +24,11 @@ UNPARK_MESSAGES = 1000
 
 
 def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settlement, settings: SinkSettings) -> None:
-    """In a settle's transaction, park the messages of `settlement.stuck` and `settlement.waiting`, and write each key
-    to `relay.stuck_keys`: with the time of its retry, or as blocked.
+    """In a settle's transaction, park the messages of `settlement.stuck_keys` and `settlement.waiting`, and write each
+    key to `relay.stuck_keys`: with the time of its retry, or as blocked.
     """
     behind = [StuckKey(row, counted=False) for row in settlement.waiting]
-    waits = [key for key in settlement.stuck if not key.blocked] + behind
+    waits = [key for key in settlement.stuck_keys if not key.blocked] + behind
     if waits:
         messages = {
             "sink": sink,
@@ -39,7 +39,7 @@ def write_stuck_keys(conn: psycopg.Connection[Any], sink: str, settlement: Settl
         }
         conn.execute(statement("settle/wait_messages"), messages)
     first_of: dict[str | None, StuckKey] = {}
-    for key in [*settlement.stuck, *behind]:
+    for key in [*settlement.stuck_keys, *behind]:
         first_of.setdefault(key.row.key, key)
     stuck = list(first_of.values())
     keys = {

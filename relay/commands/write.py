@@ -25,7 +25,7 @@ from relay.database.migrations import refuse_foreign
 from relay.errors import ActionRequired, InvalidMessage, RelayError, UsageError
 from relay.runtime.terminal import shown, shown_key
 from relay.write.calls import Ids, write
-from relay.write.messages import Row, many_rows
+from relay.write.messages import NewRow, many_rows
 from sinks.basics.patterns import matches
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ STDIN = "-"
 POSITION = re.compile(r"(?:events|jobs)\[(\d+)\]\.")
 """Matches the prefix, such as `events[3].`, by which an error of `many_rows` names a message."""
 
-RowsOf = Callable[[list[str]], list[Row]]
+RowsOf = Callable[[list[str]], list[NewRow]]
 """A function that validates JSON texts, and returns the row of a message for each."""
 
 
@@ -96,7 +96,7 @@ def publish(options: Globals, /, payload: str, message_id: UUID | None, as_json:
         raise UsageError("expected one message with --message-id, got standard input")
     event = partial(Event, message_id=message_id, **_fields(payload, fields))
 
-    def rows_of(texts: list[str]) -> list[Row]:
+    def rows_of(texts: list[str]) -> list[NewRow]:
         return many_rows((event(payload=RawJson(text)) for text in texts), Event, "events")
 
     _write(options, fields, payload, as_json, rows_of)
@@ -114,7 +114,7 @@ def enqueue(options: Globals, /, args: str, as_json: bool, **fields: Any) -> Non
     """
     job = partial(Job, **_fields(args, fields))
 
-    def rows_of(texts: list[str]) -> list[Row]:
+    def rows_of(texts: list[str]) -> list[NewRow]:
         return many_rows((job(args=RawJson(text)) for text in texts), Job, "jobs")
 
     _write(options, fields, args, as_json, rows_of)
@@ -171,7 +171,7 @@ def _write(options: Globals, fields: dict[str, Any], given: str, as_json: bool, 
         print_notice(warning)
 
 
-def _insert(database: Database, rows: list[Row]) -> Ids:
+def _insert(database: Database, rows: list[NewRow]) -> Ids:
     """Write rows in one transaction. They are validated before it, which for a long line could outlast its time-out."""
     with database.transaction() as conn:
         message_ids: Ids = write(conn, rows, list, require_transaction=True)

@@ -16,8 +16,8 @@ from relay.claims.claim import Claim, LostClaim
 from relay.claims.queue import Queue
 from relay.database.connection import us_since_1970
 from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, ClaimOrigin, Sent, origin_of
-from relay.delivery.consuming.link import ConsumerLink
-from relay.delivery.endings import Ending, Endings, ids_by_claim, pool_refused, sent_of
+from relay.delivery.consuming.link import FetcherLink
+from relay.delivery.ended_jobs import EndedJobs, SettleGroups, ids_by_claim, pool_refused, sent_of
 from relay.delivery.engine import Engine
 from relay.delivery.last_attempts import last_attempts, split_off_waiting
 from relay.delivery.surplus import SurplusParking
@@ -26,7 +26,7 @@ from relay.errors import RelayError, SchemaMismatch
 from relay.runtime.liveness import expect_work_done_by
 from sinks.base import DELIVERED, Batch, Outcome, Sink
 from sinks.contract.concurrency import Concurrent
-from sinks.runtime.scheduling.jobs import CANCELLED, PREFETCH_S, Job, jobs_of, link_lanes
+from sinks.runtime.scheduling.jobs import CANCELLED, PREFETCH_S, ScheduledJob, jobs_of, link_lanes
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 MOST_BATCHES = 3
@@ -49,29 +49,29 @@ class CallEngine(Engine):
         size = (MOST_BATCHES - 1) * self._settings.batch_bytes
         self._scheduler = Scheduler(self._callee, queue.shared.judge, self._settings.batch_messages, size)
         self._feed = self._scheduler.new_feed(self._note_due)
-        self._link: ConsumerLink | None = None
+        self._link: FetcherLink | None = None
         self._surplus = SurplusParking(queue, self._scheduler)
-        self._endings = Endings()
-        self._unsettled_endings: deque[Ending] = deque()
+        self._groups = SettleGroups()
+        self._to_settle: deque[EndedJobs] = deque()
         self._ahead_s = PREFETCH_S
         """The worker claims ahead as many jobs as it finishes in this many seconds."""
         self._call_s = 0.0
         """The mean duration, in seconds, of the calls that were collected last."""
-        self._split: tuple[Sequence[Job], Sequence[Job]] | None = None
+        self._split: tuple[Sequence[ScheduledJob], Sequence[ScheduledJob]] | None = None
         """The lanes of the newest claim, and the last attempts that must be given back before these lanes start."""
         self._scheduled: list[ActiveClaim] = []
         """In an ordered sink, the claims that still own their whole shards."""
         self._suspects = Suspects(queue.in_flight)
-        self._stuck: Collection[UUID] = ()
+        self._with_stuck_job: Collection[UUID] = ()
         """The tokens of the claims that have a stuck job."""
 
     @property
     def scheduler(self) -> Scheduler:
         return self._scheduler
 
-    def link_consumer(self) -> ConsumerLink:
+    def link_fetcher(self) -> FetcherLink:
         """Return the link through which a fetcher shares this worker's sink. Call it before the first round."""
-        self._link = ConsumerLink(self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._shutdown)
+        self._link = FetcherLink(self.queue, self._scheduler, self._feed, self._sender, self._claimer, self._shutdown)
         return self._link
 
     @property
@@ -100,7 +100,7 @@ class CallEngine(Engine):
 
     def until_due(self) -> float | None:
         if self.has_claims:
-            return 0.0 if self._unsettled_endings else min(self._scheduler.until_due(self._feed), LONGEST_WAIT_S)
+            return 0.0 if self._to_settle else min(self._scheduler.until_due(self._feed), LONGEST_WAIT_S)
         # The fetcher's jobs may have freed a slot.
         return 0.0 if self._link is not None and not self._scheduler.until_due(self._feed) else None
 
@@ -115,28 +115,28 @@ class CallEngine(Engine):
             self._calls.retry(partial(self._delete_cancelled, job), lost=LostClaim)
         self._time_calls(jobs)
         stuck = self._scheduler.stuck_jobs(self._feed)
-        self._stuck = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck}
-        self._suspects.dismiss(self._stuck)
-        self._unsettled_endings += self._endings.of(jobs, stuck)
-        while self._unsettled_endings:
-            self._settle(self._unsettled_endings.popleft())
+        self._with_stuck_job = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck}
+        self._suspects.dismiss(self._with_stuck_job)
+        self._to_settle += self._groups.of(jobs, stuck)
+        while self._to_settle:
+            self._settle(self._to_settle.popleft())
         if self._surplus.refill(jobs):
             self._claimer.look_again()
 
-    def _delete_cancelled(self, job: Job) -> None:
+    def _delete_cancelled(self, job: ScheduledJob) -> None:
         """Delete a cancelled job's message. The operator's command leaves one with a `dedupe_key`, or a broker's."""
         claim, number = cast(ClaimOrigin, job.origin).active.claim, job.message.id
         shard = next(row.shard or 0 for row in claim.rows if row.id == number)
         self.queue.database.run(statement("running/delete_message"), {"sink": claim.sink, "shard": shard, "id": number})
 
-    def _settle(self, ending: Ending) -> None:
-        ids = ids_by_claim(ending.jobs) or {cast(ActiveClaim, ending.active): set[int]()}
+    def _settle(self, ended: EndedJobs) -> None:
+        ids = ids_by_claim(ended.jobs) or {cast(ActiveClaim, ended.active): set[int]()}
         with self._claimer.removing(ids):
-            pool_refused(ending, self._recovery)
-            self._write(ending, ids)
+            pool_refused(ended, self._recovery)
+            self._write(ended, ids)
 
-    def _write(self, ending: Ending, ids: dict[ActiveClaim, set[int]]) -> None:
-        sent, asked_at = sent_of(ending, ids), time.monotonic()
+    def _write(self, ended: EndedJobs, ids: dict[ActiveClaim, set[int]]) -> None:
+        sent, asked_at = sent_of(ended, ids), time.monotonic()
         sent.surplus = self._surplus.names()
         try:
             is_written = sent.active.context.run(self._settler.settle, sent, partial(self._room, top_up=True))
@@ -148,13 +148,13 @@ class CallEngine(Engine):
                 active.lease.renewed(asked_at)
             elif len(ids) > 1:  # Perhaps only some of the claims are lost, so settle each alone.
                 self._write(
-                    Ending([job for job in ending.jobs if cast(ClaimOrigin, job.origin).active is active]),
+                    EndedJobs([job for job in ended.jobs if cast(ClaimOrigin, job.origin).active is active]),
                     {active: taken},
                 )
             else:
                 active.lease.lose()
 
-    def _time_calls(self, jobs: Sequence[Job]) -> None:
+    def _time_calls(self, jobs: Sequence[ScheduledJob]) -> None:
         if calls := {job.call for job in jobs if job.call is not None}:
             self._metrics.took_calls(self.name, calls)
             self._call_s = sum(call.ended - call.started for call in calls) / len(calls)
@@ -176,14 +176,9 @@ class CallEngine(Engine):
         return self._scheduler.room(self._feed, ahead_s=ahead_s, slow=self._surplus.rooms(), top_up=top_up)
 
     def _may_claim(self) -> bool:
-        if (
-            self._shutdown.is_set()
-            or self._unsettled_endings
-            or self._endings.awaits_probe
-            or self._suspects.stop_claims
-        ):
+        if self._shutdown.is_set() or self._to_settle or self._groups.awaits_probe or self._suspects.stop_claims:
             return False
-        sizes = sorted(claim.size for claim in self.queue.in_flight.values() if claim.token not in self._stuck)
+        sizes = sorted(one.size for one in self.queue.in_flight.values() if one.token not in self._with_stuck_job)
         return sum(sizes[:-2]) < MOST_BATCHES * self._settings.batch_bytes
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
@@ -207,9 +202,9 @@ class CallEngine(Engine):
             return
         jobs = self._jobs_of(active, decided)
         lanes = link_lanes(self._sender.sink, jobs, ordered=claim.ordered)
-        last, waiting = last_attempts(claim, self._settings.max_attempts), list[Job]()
+        last, waiting = last_attempts(claim, self._settings.max_attempts), list[ScheduledJob]()
         if active.purpose == USUAL:
-            self._surplus.set_aside(claim, lanes)
+            self._surplus.mark_for_parking(claim, lanes)
             if last and self._callee().capacity().messages == 1:
                 lanes, waiting = split_off_waiting(lanes, last, self._scheduler.free_slots())
         if self._sender.limiter is None or self._take_allowance(active, self._sendable(lanes)):
@@ -230,8 +225,8 @@ class CallEngine(Engine):
         waited_s = (claim.claimed_us - us_since_1970(newest.scheduled_for or newest.created_at)) / 1e6
         return min(max(waited_s / 2, LEAST_AHEAD_S), PREFETCH_S)
 
-    def _start_lanes(self, active: ActiveClaim, lanes: Sequence[Job]) -> None:
-        self._endings.expect_probes(active, lanes, self.queue.shared.destinations.unavailable)
+    def _start_lanes(self, active: ActiveClaim, lanes: Sequence[ScheduledJob]) -> None:
+        self._groups.expect_probes(active, lanes, self.queue.shared.destinations.unavailable)
         self._schedule(active, lanes)
         self._scheduled += [active] if active.claim.ordered else []
 
@@ -241,7 +236,7 @@ class CallEngine(Engine):
             return
         (lanes, waiting), self._split = self._split, None
         try:
-            self._settle(Ending(waiting))
+            self._settle(EndedJobs(waiting))
         finally:
             if lanes:
                 lanes[0].origin.start_by = time.monotonic() + LONGEST_WAIT_S
@@ -255,23 +250,23 @@ class CallEngine(Engine):
             active.claim.unsent.clear()
             self._settler.settle(Sent(active, active.claim, [self._suspects.postponement()] * len(active.claim.rows)))
 
-    def _jobs_of(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> list[Job]:
+    def _jobs_of(self, active: ActiveClaim, decided: Mapping[int, Outcome]) -> list[ScheduledJob]:
         origin = origin_of(active, self._settings.max_attempts, self._shutdown.is_set)
         jobs = jobs_of(self._sender.sink, active.claim.messages, origin)
         for position, outcome in decided.items():
             jobs[position].outcome = outcome
         return jobs
 
-    def _schedule(self, active: ActiveClaim, lanes: Sequence[Job]) -> None:
+    def _schedule(self, active: ActiveClaim, lanes: Sequence[ScheduledJob]) -> None:
         active.is_scheduled = True
         if active.claim.waiting:
-            self._unsettled_endings.append(Ending([], active))
+            self._to_settle.append(EndedJobs([], active))
         self._scheduler.add(self._feed, lanes)
         if not self.queue.has_backlog:
             self._claimer.expect_nothing()
 
     @staticmethod
-    def _sendable(lanes: Sequence[Job]) -> int:
+    def _sendable(lanes: Sequence[ScheduledJob]) -> int:
         """Return the number of messages that may reach the broker."""
         return sum(1 for first in lanes if first.outcome in (None, DELIVERED) for _ in first.lane())
 

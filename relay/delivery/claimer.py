@@ -103,11 +103,11 @@ class Claimer:
 
     def begin(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
         """Call `keep_alive`, and add the claim to the worker's `in_flight`."""
-        active = self.hold(claim, purpose, asked_at)
+        active = self.keep_alive(claim, purpose, asked_at)
         self._queue.in_flight[claim.token] = claim
         return active
 
-    def hold(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
+    def keep_alive(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
         """Start the heartbeat and the trace span of a claim that was requested at `asked_at`, a `time.monotonic()`. Any
         thread may call this.
         """

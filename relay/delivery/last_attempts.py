@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from itertools import pairwise
 
 from relay.claims.claim import Claim
-from sinks.runtime.scheduling.jobs import Job
+from sinks.runtime.scheduling.jobs import ScheduledJob
 
 
 def last_attempts(claim: Claim, max_attempts: int) -> set[int]:
@@ -16,11 +16,13 @@ def last_attempts(claim: Claim, max_attempts: int) -> set[int]:
     return {row.id for row in claim.rows if (row.attempt or 1) >= (row.max_attempts or max_attempts)}
 
 
-def split_off_waiting(lanes: Sequence[Job], last: Collection[int], free_slots: int) -> tuple[list[Job], list[Job]]:
+def split_off_waiting(
+    lanes: Sequence[ScheduledJob], last: Collection[int], free_slots: int
+) -> tuple[list[ScheduledJob], list[ScheduledJob]]:
     """Take each job out of its lane that would have to wait and whose id is in `last`, with the jobs behind it. Return
     the lanes that remain, and the jobs that were taken out.
     """
-    kept, taken = list[Job](), list[Job]()
+    kept, taken = list[ScheduledJob](), list[ScheduledJob]()
     for first in lanes:
         if first.outcome is None and first.message.id in last and free_slots <= 0:
             taken += first.lane()

@@ -9,7 +9,7 @@ from contextlib import suppress
 from relay.claims.claim import Claim, LostClaim
 from relay.claims.holds import park_ahead
 from relay.claims.outcomes import describe_error, error_location, sanitize
-from relay.claims.queue import Mismatch, Queue
+from relay.claims.queue import Queue, UnfitSchema
 from relay.claims.settlement import Settlement
 from relay.delivery.active import Sent
 from relay.delivery.claimer import Claimer
@@ -67,7 +67,7 @@ class Settler:
         """Release a claim that the schema does not let this relay settle, and stop the sink's claims in this process
         until the schema changes. If the release fails too, the lease runs out.
         """
-        self._queue.shared.mismatch = Mismatch(str(error), None)
+        self._queue.shared.mismatch = UnfitSchema(str(error), None)
         with suppress(RelayError, LostClaim):
             self._queue.release(claim, unknown=True, reason="its relay could not settle it: the schema does not fit")
         log.warning("claim given back", code="claim_given_back", sink=self._name, count=len(claim.messages))

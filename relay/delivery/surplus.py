@@ -15,7 +15,7 @@ from relay.claims.priority.shares import NO_GROUP, NORMAL, PRIORITIES, Share, Sh
 from relay.claims.queue import Queue
 from relay.delivery.active import LONGEST_WAIT_S
 from relay.errors import RelayError
-from sinks.runtime.scheduling.jobs import Job
+from sinks.runtime.scheduling.jobs import ScheduledJob
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 SLOW = "it is slow, so this message waits for its turn"
@@ -72,7 +72,7 @@ class SurplusParking:
         unavailable = self._queue.shared.destinations.unavailable
         return {name for slow, surplus in self._parked.items() if slow not in unavailable for name in surplus.levels}
 
-    def set_aside(self, claim: Claim, lanes: Sequence[Job]) -> None:
+    def mark_for_parking(self, claim: Claim, lanes: Sequence[ScheduledJob]) -> None:
         """Mark each lane for which a slow destination has no room, with an outcome that makes the settle park it."""
         rooms, unavailable, surplus = self.rooms(), self._queue.shared.destinations.unavailable, []
         sources = {row.id: row.destination for row in claim.rows} if rooms else {}
@@ -91,7 +91,7 @@ class SurplusParking:
                 parked = self._parked.get(name) or self._parked.setdefault(name, Surplus())
                 job.outcome = Skipped(SLOW, parked.name_for(name, shares.get(job.message.id, ORDINARY)))
 
-    def refill(self, ended: Sequence[Job]) -> bool:
+    def refill(self, ended: Sequence[ScheduledJob]) -> bool:
         """Unpark messages for the slow destinations whose calls have ended. Return whether there were any."""
         if not self._parked:
             return False

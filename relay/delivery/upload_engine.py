@@ -11,10 +11,10 @@ from typing import cast
 from relay.claims.regrouping import regroup
 from relay.delivery.active import USUAL, ActiveClaim
 from relay.delivery.call_engine import CallEngine
-from relay.delivery.endings import Ending, ids_by_claim
+from relay.delivery.ended_jobs import EndedJobs, ids_by_claim
 from sinks.base import DELIVERED, Message, Outcome
 from sinks.contract.concurrency import Uploading
-from sinks.runtime.scheduling.jobs import Job, link_lanes
+from sinks.runtime.scheduling.jobs import ScheduledJob, link_lanes
 
 
 class UploadEngine(CallEngine):
@@ -35,22 +35,22 @@ class UploadEngine(CallEngine):
             return
         jobs = self._jobs_of(active, {at: DELIVERED for at, one in enumerate(claim.messages) if one.id not in large})
         lanes = link_lanes(self._sender.sink, jobs, ordered=claim.ordered)
-        self._surplus.set_aside(claim, lanes)
+        self._surplus.mark_for_parking(claim, lanes)
         if self._take_allowance(active, max(0, self._sendable(lanes) - len(decided))):
             for first in lanes:
                 self._plan_uploads(active, first, sink)
             self._schedule(active, lanes)
 
-    def _plan_uploads(self, active: ActiveClaim, first: Job, sink: Uploading) -> None:
+    def _plan_uploads(self, active: ActiveClaim, first: ScheduledJob, sink: Uploading) -> None:
         large = [job for job in first.lane() if job.outcome is None] if first.outcome in (None, DELIVERED) else []
         for job in large:
             job.outcome = DELIVERED
             with suppress(Exception):  # The send tries again, and its error is handled like any other.
                 job.message, job.outcome = sink.plan_upload(job.message), None
         if large and first.next is not None:
-            self._endings.expect(active, [first])
+            self._groups.expect(active, [first])
 
-    def _settle(self, ending: Ending) -> None:
+    def _settle(self, ending: EndedJobs) -> None:
         uploaded = {job.message.id: job.message for job in ending.jobs if job.outcome is DELIVERED}
         rest = [job for job in ending.jobs if job.message.id not in uploaded]
         if rest or not uploaded:
@@ -73,5 +73,5 @@ class UploadEngine(CallEngine):
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
         return False  # A broker's fence may rely on one owner of each shard.
 
-    def _time_calls(self, jobs: Sequence[Job]) -> None:
+    def _time_calls(self, jobs: Sequence[ScheduledJob]) -> None:
         """An upload is no send."""

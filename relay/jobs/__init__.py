@@ -16,7 +16,7 @@ from relay.errors import InvalidMessage, UsageError
 from relay.jobs.arguments import payload_of
 from relay.jobs.options import backoff_of, check_names, exceptions_of, queue_of, seconds_of, surprises
 from relay.write.connections import django_alias, resolve
-from relay.write.messages import Job, Row, one_row
+from relay.write.messages import Job, NewRow, one_row
 from relay.write.outbox import AsyncConnection, JobFields, Pending, aenqueue, enqueue
 from sinks.contract.declared import MARK, OPTIONS, Declared, is_evident
 from sinks.local import (
@@ -254,7 +254,7 @@ def job(
     return decorate if function is None else decorate(function)
 
 
-def _declared(row: Row, given: Mapping[str, Any] | None, queue: str | None) -> Declared:
+def _declared(row: NewRow, given: Mapping[str, Any] | None, queue: str | None) -> Declared:
     """Return the options that a worker gives the job's messages, from a row that has the decorator's."""
     # The row has the current trace too, which belongs to the import.
     headers = {name: value for name, value in json.loads(row.headers or "{}").items() if name in (given or {})}

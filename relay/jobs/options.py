@@ -10,7 +10,7 @@ from typing import Any, Final
 from relay.errors import UsageError
 from relay.write.outbox import JobFields
 from sinks.basics.durations import parse_duration
-from sinks.local.definition import Backoff, JobDefinition
+from sinks.local.definition import JobBackoff, JobDefinition
 
 _SINK_NAME: Final = re.compile(r"[a-z0-9_-]{1,63}")
 _OF_A_CALL: Final = sorted({*JobFields.__optional_keys__, "require_transaction"})
@@ -67,7 +67,7 @@ def queue_of(name: object, options: Mapping[str, Any]) -> str | None:
     return str.__str__(name)
 
 
-def backoff_of(given: object) -> Backoff | None:
+def backoff_of(given: object) -> JobBackoff | None:
     if given is None:
         return None
     if not isinstance(given, Mapping) or not given or given.keys() - {"base", "max"}:
@@ -76,7 +76,7 @@ def backoff_of(given: object) -> Backoff | None:
     max_s = seconds_of(given["max"], "backoff.max") if "max" in given else max(600.0, base_s or 0)
     if base_s is not None and max_s < base_s:
         raise UsageError(f"backoff.max: expected at least base ({given['base']!r}), got {given['max']!r}")
-    return Backoff(base_s or min(1.0, max_s), max_s)
+    return JobBackoff(base_s or min(1.0, max_s), max_s)
 
 
 def exceptions_of(given: object) -> tuple[type[BaseException], ...]:

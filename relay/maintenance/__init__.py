@@ -1,5 +1,5 @@
 """Periodic database jobs, one in each module. Read `job.py` first.
 
-Every relay runs every job for all sinks, from `relay/process/scheduler.py`. The statements skip rows that another relay
-has locked, so no leader is needed.
+Every relay runs every job for all sinks, from `relay/process/maintenance.py`. The statements skip rows that another
+relay has locked, so no leader is needed.
 """

@@ -10,7 +10,7 @@ from relay.claims.ctid import lock_ids
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance.floors import Floors
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 from relay.telemetry.metrics import Metrics
 
@@ -48,7 +48,7 @@ def reap(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> ReapedCla
     return ReapedClaim(sink, worker, len(ids))
 
 
-class Reaper(Job):
+class Reaper(MaintenanceJob):
     """Reaps expired claims, and logs and counts each."""
 
     name = "reaper"

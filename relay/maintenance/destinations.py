@@ -10,7 +10,7 @@ from relay.basics.statements import statement
 from relay.claims.outages.destinations import Destinations
 from relay.claims.outages.parking import count_waiting, unpark_due_destinations
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
@@ -40,7 +40,7 @@ class KnownDestination(NamedTuple):
     """True for a sink's only destination: the sink's circuit probes it, and no message is parked."""
 
 
-class DestinationProbes(Job):
+class DestinationProbes(MaintenanceJob):
     """Unparks a probe for each unavailable destination whose backoff is over. It also warns about the
     waiting messages, and restores missing rows of `relay.destinations`.
 

@@ -13,7 +13,7 @@ from relay.claims.ctid import Ctids
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance.floors import Floors
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 from relay.telemetry.logs import log_expired
 from relay.telemetry.metrics import Metrics
@@ -45,7 +45,7 @@ def expire(database: Database, floors: Mapping[str, Any] = NO_FLOORS) -> Counter
     return Counter(batch[ctid][2] for ctid in ctids)
 
 
-class Expiry(Job):
+class Expiry(MaintenanceJob):
     """Expires one batch of messages, and logs and counts them.
 
     Args:

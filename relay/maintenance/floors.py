@@ -15,7 +15,7 @@ from relay.basics.statements import statement
 from relay.claims.commit_horizon import CommitHorizon
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.timers import period_s
 
 FULL_SCAN_SHARE: Final = 0.0005
@@ -29,7 +29,7 @@ TRAILING_RUNS: Final = 3
 """The runs after the last sign of work in which the floors reach the end."""
 
 
-class Floors(Job):
+class Floors(MaintenanceJob):
     """Raises the floors while there is work. Any thread may read `params`, which is replaced as a whole."""
 
     name = "floors"

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from relay.basics.statements import statement
 from relay.errors import ActionRequired
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 BACKLOG_INTERVAL_S = 2.0
 """Seconds between runs while more partitions are to be created or dropped."""
 
 
-class HistoryRetention(Job):
+class HistoryRetention(MaintenanceJob):
     """Creates partitions for the coming days, and drops those that are older than their sink's `history`."""
 
     name = "history_retention"

@@ -6,7 +6,7 @@ import random
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
@@ -27,7 +27,7 @@ def release_hold(database: Database, hold: int) -> int:
     return sum(database.query(statement("holds/release"), {"hold": hold, "most": MAX_MESSAGES})[0])
 
 
-class HoldRelease(Job):
+class HoldRelease(MaintenanceJob):
     """Unparks one batch of each ended hold."""
 
     name = "holds"

@@ -22,13 +22,13 @@ class Result(NamedTuple):
     """Seconds until the next run, in place of the job's interval. 0: the run hit its bound, and work is left."""
 
 
-class Job(ABC):
+class MaintenanceJob(ABC):
     """A periodic job. One run does a bounded amount of work, so that the other jobs get their turn."""
 
     name: ClassVar[str]
     """The job's name in the log."""
     interval_s: ClassVar[float] = 0.0
-    """Minimum seconds between two runs. 0: the job runs in every round of the scheduler."""
+    """Minimum seconds between two runs. 0: the job runs in every round of maintenance."""
     max_interval_s: ClassVar[float | None] = None
     """If set, slow runs stretch the interval up to this many seconds; see `MAX_TIME_SHARE`."""
 
@@ -40,7 +40,7 @@ class Job(ABC):
         """Do one batch of work. Raises as `Database.query` does."""
 
     def skip(self) -> Result:
-        """Stand in for `run` when the scheduler's poll has shown that there is no work."""
+        """Stand in for `run` when the maintenance poll has shown that there is no work."""
         return Result()
 
     def interval_after(self, took_s: float) -> float:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from relay.basics.statements import statement
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_ROWS = 10_000
@@ -12,7 +12,7 @@ BACKLOG_INTERVAL_S = 2.0
 """Seconds between runs while more rows are to be deleted."""
 
 
-class LedgerRetention(Job):
+class LedgerRetention(MaintenanceJob):
     """Creates the ledger's partitions for the coming days, and removes what no running cut-over needs."""
 
     name = "ledger_retention"

@@ -1,4 +1,4 @@
-"""Finds out whether anything has to be promoted or unparked, and how long the scheduler may sleep."""
+"""Finds out whether anything has to be promoted or unparked, and how long maintenance may sleep."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.scans import NO_FLOORS
 from relay.maintenance.destinations import DestinationProbes, KnownDestination
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.timers import Interval
 
 LOOK_BACK_S: Final = 0.05
@@ -20,13 +20,13 @@ FROM_FLOOR_INTERVAL_S: Final = 1.0
 """The most seconds between searches that start at the floor, and so find what has committed later."""
 
 
-class NextDue(Job):
+class NextDue(MaintenanceJob):
     """Reads when the next scheduled message, tick, retry or probe is due, into `seconds` and `may_be_due`.
 
     It also passes the rows of `relay.destinations` to `probes.refresh`, which saves an idle relay a second statement.
 
     Args:
-        known: returns the statement's row, if the scheduler's poll has just read it.
+        known: returns the statement's row, if the maintenance poll has just read it.
         floors: returns `Floors.params`.
     """
 

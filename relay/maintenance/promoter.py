@@ -6,7 +6,7 @@ import math
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.maintenance.next_due import NextDue
 
 MAX_MESSAGES = 1000
@@ -20,7 +20,7 @@ def promote(database: Database, messages: int = MAX_MESSAGES, due_from: float = 
     return database.run(statement("maintenance/promote"), {"messages": messages, "due_from": due_from})
 
 
-class Promoter(Job):
+class Promoter(MaintenanceJob):
     """Makes one batch of scheduled or retrying messages claimable, once their `run_at` has passed."""
 
     name = "promoter"

@@ -12,7 +12,7 @@ from __future__ import annotations
 from relay.database.connection import Database
 from relay.database.locks import holders
 from relay.database.schema import identity_attempts
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
 
@@ -20,7 +20,7 @@ LOG_INTERVAL_S = 30.0
 """Seconds between warnings while a table stays locked."""
 
 
-class ReplicaIdentity(Job):
+class ReplicaIdentity(MaintenanceJob):
     """Sets `REPLICA IDENTITY FULL` on each of the relay's tables that needs it because a publication covers it. If a
     table is locked, the run gives up after two seconds, and warns.
     """

@@ -12,7 +12,7 @@ from relay.basics.statements import statement
 from relay.config.settings import UNROUTED
 from relay.database.connection import Database
 from relay.database.locks import in_pieces
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
@@ -33,7 +33,7 @@ class Page(NamedTuple):
     """The highest id that had a route among the newest unrouted messages, on whichever page."""
 
 
-class Rerouting(Job):
+class Rerouting(MaintenanceJob):
     """Routes the unrouted messages that a route matches by now. Each run reads one page, and starts over at the end.
     Once it has seen such a message, it reads on to the end without pauses."""
 

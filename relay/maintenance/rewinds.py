@@ -21,11 +21,11 @@ import psycopg
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 
-class RewindWatch(Job):
+class RewindWatch(MaintenanceJob):
     """Renews this relay's witness. If commits are missing, it logs a warning and adds a row to `relay.rewinds`.
 
     Args:

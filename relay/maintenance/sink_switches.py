@@ -18,7 +18,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.errors import RelayError
 from relay.maintenance.consumers_checkpoint import ConsumersCheckpoint
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 from sinks.base import BadOption, Sink, SinkUnavailable
 
@@ -48,7 +48,7 @@ def advance(database: Database) -> int:
     return released
 
 
-class SinkSwitches(Job):
+class SinkSwitches(MaintenanceJob):
     """Advances every sink switch: releases the keys that the old sink has finished."""
 
     name = "handovers"

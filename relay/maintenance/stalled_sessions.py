@@ -14,11 +14,11 @@ from psycopg.types.json import Jsonb
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 
-class StalledSessions(Job):
+class StalledSessions(MaintenanceJob):
     """Terminates such a session after the lease, which rolls its transaction back.
 
     Args:

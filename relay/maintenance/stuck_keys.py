@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from relay.claims.stuck_keys import unpark_due_keys
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.maintenance.next_due import NextDue
 
 MAX_KEYS = 500
 """The most keys that one run retries."""
 
 
-class StuckKeyRetries(Job):
+class StuckKeyRetries(MaintenanceJob):
     """Unparks the first message of each stuck key whose backoff is over."""
 
     name = "stuck_keys"

@@ -17,7 +17,7 @@ from relay.config.cron import SECOND, Timetable
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import DatabaseUnavailable, RelayError
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.maintenance.next_due import NextDue
 from relay.runtime.log import log
 
@@ -57,7 +57,7 @@ def position_after_step_back(timetable: Timetable, last_tick: datetime | None, n
     return timetable.next_after(tick) if tick == last_tick and tick - now <= NO_REPEAT else tick
 
 
-class Ticks(Job):
+class Ticks(MaintenanceJob):
     """Writes the due ticks of one batch of schedules, each in its own transaction."""
 
     name = "ticks"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from relay.basics.statements import statement
 from relay.database.connection import Database
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
 MAX_MESSAGES = 1000
@@ -16,7 +16,7 @@ def wake_keys(database: Database) -> int:
     return database.run(statement("maintenance/wake_keys"), {"messages": MAX_MESSAGES})
 
 
-class Withdrawals(Job):
+class Withdrawals(MaintenanceJob):
     """Ends the backoff of a stuck key whose first message was cancelled, delayed, replaced or expired."""
 
     name = "withdrawals"

@@ -80,7 +80,7 @@ class Drain:
 
     def _are_sources_drained(self) -> bool:
         checks = [check for shared in list(self._served.values()) for check in shared.source_is_drained]
-        # The outbox is asked again, because a consumer may have stored a failure meanwhile.
+        # The outbox is asked again, because a fetcher may have stored a failure meanwhile.
         return not checks or (all(check() for check in checks) and is_drained(self._database, self.sinks))
 
     def _are_switches_drained(self) -> bool:

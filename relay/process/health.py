@@ -8,7 +8,7 @@ from typing import Final, Literal, NamedTuple
 
 from relay.claims.outages.destinations import BY_KEY
 from relay.process.context import Context
-from relay.process.processes import Child
+from relay.process.processes import ChildRelay
 from relay.process.supervisor import STARTING, SinkState, Supervisor
 from relay.runtime.liveness import stuck_threads
 from relay.telemetry.http import HealthResult
@@ -28,7 +28,7 @@ class SinkHealth(NamedTuple):
 class Health:
     """The health checks of one process and its `children`, by their latest reports. Thread-safe."""
 
-    def __init__(self, context: Context, supervisor: Supervisor, children: Sequence[Child] = ()) -> None:
+    def __init__(self, context: Context, supervisor: Supervisor, children: Sequence[ChildRelay] = ()) -> None:
         self._children = children
         self._context = context
         self._supervisor = supervisor
@@ -63,7 +63,7 @@ class Health:
         others = (child.report.ready if child.report else starting for child in self._running_children())
         return next((result for result in (own, *others) if not result.good), own)
 
-    def _running_children(self) -> list[Child]:
+    def _running_children(self) -> list[ChildRelay]:
         return [child for child in self._children if child.code is None]
 
     def _own_readiness(self) -> HealthResult:
@@ -103,7 +103,7 @@ class Health:
         errors = [worker.engine.database_error for worker in group.workers]
         if all(errors):
             return SinkHealth("database", errors[0])
-        if group.are_stuck(self._after):
+        if group.has_only_stuck_threads(self._after):
             return SinkHealth("stuck")
         if sink.paused is not None and not (sink.runs_jobs and self._could_open(sink) is False):
             return SinkHealth("paused", sink.paused)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.maintenance.floors import Floors
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.process.supervisor import KnownSink
 from relay.process.watches import Watches
 
@@ -34,7 +34,7 @@ class PollAnswer(NamedTuple):
     """The row of the statement `maintenance/next_due`."""
 
 
-class Poll(Job):
+class Poll(MaintenanceJob):
     """Asks what is due, and tells `watches` which sinks have ready messages.
 
     Args:
@@ -57,7 +57,7 @@ class Poll(Job):
         """The sinks with ready messages and the running transactions, as of the last poll."""
         self.asked_at = 0.0
         self.answer: PollAnswer | None = None
-        """The last answer. The scheduler clears it before each round."""
+        """The last answer. `Maintenance` clears it before each round."""
 
     def run(self) -> Result:
         if self._is_first:

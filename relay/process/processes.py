@@ -56,7 +56,7 @@ class ChildFailed(RelayError):
         self.exit_code = 128 - code if code < 0 else code
 
 
-class Child:
+class ChildRelay:
     """The parent's record of one child process."""
 
     def __init__(self, pid: int, pipe: Connection) -> None:
@@ -102,7 +102,7 @@ class Parent:
     """The first process's side of `--processes`. Without children, as for a single process, it does nothing."""
 
     def __init__(self) -> None:
-        self.children: list[Child] = []
+        self.children: list[ChildRelay] = []
         self._stopping = False
 
     def start(self) -> None:
@@ -230,7 +230,7 @@ def _fork_children(parent: Parent, count: int) -> Connection | None:
             for pipe in (ours, *(sibling.pipe for sibling in parent.children)):
                 pipe.close()
             return theirs
-        parent.children.append(Child(pid, ours))
+        parent.children.append(ChildRelay(pid, ours))
         theirs.close()
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return None

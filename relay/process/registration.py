@@ -18,7 +18,7 @@ from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.migrations import newest_version
 from relay.errors import RelayError
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.process.context import Context
 from relay.process.sleep import Watch
 from relay.runtime.log import log
@@ -104,7 +104,7 @@ def other_relays(database: Database, own_name: str) -> list[OtherRelay]:
     return [OtherRelay(*row) for row in database.query(statement("process/other_relays"), {"worker": own_name})]
 
 
-class Registrar(Job):
+class Registrar(MaintenanceJob):
     """Keeps the registration of this relay current.
 
     Args:
@@ -159,7 +159,7 @@ class Registrar(Job):
                 watch=watch, loses_leases=name in losing, channel=self._channel if is_on_call else None
             )
         idle = not {Watch.LISTENS, Watch.STANDS_BY}.isdisjoint(watches.values())
-        # Every consumer's age changes all the time, so it waits for the renewal.
+        # Every fetcher's age changes all the time, so it waits for the renewal.
         steady = {name: one._replace(received_seconds=None) for name, one in sinks.items()}
         state = (circuits, steady, self._adoptions.waits(), self.database.connections)
         if state != self._written or self._renew_timer.is_due():

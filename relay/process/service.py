@@ -1,6 +1,6 @@
 """The start, the threads and the shutdown of one relay process.
 
-Threads: the workers of each served sink (`WorkerGroup`), the `Heartbeat`, the `Scheduler` of periodic jobs, the
+Threads: the workers of each served sink (`WorkerGroup`), the `Heartbeat`, `Maintenance` with its jobs, the
 `Listener`, the statistics collector, and one for each adoption. `relay.database.pool` has their connections.
 The main thread waits for signals.
 
@@ -37,11 +37,11 @@ from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.health import Health
 from relay.process.listener import Listener
+from relay.process.maintenance import Maintenance
 from relay.process.memory import warn_of_small_container
 from relay.process.parent_shell import warn_of_parent_shell
 from relay.process.processes import ABORT_SIGNAL, EXIT_TIMEOUT_S, STOP_SIGNALS, Parent, ParentLink, Report
 from relay.process.registration import Registrar
-from relay.process.scheduler import Scheduler
 from relay.process.stop_plan import StopPlan, plan_stop
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
@@ -57,7 +57,7 @@ from sinks.runtime.hosting import signals
 from sinks.runtime.hosting.main_thread import MAIN_THREAD
 from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
 from sinks.runtime.hosting.watcher import WATCHER, Phase
-from sinks.runtime.scheduling.scheduler import Scheduler as CallScheduler
+from sinks.runtime.scheduling.scheduler import Scheduler
 
 FULL_COLLECTION_INTERVAL_S = 60.0
 """Seconds between full garbage collections. Python's own trigger counts objects, so it may keep the broker clients and
@@ -68,7 +68,7 @@ ECHO_S = 1.0
 """Seconds in which a relay with jobs takes a further stop signal for a copy of the first. If a whole process group is
 signalled, a parent such as tini or `uv run` passes its own copy on."""
 LEAVE_WAIT_S = 1.0
-"""Seconds for consumers to acknowledge what has ended, and to give the rest back, after the grace period."""
+"""Seconds for fetchers to acknowledge what has ended, and to give the rest back, after the grace period."""
 
 
 def tune_garbage_collector() -> None:
@@ -226,7 +226,7 @@ class Service:
         self._waiting = False
 
     def _start_threads(self) -> None:
-        # Workers start later, when the scheduler first runs `Supervisor.reconcile`.
+        # Workers start later, when maintenance first runs `Supervisor.reconcile`.
         log.info("relay started", code="relay_started", worker=self._context.relay_name)
         for warning in self._context.settings.sources.warnings:
             log.warning("configuration has a deprecated or doubtful key", code="config_deprecated", reason=warning)
@@ -254,9 +254,9 @@ class Service:
             wake=self._wake,
             channel=self._listener.channel if self._listener else None,
         )
-        scheduler = Scheduler(context, self._database, supervisor, registrar, self._watches)
-        self._health.outage = lambda: scheduler.outage
-        self._maintenance_thread = self._thread("maintenance", scheduler.run)
+        maintenance = Maintenance(context, self._database, supervisor, registrar, self._watches)
+        self._health.outage = lambda: maintenance.outage
+        self._maintenance_thread = self._thread("maintenance", maintenance.run)
         for name, run in self._adoptions.threads():
             self._thread(name, run)
         if self._listener:
@@ -316,8 +316,8 @@ class Service:
             self._give_back()
         self._shutdown.abort()
         left_by = min(time.monotonic() + LEAVE_WAIT_S, at.exit)
-        for consumer in self._supervisor.consumers:
-            _wait(consumer.ended.wait, left_by)
+        for fetcher in self._supervisor.fetchers:
+            _wait(fetcher.ended.wait, left_by)
         _wait(self._maintenance_thread.join, min(time.monotonic() + 2.0, at.exit))
         _wait(self._stats_thread.join, min(time.monotonic() + 0.2, at.exit))
         if not WATCHER.runs:
@@ -400,7 +400,7 @@ class Service:
         self._health.threads.append(thread)
         return thread
 
-    def _schedulers(self) -> list[tuple[str, CallScheduler]]:
+    def _schedulers(self) -> list[tuple[str, Scheduler]]:
         engines = (worker.engine for worker in self._supervisor.workers)
         return [(engine.name, engine.scheduler) for engine in engines if isinstance(engine, CallEngine)]
 

@@ -22,7 +22,7 @@ from relay.config.load import reload_sink
 from relay.config.masking import mask_url
 from relay.config.settings import Settings, SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.consumer import Consumer
+from relay.delivery.consuming.fetcher import Fetcher
 from relay.errors import ConfigError, UsageError
 from relay.process.context import Context
 from relay.process.import_trial import ImportTrial
@@ -172,8 +172,8 @@ class Supervisor:
         return [worker for group in self._groups() for worker in group.workers]
 
     @property
-    def consumers(self) -> list[Consumer]:
-        return [consumer for group in self._groups() for consumer in group.consumers]
+    def fetchers(self) -> list[Fetcher]:
+        return [fetcher for group in self._groups() for fetcher in group.fetchers]
 
     def workers_by_sink(self) -> dict[str, Sequence[Worker]]:
         return {sink.name: group.workers for sink in self.sinks if (group := sink.group) is not None}

@@ -43,7 +43,7 @@ class Activity:
 
 
 class Watches:
-    """The `Watch` of each sink that this relay serves. The scheduler's thread calls `update` and `polled`.
+    """The `Watch` of each sink that this relay serves. The maintenance thread calls `update` and `polled`.
 
     Args:
         workers: returns the running workers, by sink.
@@ -104,7 +104,7 @@ class Watches:
     def waits(self) -> dict[str, float]:
         """Return, by sink, the seconds that a message must have waited before a poll reports it.
 
-        Busy sinks are left out. Their workers poll, and skip the many dead rows that the scheduler would have to read.
+        Busy sinks are left out. Their workers poll, and skip the many dead rows that maintenance would have to read.
         """
         watches = {sink: self._watches.get(sink) for sink in self._workers()}
         return {

@@ -11,7 +11,7 @@ from relay.claims.queue import SharedState
 from relay.config.load import reload_sink
 from relay.config.settings import Settings, SinkSettings
 from relay.delivery.call_engine import CallEngine
-from relay.delivery.consuming.consumer import Consumer
+from relay.delivery.consuming.fetcher import Fetcher
 from relay.maintenance.sink_switches import follow_consumers
 from relay.process.call_for_help import CallForHelp
 from relay.process.context import Context
@@ -33,7 +33,7 @@ class WorkerGroup:
         self.destination = destination
         self.lease = lease
         self.workers = workers
-        self.consumers: list[Consumer] = []
+        self.fetchers: list[Fetcher] = []
         self.is_paused = False
         """True while the sink is paused. Fetchers read it here, whereas workers learn it from their claims."""
         for worker in workers:
@@ -68,7 +68,7 @@ class WorkerGroup:
             thread.join(max(0.0, deadline - time.monotonic()))
         return not any(thread.is_alive() for thread in self._threads)
 
-    def are_stuck(self, after: float) -> bool:
+    def has_only_stuck_threads(self, after: float) -> bool:
         """Return whether every worker has overrun its time limit by more than `after` seconds."""
         return all(thread.is_stuck(after) for thread in self._threads[: len(self.workers)])
 
@@ -134,8 +134,8 @@ def new_worker_group(
     for number, worker in enumerate(workers):
         if isinstance(worker.engine, CallEngine) and (source := sink.source) is not None:
             name = f"{sink.name}/{number}{mark}"
-            consumer = Consumer(
-                worker.engine.link_consumer(),
+            fetcher = Fetcher(
+                worker.engine.link_fetcher(),
                 source.sink_class(source.config),
                 database(f"failures {name}"),
                 shutdown=shutdown,
@@ -143,9 +143,9 @@ def new_worker_group(
                 renew=SecretRenewal(settings, source),
                 is_paused=lambda: group.is_paused,
             )
-            group.consumers.append(consumer)
-            group.add(f"consumer {name}", consumer.run)
-            group.add(f"failures {name}", consumer.store_failures)
+            group.fetchers.append(fetcher)
+            group.add(f"consumer {name}", fetcher.run)
+            group.add(f"failures {name}", fetcher.store_failures)
     if sink.awaits_consumers:
         name = f"consumers {sink.name}"
         follower = database(name)

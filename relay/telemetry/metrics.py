@@ -161,7 +161,7 @@ class Metrics:
         Args:
             acknowledged_us: when the broker answered, in microseconds since 1970 by the database's clock.
         """
-        held = sum(map(len, settlement.uncounted.values())) + sum(not key.counted for key in settlement.stuck)
+        held = sum(map(len, settlement.uncounted.values())) + sum(not key.counted for key in settlement.stuck_keys)
         held += sum(len(finding.rows) for finding in settlement.destinations.values())
         held += sum(map(len, settlement.on_hold.values()))
         expired = sum(bool(one.row.expired) for one in settlement.dead)

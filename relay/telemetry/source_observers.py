@@ -1,4 +1,4 @@
-"""What the consumers of this process have learnt about their brokers' backlogs."""
+"""What the fetchers of this process have learnt about their brokers' backlogs."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sinks.contract.sources import Observer
 
 
 class SourceObserver(Observer):
-    """The observer that all consumers of one sink share. It outlives reloads. Thread-safe."""
+    """The observer that all fetchers of one sink share. It outlives reloads. Thread-safe."""
 
     def __init__(self, counter: Counter) -> None:
         self._counter = counter

@@ -20,7 +20,7 @@ from uuid import UUID
 from relay.basics.statements import statement
 from relay.errors import UsageError
 from relay.jobs import JobFunction, Message
-from relay.write.connections import Call, Rows, is_django, run
+from relay.write.connections import Rows, SqlCall, is_django, run
 from sinks.basics.patterns import matches
 
 try:
@@ -36,7 +36,7 @@ T = TypeVar("T")
 Kind: TypeAlias = str | JobFunction[..., Any]
 """A pattern of kinds, or a function with `@job`."""
 
-_Query: TypeAlias = Callable[[Call], Awaitable[Rows]]
+_Query: TypeAlias = Callable[[SqlCall], Awaitable[Rows]]
 """The way in which a plain or an async method runs a statement."""
 
 
@@ -194,17 +194,17 @@ class Outbox:
                     await deliver(message, sink)
                     delivered.append(message)
                 outcome = "failed" if failure else "delivered"
-                await query(Call(statement(f"testing/{outcome}"), {"id": message.id}, returns_rows=False))
+                await query(SqlCall(statement(f"testing/{outcome}"), {"id": message.id}, returns_rows=False))
         return delivered
 
-    async def _query(self, call: Call) -> Rows:
+    async def _query(self, call: SqlCall) -> Rows:
         """Run a statement for a plain method, without ever suspending."""
         if iscoroutine(rows := run(self._conn, [call], require_transaction=False)):
             rows.close()
             raise UsageError("this connection is asynchronous: await outbox.apublished(), adrain() or arun_jobs()")
         return cast(list[Rows], rows)[0]
 
-    async def _aquery(self, call: Call) -> Rows:
+    async def _aquery(self, call: SqlCall) -> Rows:
         # Only Django must not be called on the loop. Other libraries may keep a session for each thread.
         rows = run(self._conn, [call], require_transaction=False, asynchronous=is_django(self._conn) or None)
         return cast(list[Rows], await rows if iscoroutine(rows) else rows)[0]
@@ -238,7 +238,7 @@ async def _published(query: _Query, kind: Kind, key: str | None, sink: str | Non
 
 async def _stored(query: _Query) -> list[_Stored]:
     stored = []
-    rows = await query(Call(statement("testing/messages"), {}, returns_rows=True))
+    rows = await query(SqlCall(statement("testing/messages"), {}, returns_rows=True))
     for number, sink, kind, key, payload, body, headers, message_id, attempts, created_us, is_due in rows:
         body = None if body is None else bytes(body)
         row: Any = SimpleNamespace(

@@ -13,8 +13,8 @@ from uuid import UUID
 
 from relay.basics.statements import statement
 from relay.errors import UsageError
-from relay.write.connections import Call, Rows, prevent_commit, run
-from relay.write.messages import Row, batches, columns
+from relay.write.connections import Rows, SqlCall, prevent_commit, run
+from relay.write.messages import NewRow, batches, columns
 
 BATCH_ROWS: Final = 1_000
 """The largest number of messages in one statement."""
@@ -27,7 +27,7 @@ Ids = list[UUID | None]
 
 def write(
     conn: Any,
-    rows: Sequence[Row],
+    rows: Sequence[NewRow],
     convert: Callable[[Ids], Any],
     *,
     require_transaction: bool | None,
@@ -53,24 +53,24 @@ def write(
     return to_result(done) if isinstance(done, list) else MustAwait(conn, done, to_result)
 
 
-def _is_long(row: Row) -> bool:
+def _is_long(row: NewRow) -> bool:
     return len(row.payload or row.body or "") > LONGEST_IN_ARRAY
 
 
-def _calls(rows: Sequence[Row]) -> Iterator[Call]:
+def _calls(rows: Sequence[NewRow]) -> Iterator[SqlCall]:
     # Arrays cost the server more than one row does.
     in_arrays = not _is_long(rows[0]) and (len(rows) > 1 or rows[0].dedupe_key is not None)
     # Only the database knows which rows are duplicates. Without a dedupe_key all ids are known here.
     if in_arrays and all(row.dedupe_key is None for row in rows):
-        yield Call(_insert("write/insert_messages", rows), columns(rows), returns_rows=False)
+        yield SqlCall(_insert("write/insert_messages", rows), columns(rows), returns_rows=False)
     elif in_arrays and all(row.body is None and not row.has_own_id and row.priority is None for row in rows):
-        yield Call(statement("write/enqueue_messages"), columns(rows), returns_rows=True)
+        yield SqlCall(statement("write/enqueue_messages"), columns(rows), returns_rows=True)
     else:
         # `relay.enqueue` takes no bytes, message_id or priority.
-        yield from (Call(_insert("write/insert_message", [row]), row._asdict(), returns_rows=True) for row in rows)
+        yield from (SqlCall(_insert("write/insert_message", [row]), row._asdict(), returns_rows=True) for row in rows)
 
 
-def _insert(name: str, rows: Sequence[Row]) -> str:
+def _insert(name: str, rows: Sequence[NewRow]) -> str:
     """Return the SQL of the INSERT statement `name`.
 
     It names the columns for expiry and `on_duplicate` only if a row has a value for one of them, and so for `priority`
@@ -87,7 +87,7 @@ def _without_lines(name: str, endings: tuple[str, ...]) -> str:
     return "\n".join(line for line in statement(name).splitlines() if not line.endswith(endings))
 
 
-def _id_texts(call: Call, found: Rows) -> list[str | None]:
+def _id_texts(call: SqlCall, found: Rows) -> list[str | None]:
     return ([row[0] for row in found] or [None]) if call.returns_rows else call.params["message_id"]
 
 

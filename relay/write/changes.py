@@ -9,7 +9,7 @@ from relay.basics.statements import statement
 from relay.errors import InvalidMessage
 from relay.write import checks
 from relay.write.calls import MustAwait
-from relay.write.connections import Call, Rows, run
+from relay.write.connections import Rows, SqlCall, run
 from relay.write.outbox import Pending
 
 
@@ -82,7 +82,7 @@ def areschedule(
     return pending
 
 
-def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = None) -> Call:
+def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = None) -> SqlCall:
     key, name = checks.dedupe_key_of(dedupe_key, "dedupe_key"), checks.sink_of(sink, "sink")
     if key is None:
         raise InvalidMessage("dedupe_key: expected text, got None")
@@ -92,10 +92,10 @@ def _call(function: str, dedupe_key: Any, sink: Any, kind: Any, run_at: Any = No
     params = {"dedupe_key": key, "sink": name, "run_at": at, "delay": delay}
     if kind is not None:
         function, params["kind"] = f"{function}_kind", checks.bounded_text(kind, 255, "kind")
-    return Call(statement(f"write/{function}"), params, returns_rows=True)
+    return SqlCall(statement(f"write/{function}"), params, returns_rows=True)
 
 
-def _run(conn: Any, call: Call, require_transaction: bool | None, *, asynchronous: bool) -> Any:
+def _run(conn: Any, call: SqlCall, require_transaction: bool | None, *, asynchronous: bool) -> Any:
     done = run(conn, [call], require_transaction=require_transaction, asynchronous=asynchronous)
     return _changed(done) if isinstance(done, list) else MustAwait(conn, done, _changed)
 

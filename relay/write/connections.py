@@ -28,7 +28,7 @@ _NAMED: Final = re.compile(r"%\((\w+)\)s")
 _NOT_BY_SQL: Final = "end the last one with the library's commit() or rollback(), not with SQL"
 
 
-class Call(NamedTuple):
+class SqlCall(NamedTuple):
     """An SQL statement with its parameters."""
 
     sql: str
@@ -37,7 +37,7 @@ class Call(NamedTuple):
     returns_rows: bool
 
 
-Driver: TypeAlias = Callable[[Any, Sequence[Call], bool], list[Rows] | Coroutine[Any, Any, list[Rows]]]
+Driver: TypeAlias = Callable[[Any, Sequence[SqlCall], bool], list[Rows] | Coroutine[Any, Any, list[Rows]]]
 """A function that runs calls on one library's connection, and returns the rows of each.
 
 Its third argument is True if it must refuse a connection without a transaction.
@@ -45,7 +45,7 @@ Its third argument is True if it must refuse a connection without a transaction.
 
 
 def run(
-    conn: Any, calls: Sequence[Call], *, require_transaction: bool | None, asynchronous: bool | None = None
+    conn: Any, calls: Sequence[SqlCall], *, require_transaction: bool | None, asynchronous: bool | None = None
 ) -> list[Rows] | Coroutine[Any, Any, list[Rows]]:
     """Run the calls in order and return the rows of each; for an asynchronous connection, return a coroutine.
 
@@ -72,12 +72,12 @@ def run(
     return driver(conn, calls, required)
 
 
-def run_sync(conn: Any, calls: Sequence[Call], *, require_transaction: bool = True) -> list[Rows]:
+def run_sync(conn: Any, calls: Sequence[SqlCall], *, require_transaction: bool = True) -> list[Rows]:
     """Run the calls in order and return the rows of each, as `run` does. Refuses an asynchronous connection."""
     return cast(list[Rows], run(conn, calls, require_transaction=require_transaction, asynchronous=False))
 
 
-async def run_async(conn: Any, calls: Sequence[Call], *, require_transaction: bool = True) -> list[Rows]:
+async def run_async(conn: Any, calls: Sequence[SqlCall], *, require_transaction: bool = True) -> list[Rows]:
     """Run the calls in order and return the rows of each, as `run` does. Refuses a synchronous connection."""
     work = run(conn, calls, require_transaction=require_transaction, asynchronous=True)
     return await cast(Coroutine[Any, Any, list[Rows]], work)
@@ -174,7 +174,7 @@ def _open_transaction(conn: Any) -> object:
     return driver is _psycopg_async and not conn.autocommit and conn.info.transaction_status != _IDLE
 
 
-async def _run_in(transaction: object, conn: Any, driver: Any, calls: Sequence[Call]) -> list[Rows]:
+async def _run_in(transaction: object, conn: Any, driver: Any, calls: Sequence[SqlCall]) -> list[Rows]:
     """Run the calls, or raise `NoTransaction` if `transaction` (from `_open_transaction`) has ended.
 
     Otherwise a task that starts late would begin a new transaction that nobody commits.
@@ -218,7 +218,7 @@ def _require(in_transaction: bool, how: str) -> None:
         )
 
 
-def _execute(cursor: Any, calls: Sequence[Call]) -> list[Rows]:
+def _execute(cursor: Any, calls: Sequence[SqlCall]) -> list[Rows]:
     results: list[Rows] = []
     for call in calls:
         cursor.execute(call.sql, call.params or None)
@@ -242,7 +242,7 @@ def _ended_by_sql(conn: Any) -> bool:
     return getattr(conn, "_transaction", None) is not None and not conn.driver_connection.is_in_transaction()
 
 
-def _psycopg(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+def _psycopg(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     from psycopg import Cursor
     from psycopg.rows import tuple_row
 
@@ -258,7 +258,7 @@ def _psycopg(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
         return _execute(cursor, calls)
 
 
-async def _psycopg_async(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+async def _psycopg_async(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     from psycopg import AsyncCursor
     from psycopg.rows import tuple_row
 
@@ -276,7 +276,7 @@ async def _psycopg_async(conn: Any, calls: Sequence[Call], required: bool) -> li
     return results
 
 
-def _psycopg2(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+def _psycopg2(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     from psycopg2.extensions import cursor as Cursor
 
     _require(_in_transaction(conn) or not required, "with conn: …, and conn.autocommit = False")
@@ -285,7 +285,7 @@ def _psycopg2(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
         return _execute(cursor, calls)
 
 
-def _django(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+def _django(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     if conn.vendor != "postgresql":
         raise UsageError(f"expected a PostgreSQL database, got {conn.vendor} (Django alias {conn.alias!r})")
     from django.core.exceptions import SynchronousOnlyOperation
@@ -303,7 +303,7 @@ def _django(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
         return _execute(cursor, calls)
 
 
-async def _django_async(alias: str, calls: Sequence[Call], required: bool) -> list[Rows]:
+async def _django_async(alias: str, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     from asgiref.sync import sync_to_async
 
     if resolve(alias).in_atomic_block:  # DJANGO_ALLOW_ASYNC_UNSAFE allows that, and the write would miss it.
@@ -313,7 +313,7 @@ async def _django_async(alias: str, calls: Sequence[Call], required: bool) -> li
     return results
 
 
-def _sqlalchemy(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     dialect = conn.dialect
     numbered = dialect.paramstyle == "numeric_dollar" or dialect.driver == "asyncpg"
     if dialect.name != "postgresql" or not (numbered or dialect.paramstyle == "pyformat"):
@@ -343,17 +343,17 @@ def _sqlalchemy(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
     return results
 
 
-def _sqlalchemy_session(session: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+def _sqlalchemy_session(session: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     return _sqlalchemy(sessions.write_connection(session, atomic=required), calls, required)
 
 
-async def _sqlalchemy_async(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+async def _sqlalchemy_async(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     # `run_sync` of a connection passes a connection, that of a session a session.
     results: list[Rows] = await conn.run_sync(run, calls, require_transaction=required)
     return results
 
 
-async def _asyncpg(conn: Any, calls: Sequence[Call], required: bool) -> list[Rows]:
+async def _asyncpg(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
     _require(conn.is_in_transaction() or not required, "async with conn.transaction(): …")
     results: list[Rows] = []
     for call in calls:
@@ -362,7 +362,7 @@ async def _asyncpg(conn: Any, calls: Sequence[Call], required: bool) -> list[Row
     return results
 
 
-def _numbered(call: Call) -> tuple[str, tuple[Any, ...]]:
+def _numbered(call: SqlCall) -> tuple[str, tuple[Any, ...]]:
     """Return the SQL with $1, $2, … in place of %(name)s, and the parameters in that order."""
     sql, names = _with_numbers(call.sql)
     return sql, tuple(call.params[name] for name in names)

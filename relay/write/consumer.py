@@ -13,7 +13,7 @@ from uuid import UUID
 from relay.basics.statements import statement
 from relay.errors import InvalidMessage, UsageError
 from relay.write import checks
-from relay.write.connections import Call, is_sqlalchemy_async, library_savepoint, resolve, run, run_async, run_sync
+from relay.write.connections import SqlCall, is_sqlalchemy_async, library_savepoint, resolve, run, run_async, run_sync
 
 _NO_SAVEPOINT: Final = ("3B001", "25P01")
 """The SQLSTATEs with which releasing or rolling back a savepoint fails if its transaction has ended."""
@@ -48,13 +48,13 @@ def first_delivery(
         "message_id": checks.bounded_text(_id_text(message_id), 1024, "message_id"),
         "retention": checks.retention_of(retention, "retention"),
     }
-    return FirstDelivery(conn, Call(statement("write/first_delivery"), params, returns_rows=True))
+    return FirstDelivery(conn, SqlCall(statement("write/first_delivery"), params, returns_rows=True))
 
 
 class FirstDelivery:
     """The context manager that `first_delivery` returns."""
 
-    def __init__(self, conn: Any, record: Call) -> None:
+    def __init__(self, conn: Any, record: SqlCall) -> None:
         self._conn = resolve(conn)
         self._record = record
         self._first = False
@@ -109,7 +109,7 @@ class FirstDelivery:
             reason = error or Exception("a duplicate")
             self._savepoint.__exit__(type(reason), reason, reason.__traceback__)
 
-    def _last_calls(self, error: BaseException | None) -> list[Call]:
+    def _last_calls(self, error: BaseException | None) -> list[SqlCall]:
         keep = self._first and error is None
         return [_call("release_savepoint")] if keep else [_call("rollback_to_savepoint"), _call("release_savepoint")]
 
@@ -131,8 +131,8 @@ def _ending_savepoint(block_error: BaseException | None) -> Iterator[None]:
         raise
 
 
-def _call(name: str) -> Call:
-    return Call(statement(f"write/{name}"), {}, returns_rows=False)
+def _call(name: str) -> SqlCall:
+    return SqlCall(statement(f"write/{name}"), {}, returns_rows=False)
 
 
 def _id_text(message_id: Any) -> Any:

@@ -99,7 +99,7 @@ class Job(_FormerTuple):
     priority: Priority | None = None
 
 
-class Row(NamedTuple):
+class NewRow(NamedTuple):
     """A message as statement parameters: text, numbers and bytes, which every driver can pass."""
 
     kind: str
@@ -150,7 +150,7 @@ def to_message(cls: type[_Item], given: Any, path: str) -> _Item:
     )
 
 
-def one_row(function: str, cls: type[_Item], given: Mapping[str, Any]) -> list[Row]:
+def one_row(function: str, cls: type[_Item], given: Mapping[str, Any]) -> list[NewRow]:
     """Validate the arguments `given` to `publish` or `enqueue` as a `cls`, and return a list with their one row.
 
     Raises `InvalidMessage` for an invalid value, and `TypeError`, naming `function`, for an unknown argument.
@@ -162,7 +162,7 @@ def one_row(function: str, cls: type[_Item], given: Mapping[str, Any]) -> list[R
     return [row_of(cls(**given))]
 
 
-def many_rows(given: Any, cls: type[_Item], path: str) -> list[Row]:
+def many_rows(given: Any, cls: type[_Item], path: str) -> list[NewRow]:
     """Validate each message of the iterable `given` as a `cls`, and return their rows.
 
     Raises `InvalidMessage`, naming `path`, if one is invalid, or if `given` is itself a message or not iterable.
@@ -172,7 +172,7 @@ def many_rows(given: Any, cls: type[_Item], path: str) -> list[Row]:
     return [row_of(to_message(cls, one, f"{path}[{at}]"), f"{path}[{at}].") for at, one in enumerate(given)]
 
 
-def row_of(message: Event | Job, path: str = "") -> Row:
+def row_of(message: Event | Job, path: str = "") -> NewRow:
     """Validate an event or a job, and return its row.
 
     Args:
@@ -192,7 +192,7 @@ def row_of(message: Event | Job, path: str = "") -> Row:
     run_at, delay = checks.time_of(message.run_at, f"{path}run_at")
     expires_at, lifetime = checks.time_of(message.expires_at, f"{path}expires_at")
     on_duplicate = checks.on_duplicate_of(message.on_duplicate, message.dedupe_key, f"{path}on_duplicate")
-    return Row(
+    return NewRow(
         kind=checks.bounded_text(message.kind, 255, f"{path}kind"),
         key=checks.text_of(message.key, f"{path}key"),
         payload=payload,
@@ -213,15 +213,15 @@ def row_of(message: Event | Job, path: str = "") -> Row:
     )
 
 
-def columns(rows: Sequence[Row]) -> dict[str, list[Any] | None]:
+def columns(rows: Sequence[NewRow]) -> dict[str, list[Any] | None]:
     """Return the rows as lists by column name. A column that has only nulls is None, which is cheaper to send."""
     return {
         name: None if all(value is None for value in column) else list(column)
-        for name, column in zip(Row._fields, zip(*rows, strict=True), strict=True)
+        for name, column in zip(NewRow._fields, zip(*rows, strict=True), strict=True)
     }
 
 
-def batches(rows: Sequence[Row], size: int) -> Iterable[Sequence[Row]]:
+def batches(rows: Sequence[NewRow], size: int) -> Iterable[Sequence[NewRow]]:
     """Yield the rows in slices of at most `size` rows. A slice also ends once it has `BATCH_CHARACTERS`."""
     start = characters = 0
     for end, row in enumerate(rows, start=1):

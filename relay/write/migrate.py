@@ -7,7 +7,7 @@ from typing import Any
 
 from relay.basics.statements import statement
 from relay.database.migrations import BLOCKING_WARNING, blocks_writers, missing, script, unfinished
-from relay.write.connections import Call, run_sync
+from relay.write.connections import SqlCall, run_sync
 
 
 def migrate(conn: Any) -> list[str]:
@@ -34,7 +34,7 @@ def migrate(conn: Any) -> list[str]:
     """
 
     def query(sql: str) -> list[tuple[Any, ...]]:
-        return run_sync(conn, [Call(sql, {}, returns_rows=True)])[0]
+        return run_sync(conn, [SqlCall(sql, {}, returns_rows=True)])[0]
 
     todo = missing(query)
     if todo:
@@ -44,5 +44,5 @@ def migrate(conn: Any) -> list[str]:
     if blocks_writers(todo):
         logging.getLogger("relay").warning(BLOCKING_WARNING)
     if todo or unfinished(query):
-        run_sync(conn, [Call(script(todo), {}, returns_rows=False)])
+        run_sync(conn, [SqlCall(script(todo), {}, returns_rows=False)])
     return [str(migration) for migration in todo]

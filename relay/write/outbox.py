@@ -14,7 +14,7 @@ from typing import Any, Protocol, TypeAlias, TypedDict, TypeVar, Unpack, overloa
 from uuid import UUID
 
 from relay.write.calls import Ids, write
-from relay.write.messages import Event, Job, OnDuplicate, Priority, Row, many_rows, one_row
+from relay.write.messages import Event, Job, NewRow, OnDuplicate, Priority, many_rows, one_row
 
 T = TypeVar("T")
 Pending: TypeAlias = Coroutine[Any, Any, T]
@@ -214,7 +214,9 @@ def aenqueue_many(conn: Any, jobs: Jobs, *, require_transaction: bool | None = N
     return _awaitable(conn, many_rows(jobs, Job, "jobs"), list, require_transaction)
 
 
-def _awaitable(conn: Any, rows: list[Row], convert: Callable[[Ids], T], require_transaction: bool | None) -> Pending[T]:
+def _awaitable(
+    conn: Any, rows: list[NewRow], convert: Callable[[Ids], T], require_transaction: bool | None
+) -> Pending[T]:
     pending: Pending[T] = write(conn, rows, convert, require_transaction=require_transaction, asynchronous=True)
     return pending
 

@@ -11,7 +11,7 @@ from uuid import UUID
 from relay.basics.statements import statement
 from relay.errors import InvalidMessage
 from relay.write import checks
-from relay.write.connections import Call, Rows, run_async, run_sync
+from relay.write.connections import Rows, SqlCall, run_async, run_sync
 
 State = Literal[
     "dead", "running", "retrying", "waiting", "scheduled", "cancelled", "expired", "sent", "done", "unknown"
@@ -59,11 +59,11 @@ async def ajob_state(conn: Any, message_id: UUID | str) -> JobState:
     return _state_of((await run_async(conn, [_call(message_id)], require_transaction=False))[0])
 
 
-def _call(message_id: object) -> Call:
+def _call(message_id: object) -> SqlCall:
     if message_id is None:
         raise InvalidMessage("message_id: expected a UUID, got None, which enqueue returns for a duplicate")
     params = {"message_id": checks.message_id_of(message_id, "message_id")}
-    return Call(statement("write/job_state"), params, returns_rows=True)
+    return SqlCall(statement("write/job_state"), params, returns_rows=True)
 
 
 def _state_of(rows: Rows) -> JobState:

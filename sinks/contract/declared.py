@@ -21,7 +21,7 @@ AFTER_BROKER: Final = frozenset({"queue", "key", "headers"})
 """The options that apply in a sink that consumes a broker. The others are about the way to the broker."""
 
 Declared = Mapping[str, Any]
-"""Those of `OPTIONS` that a job sets, as JSON values. They have the names and the units of the writer's `Row`."""
+"""Those of `OPTIONS` that a job sets, as JSON values. They have the names and the units of the writer's `NewRow`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -92,7 +92,7 @@ class Subscription:
         return self.destinations or (name.replace("{{", "{").replace("}}", "}"),)
 
 
-class Lease:
+class BrokerLease:
     """A broker's promise that only this consumer has some records, such as a partition's. Once lost, it stays lost."""
 
     __slots__ = ("is_ending", "keys_since", "until")
@@ -121,7 +121,7 @@ class Record:
     """A message that was fetched from a broker, and is not acknowledged yet."""
 
     message: Message
-    lease: Lease
+    lease: BrokerLease
     position: Any
     """What the source needs to acknowledge the record, such as its offset."""
     crashes: int = 0
@@ -171,7 +171,7 @@ class Owner:
 
     wake: threading.Event = field(default_factory=threading.Event)
     """Set when the fetcher has something to do. A source may wait for it, and its own threads may set it."""
-    wind_down: Callable[[Collection[Lease]], None] = lambda leases: None
+    wind_down: Callable[[Collection[BrokerLease]], None] = lambda leases: None
     """Lets the running jobs of these leases end, for a limited time. It calls `acknowledge`, but never `fetch`."""
     observer: Observer = field(default_factory=Observer)
 

@@ -21,7 +21,7 @@ from typing import NamedTuple, cast
 from confluent_kafka import murmur2
 
 from sinks.base import Batch, Defer, Delivered, Reject
-from sinks.kafka.client import Deadline, Record
+from sinks.kafka.client import Deadline, KafkaRecord
 from sinks.kafka.commit_record import CommitRecord
 from sinks.key_order import BatchOutcomes
 
@@ -54,7 +54,12 @@ class BatchState:
     """
 
     def __init__(
-        self, batch: Batch, records: Sequence[Record | Reject | Defer], deadline: Deadline, *, ordered: bool = False
+        self,
+        batch: Batch,
+        records: Sequence[KafkaRecord | Reject | Defer],
+        deadline: Deadline,
+        *,
+        ordered: bool = False,
     ) -> None:
         self.batch = batch
         self.messages = batch.messages
@@ -66,7 +71,7 @@ class BatchState:
         """The number of partitions over which murmur2 spreads the records of the batch's only topic. 1 if unknown."""
         self._suspects: set[int] = set()
         for position, record in enumerate(records):
-            if not isinstance(record, Record):
+            if not isinstance(record, KafkaRecord):
                 self.outcomes[position] = record
 
     @property
@@ -76,17 +81,17 @@ class BatchState:
         """
         return self.batch.claimed_us // 1000
 
-    def record(self, position: int) -> Record:
+    def record(self, position: int) -> KafkaRecord:
         """Return the record at this index. Raises `LookupError` if no record could be built for the message."""
         record = self.records[position]
-        if not isinstance(record, Record):
+        if not isinstance(record, KafkaRecord):
             raise LookupError(f"message {self.messages[position].id} has no record")
         return record
 
-    def records_at(self, positions: Sequence[int]) -> list[Record]:
+    def records_at(self, positions: Sequence[int]) -> list[KafkaRecord]:
         """Return the records of the messages at these indexes, which have no outcome yet."""
         records = self.records
-        return cast("list[Record]", [records[position] for position in positions])
+        return cast("list[KafkaRecord]", [records[position] for position in positions])
 
     def suspect(self, position: int) -> None:
         """Mark the message at this index as a suspect: Kafka refused its record batch, and it may be the cause. A later

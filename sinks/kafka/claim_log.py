@@ -21,7 +21,7 @@ from uuid import UUID
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
 from sinks.base import SinkUnavailable
-from sinks.kafka.client import Deadline, DeliveryReport, Record, Refused
+from sinks.kafka.client import Deadline, DeliveryReport, KafkaRecord, Refused
 from sinks.kafka.commit_record import PARTITIONS, CommitRecord, LogPosition, log_position, tag_of
 from sinks.kafka.errors import ErrorClass, describe, error_class, log, missing
 from sinks.kafka.reader import consumer_of, watermarks
@@ -93,12 +93,12 @@ class ClaimLog:
         """
         return log_position(token).tag not in {None, self._tag}
 
-    def record(self, token: UUID, committed: CommitRecord, time_ms: int) -> Record:
+    def record(self, token: UUID, committed: CommitRecord, time_ms: int) -> KafkaRecord:
         """Build the Kafka record that stores `committed` for this token. It is not produced here. `time_ms` is its
         timestamp by the database's clock, in milliseconds since 1970.
         """
         value = committed.to_text().encode()
-        return Record(self.topic, value, token.bytes, time_ms, [], len(value) + 128, self._partition(token))
+        return KafkaRecord(self.topic, value, token.bytes, time_ms, [], len(value) + 128, self._partition(token))
 
     def check(self, report: DeliveryReport) -> None:
         """Raise `SinkUnavailable` if a commit record's delivery report has an error of the topic, the cluster or the

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from sinks.base import DELIVERED, Defer, Outcome, SinkUnavailable
 from sinks.kafka.batch_state import BatchLimits, BatchState, Wave
-from sinks.kafka.client import UNREPORTED, DeliveryReport, KafkaClient, Record, Refused
+from sinks.kafka.client import UNREPORTED, DeliveryReport, KafkaClient, KafkaRecord, Refused
 from sinks.kafka.errors import ErrorClass, deferral, describe, error_class, log, outcome_alone, reject, too_large
 from sinks.kafka.topics import Admin, TopicCache
 from sinks.key_order import AFTER_FAILURE
@@ -57,7 +57,7 @@ class ReportClassifier:
         """
         if not state.ordered or not str(self.options["partitioner"]).startswith("murmur2"):
             return
-        records = [record for record in state.records if isinstance(record, Record)]
+        records = [record for record in state.records if isinstance(record, KafkaRecord)]
         sizes = [record.size for record in records]
         queue = BatchLimits(
             int(self.options["queue.buffering.max.kbytes"]) * 1024, int(self.options["queue.buffering.max.messages"])

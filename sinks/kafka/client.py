@@ -28,7 +28,7 @@ FINAL_FLUSH_S: Final = 1.0
 """Seconds to wait for the remaining delivery reports after a fatal producer error."""
 
 
-class Record(NamedTuple):
+class KafkaRecord(NamedTuple):
     """A Kafka record: the arguments of `produce`, and its size."""
 
     topic: str
@@ -125,7 +125,7 @@ class KafkaClient:
         return self._request(lambda seconds: self.producer.list_topics(name, timeout=seconds), deadline).topics[name]
 
     def deliver(
-        self, records: Sequence[Record], deadline: Deadline, *, ordered: bool = False, together: bool = False
+        self, records: Sequence[KafkaRecord], deadline: Deadline, *, ordered: bool = False, together: bool = False
     ) -> list[DeliveryReport]:
         """Produce the records, wait for Kafka's responses, and return one report for each record, in order.
 

@@ -16,7 +16,7 @@ from collections import deque
 from itertools import accumulate, pairwise
 from typing import Final
 
-from sinks.contract.sources import Lease
+from sinks.contract.sources import BrokerLease
 
 MOST_RANGES: Final = 100
 """The most ranges of ended records in a note. A broker takes 4,096 bytes by default."""
@@ -35,7 +35,7 @@ def ended_ranges(offset: int, note: str | None) -> list[tuple[int, int]]:
 class Progress:
     """One partition while this consumer owns it. It starts from the group's commit, which is negative without one."""
 
-    def __init__(self, lease: Lease, offset: int, note: str | None) -> None:
+    def __init__(self, lease: BrokerLease, offset: int, note: str | None) -> None:
         self.lease = lease
         self.next = offset
         """The offset after the last record that was fetched."""

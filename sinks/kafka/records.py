@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import Final
 
 from sinks.base import Message, Unsendable
-from sinks.kafka.client import Record
+from sinks.kafka.client import KafkaRecord
 from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, CloudEvents
 from sinks.shared.envelopes.debezium import Debezium
 from sinks.template import Template
@@ -35,7 +35,7 @@ _HEADER_OVERHEAD = 10
 
 def to_record(
     message: Message, template: Template, sink: str, time_ms: int | None, envelope: CloudEvents | Debezium | None
-) -> Record:
+) -> KafkaRecord:
     """Build the Kafka record of a message. `template` gives the topic, and `sink` is the sink's name for its `{sink}`.
 
     `time_ms` is the record's timestamp in milliseconds since 1970; None means the time of the insert. Without an
@@ -70,11 +70,11 @@ def to_record(
         headers.append((name, encoded))
         size += _HEADER_OVERHEAD + 4 * len(name) + len(encoded or b"")
     time_ms = created_us // 1000 if time_ms is None else time_ms
-    # A call of `Record` takes twice as long.
-    return tuple.__new__(Record, (topic, value, key, time_ms, headers, size, -1, None))
+    # A call of `KafkaRecord` takes twice as long.
+    return tuple.__new__(KafkaRecord, (topic, value, key, time_ms, headers, size, -1, None))
 
 
-def as_binary_event(record: Record) -> Record:
+def as_binary_event(record: KafkaRecord) -> KafkaRecord:
     """Return a copy of a CloudEvent's record whose content type header is `application/octet-stream`. It is for a value
     that was encoded with a registry's schema, and so is no longer plain JSON.
     """

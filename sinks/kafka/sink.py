@@ -32,7 +32,7 @@ from sinks.contract.sources import Consumable, Owner, Source, Subscription
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
-from sinks.kafka.client import UNREPORTED, Deadline, DeliveryReport, KafkaClient, Record, Refused
+from sinks.kafka.client import UNREPORTED, Deadline, DeliveryReport, KafkaClient, KafkaRecord, Refused
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.legacy_claim_log import legacy_topic
@@ -205,7 +205,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
             self._encoder.begin_send()
         # The database's clock: a wrong local clock must not make Kafka refuse a record, or delete it too early.
         time_ms = batch.claimed_us // 1000 if self.config.options.timestamp == "sent" else None
-        records: list[Record | Reject | Defer] = []
+        records: list[KafkaRecord | Reject | Defer] = []
         topic, name, envelope = self.config.options.topic, self.config.name, self._envelope
         for message in batch.messages:
             try:
@@ -227,7 +227,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
         return BatchState(batch, records, deadline, ordered=self.config.ordered)
 
 
-def _encoded(encoder: RecordEncoder, message: Message, record: Record) -> Record | Defer:
+def _encoded(encoder: RecordEncoder, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:
     """Return the record as `encoder` encodes it. If it has a reference, the stored value is encoded already."""
     if reference_of(message) is None:
         return encoder.encode(message, record)

@@ -19,7 +19,16 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.basics.patterns import matches, overlap
-from sinks.contract.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.contract.sources import (
+    LEASE_SHARE,
+    BrokerLease,
+    CannotRewind,
+    Measurement,
+    Owner,
+    Record,
+    Source,
+    Subscription,
+)
 from sinks.kafka.client import POLL_INTERVAL_S
 from sinks.kafka.errors import as_outage, denied, describe, error_of, log
 from sinks.kafka.groups import Partition
@@ -297,10 +306,10 @@ class KafkaSource(Source):
                 progress.doubtful_below = progress.repeated_below = end
         return True
 
-    def _new_lease(self) -> Lease:
+    def _new_lease(self) -> BrokerLease:
         """Return a lease whose first records are withheld until a commit has confirmed it."""
         now = time.monotonic()
-        return Lease(now + LEASE_SHARE * self._lease_s, now)
+        return BrokerLease(now + LEASE_SHARE * self._lease_s, now)
 
     def _checked(self, partition: Partition, offset: int) -> Progress:
         """Return the progress of a partition whose next record has this offset, and report a jump that lost records."""
@@ -412,7 +421,7 @@ def _regex(pattern: str) -> str:
     return "^" + pattern.replace(".", "[.]").replace("*", ".*").replace("?", ".") + "$"
 
 
-def _record_of(item: Any, foreign_kind: str | None, lease: Lease, position: Any) -> Record:
+def _record_of(item: Any, foreign_kind: str | None, lease: BrokerLease, position: Any) -> Record:
     fields: dict[str, Any] = {}
     headers: dict[str, Any] = {}
     key, value = item.key(), item.value()

@@ -21,7 +21,7 @@ from confluent_kafka.admin import AclOperation, AdminClient, ConfigResource, New
 
 from sinks.base import SinkUnavailable
 from sinks.kafka.batch_state import BatchState
-from sinks.kafka.client import Deadline, KafkaClient, Record
+from sinks.kafka.client import Deadline, KafkaClient, KafkaRecord
 from sinks.kafka.errors import as_outage, deferral, describe, error_of, library_log, log
 
 MAX_SINGLE_REQUESTS: Final = 20
@@ -178,7 +178,7 @@ class TopicCache:
         Return True if the producer `client` was denied a topic. The caller must then replace it, or it would request
         that topic for ever. Raises `SinkUnavailable` if no broker responds.
         """
-        topics, deadline = {record.topic for record in state.records if isinstance(record, Record)}, state.deadline
+        topics, deadline = {record.topic for record in state.records if isinstance(record, KafkaRecord)}, state.deadline
         # New topics first: one that was unavailable a moment ago probably still is.
         asked = sorted(topics - self._available, key=self._unavailable.__contains__)
         now = [topic for topic in asked if topic not in self._denied][:MAX_SINGLE_REQUESTS]

@@ -41,7 +41,7 @@ INTERRUPT_SIGNAL: Final = signal.SIGURG
 """A signal that applications rarely use, and that other processes ignore."""
 
 
-class Child:
+class ChildProgram:
     """The child's end of the connection, and the job that it runs."""
 
     def __init__(self, connection: Connection) -> None:
@@ -154,4 +154,4 @@ def _kill_process_group() -> None:
 if __name__ == "__main__":
     if sys.argv[2:]:  # The relay may have started before an upgrade of the package.
         write_on_request(int(sys.argv[2]))
-    Child(Connection(int(sys.argv[1]))).run()
+    ChildProgram(Connection(int(sys.argv[1]))).run()

@@ -43,7 +43,7 @@ class Limits(NamedTuple):
     """The options that the job declares, as `sinks.contract.declared.Declared`. None for a plain handler."""
 
 
-class Backoff(NamedTuple):
+class JobBackoff(NamedTuple):
     """The bounds of a job's random delay before a retry. They mean what `base` and `max` of a sink's backoff mean."""
 
     base_s: float
@@ -59,7 +59,7 @@ class JobDefinition:
 
     queue: str | None = None
     """The name of the local sink that runs the job. With None, the routes decide."""
-    backoff: Backoff | None = None
+    backoff: JobBackoff | None = None
     """The job's own delays between attempts. None stands for the sink's."""
     reject_on: tuple[type[BaseException], ...] = ()
     """The exceptions that make the job dead at once."""

@@ -13,7 +13,7 @@ from sinks import base
 from sinks.contract.concurrency import Call
 from sinks.local.endings import Ending, no_handler, not_started
 from sinks.local.message import JobFailure, Message, ProcessDied, TimedOut
-from sinks.local.process import Abandon, InProcess, Stop, Work
+from sinks.local.process import Abandon, ChildProcess, Stop, Work
 from sinks.local.runs import Report, Run, Runner
 from sinks.local.tracebacks import describe_error, with_stack
 from sinks.runtime.hosting.watcher import KILL_DELAY_S
@@ -23,11 +23,11 @@ class InChild(Run):
     """The run of a function in a child process. Each thread of the pool has a child, and replaces it after a stop."""
 
     def __init__(
-        self, call: Call, runner: Runner, identity: Hashable, child_of_thread: Callable[[], InProcess]
+        self, call: Call, runner: Runner, identity: Hashable, child_of_thread: Callable[[], ChildProcess]
     ) -> None:
         super().__init__(call, runner, identity)
         self._child_of_thread = child_of_thread
-        self._child: InProcess | None = None
+        self._child: ChildProcess | None = None
         """The child while it works for this run. The lock keeps a late stop from reaching its next job."""
         self._is_sent = self._is_abandoned = False
         self._lock = threading.Lock()
@@ -59,7 +59,7 @@ class InChild(Run):
             child.close()
         return partial(self.end, ending)
 
-    def _send(self, child: InProcess, work: Work) -> Ending:
+    def _send(self, child: ChildProcess, work: Work) -> Ending:
         self._child = child
         try:
             return child.run(work, partial(setattr, self, "_is_sent", work.failure is None))
@@ -67,7 +67,7 @@ class InChild(Run):
             with self._lock:
                 self._child, self._is_sent, self._is_abandoned = None, False, False
 
-    def _after_death(self, child: InProcess, message: Message, reason: str) -> Ending:
+    def _after_death(self, child: ChildProcess, message: Message, reason: str) -> Ending:
         """Return the ending of a job whose child is gone. A new child calls the hooks and applies `reject_on`."""
         options, stop_outcome = self._runner.options, self._stop_outcome
         if isinstance(stop_outcome, base.Retry) and stop_outcome.counted:

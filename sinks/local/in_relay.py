@@ -59,7 +59,7 @@ class InRelay(Run):
     def stuck(self, after: float) -> tuple[str, int] | None:
         block = shared_loop().watch.block if self._is_on_loop() else None
         is_blocked = block is not None and time.monotonic() > block.since + after
-        if is_blocked and (self in self._runner.stuck or not _will_time_out(block)):
+        if is_blocked and (self in self._runner.stuck_jobs or not _will_time_out(block)):
             return "async handlers", 0
         return super().stuck(after)
 
@@ -76,7 +76,7 @@ class InRelay(Run):
 
     def _overrun(self) -> None:
         self.end_queries()
-        if self not in (stuck := self._runner.stuck):
+        if self not in (stuck := self._runner.stuck_jobs):
             self.kill()
             stuck[self] = None
             if WATCHER.runs.get(self._identity) is self:

@@ -70,7 +70,7 @@ def load_ending(answer: bytes) -> Ending:
         raise ValueError("no outcome") from error
 
 
-class _Child(NamedTuple):
+class _Spawned(NamedTuple):
     process: subprocess.Popen[bytes]
     connection: Connection
     stack_pipe: int
@@ -91,7 +91,7 @@ class _Child(NamedTuple):
             os.killpg(self.process.pid, signal.SIGKILL)
 
 
-class InProcess:
+class ChildProcess:
     """The relay's handle on a child process, which runs one job at a time. A child that dies is replaced.
 
     The child gets pickles over a socket: the sink's options, then `Work` and `Stop`, and last None or `Abandon`.
@@ -100,7 +100,7 @@ class InProcess:
 
     def __init__(self, options: LocalOptions) -> None:
         self._options = options
-        self._child: _Child | None = None
+        self._child: _Spawned | None = None
         self._jobs = 0
         """The number of jobs that the child has run."""
         self.limits = HandlerMap[Limits]({})
@@ -112,7 +112,7 @@ class InProcess:
     def is_used_up(self) -> bool:
         return self._jobs == self._options.jobs_per_process
 
-    def prepare(self) -> _Child:
+    def prepare(self) -> _Spawned:
         """Return a child that has imported the handlers, and start one if needed. Raises `SinkUnavailable`."""
         if self._child is not None and self._child.process.poll() is not None:
             self._discard(self._child)
@@ -126,7 +126,7 @@ class InProcess:
         Raises:
             ProcessDied: the child has ended, or has given an invalid answer.
         """
-        child = cast(_Child, self._child)
+        child = cast(_Spawned, self._child)
         self._jobs += 1
         try:
             child.connection.send(work)
@@ -162,7 +162,7 @@ class InProcess:
                 child.process.wait(exit_timeout_s(self._options))
             self._discard(child, 0.0)
 
-    def _start(self) -> _Child:
+    def _start(self) -> _Spawned:
         ours, theirs = socket.socketpair()
         stack_pipe, their_pipe = last_stack.new_pipe()
         with theirs, open(their_pipe, "wb"):
@@ -176,7 +176,7 @@ class InProcess:
                 raise SinkUnavailable(
                     f"cannot start a process for handlers: {error.strerror}", unknown=False
                 ) from error
-        child = _Child(process, Connection(ours.detach()), stack_pipe)
+        child = _Spawned(process, Connection(ours.detach()), stack_pipe)
         problem = ""
         with suppress(EOFError, OSError, ValueError):
             child.connection.send(self._options)
@@ -191,7 +191,7 @@ class InProcess:
         ended = self._discard(child)
         raise SinkUnavailable(problem or f"the process for handlers {ended}", unknown=False)
 
-    def _discard(self, child: _Child, wait_s: float = EXIT_TIMEOUT_S) -> str:
+    def _discard(self, child: _Spawned, wait_s: float = EXIT_TIMEOUT_S) -> str:
         """End the child and every process that its jobs started. Return a phrase that describes its exit."""
         self._child = None
         # The child exits by itself when its connection closes.

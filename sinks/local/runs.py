@@ -21,7 +21,7 @@ from typing import Any, Final
 from sinks import base
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call
-from sinks.local.definition import Backoff, Limits
+from sinks.local.definition import JobBackoff, Limits
 from sinks.local.endings import DONE, Ending, Failures
 from sinks.local.frames import packages_of
 from sinks.local.job_log import log_end
@@ -49,7 +49,7 @@ class Runner:
     options: LocalOptions
     threads: ThreadPool
     failures: Failures
-    stuck: dict[Run, None] = field(default_factory=dict)
+    stuck_jobs: dict[Run, None] = field(default_factory=dict)
     """The runs of stuck jobs, oldest first."""
     packages: frozenset[str] = field(init=False)
     """The application's packages."""
@@ -114,7 +114,7 @@ class Run(Watched):
 
     def stuck(self, after: float) -> tuple[str, int] | None:
         runner = self._runner
-        return (f"jobs of sink {runner.sink}", runner.options.concurrency) if self in runner.stuck else None
+        return (f"jobs of sink {runner.sink}", runner.options.concurrency) if self in runner.stuck_jobs else None
 
     def _timeout_s(self) -> float:
         return self._limits.timeout_s or self._runner.options.timeout
@@ -143,12 +143,12 @@ class Run(Watched):
         if runner.options.log_jobs and self._started_at < math.inf:
             seconds, message = time.monotonic() - self._started_at, self._message()
             log_end(outcome, seconds, message.is_last_attempt, **self._log_fields(), attempt=message.attempts)
-        runner.stuck.pop(self, None)
+        runner.stuck_jobs.pop(self, None)
         self.call.end([outcome])
 
     def _with_own_limits(self, retry: base.Retry) -> base.Retry:
         if retry.counted and self._limits.backoff is not None:
-            delay_s = Backoff(*self._limits.backoff).delay_s(self.call.messages[0].attempts)
+            delay_s = JobBackoff(*self._limits.backoff).delay_s(self.call.messages[0].attempts)
             retry = replace(retry, after=max(delay_s, retry.after), has_own_backoff=True)
         return replace(retry, max_attempts=self._limits.max_attempts)
 

@@ -29,7 +29,7 @@ from sinks.local.in_child import InChild
 from sinks.local.in_relay import InTask, InThread
 from sinks.local.lifecycle import start_application
 from sinks.local.options import LocalOptions
-from sinks.local.process import InProcess, exit_timeout_s
+from sinks.local.process import ChildProcess, exit_timeout_s
 from sinks.local.runs import Run, Runner
 from sinks.runtime.executors import ThreadPool
 from sinks.runtime.hosting.main_thread import MAIN_THREAD
@@ -142,11 +142,11 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         is_keyed = self.config.ordered and message.key is not None
         return self.config.name, message.key if is_keyed else message.message_id.int
 
-    def _child(self) -> InProcess:
+    def _child(self) -> ChildProcess:
         """Return the calling thread's child process."""
         if not hasattr(self._children, "child"):
-            self._children.child = InProcess(self._runner.options)
-        child: InProcess = self._children.child
+            self._children.child = ChildProcess(self._runner.options)
+        child: ChildProcess = self._children.child
         return child
 
     def _prepare_child(self, prepared: Future[HandlerMap[Limits]]) -> Callable[[], None]:

@@ -24,7 +24,7 @@ _local: Final = threading.local()
 _lock: Final = threading.RLock()
 
 
-class _Traced:
+class _Watchable:
     """A thread that others can watch. Get it with `this_thread`."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ if sys.version_info >= (3, 12):
     _monitored: Final[dict[int, tuple[CodeType, frozenset[int]]]] = {}
     """The monitored functions by `id`, each with the offsets that some thread needs."""
 
-    class TracedThread(_Traced):
+    class TracedThread(_Watchable):
         """Python monitors a function for all threads, and each event slows them. So while a thread *rests* in a
         blocking call, which may be for good, only the ways out of that call have events.
         """
@@ -135,7 +135,7 @@ else:
             ("_PyEval_SetTrace", ctypes.pythonapi)
         )
 
-    class TracedThread(_Traced):
+    class TracedThread(_Watchable):
         def __init__(self) -> None:
             super().__init__()
             self._state = _state()

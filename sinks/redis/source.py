@@ -20,7 +20,16 @@ from typing import Any, Final
 from uuid import uuid4
 
 from sinks.base import SinkUnavailable
-from sinks.contract.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.contract.sources import (
+    LEASE_SHARE,
+    BrokerLease,
+    CannotRewind,
+    Measurement,
+    Owner,
+    Record,
+    Source,
+    Subscription,
+)
 from sinks.redis.cluster import slot_of
 from sinks.redis.connection import Argument, pairs, request
 from sinks.redis.lag import FUNCTIONS, StreamLag
@@ -77,7 +86,7 @@ class StreamSource(Source):
         self._lease_s, self._lease_ms = subscription.lease_s, round(1000 * subscription.lease_s)
         self._turn = f"outbox-relay:turn:{{{TAGS[slot_of(stream)]}}}:{stream}:{self._group}"
         self._id, self._faults = "", 0
-        self._lease: Lease | None = None
+        self._lease: BrokerLease | None = None
         """None until this member has joined, and in an ordered sink has the turn."""
         self._held: dict[bytes, int] = {}
         """The entries that this member has, each with the number of its deliveries."""
@@ -93,7 +102,7 @@ class StreamSource(Source):
             self._forget()
         try:
             if (lease := self._lease or self._join()) is not None:
-                self._send_endings()
+                self._tell_broker()
                 self._renew(lease)
             if lease is not None and most:
                 return self._read(lease, min(most, MOST_IDS), wait_s)
@@ -119,7 +128,7 @@ class StreamSource(Source):
         if self._lease is not None and not self._lease.is_lost():
             with suppress(SinkUnavailable):
                 self._released = dict.fromkeys(self._held, DOUBTFUL) | self._released
-                self._send_endings()
+                self._tell_broker()
                 if self._ordered:
                     self._call("DEL", self._turn)
         self._forget()
@@ -154,7 +163,7 @@ class StreamSource(Source):
         """The value of the turn, as `turn.lua` describes it."""
         return f"{self._id}{self._faults}"
 
-    def _join(self) -> Lease | None:
+    def _join(self) -> BrokerLease | None:
         if (started := time.monotonic()) < self._check_at:
             return None
         self._create_group()
@@ -162,7 +171,7 @@ class StreamSource(Source):
         if self._ordered and not self._plain("SET", self._turn, self._token, "NX", "PX", self._lease_ms):
             self._check_at = started + CHECK_INTERVAL_S / 4
             return None
-        self._lease = Lease(started + LEASE_SHARE * self._lease_s, time.monotonic())
+        self._lease = BrokerLease(started + LEASE_SHARE * self._lease_s, time.monotonic())
         self._abandoned_after, self._renew_at = b"0-0", started + self._lease_s / 3
         return self._lease
 
@@ -181,7 +190,7 @@ class StreamSource(Source):
         self._lease, self._id, self._check_at = None, "", 0.0
         self._held, self._ended, self._released = {}, [], {}
 
-    def _renew(self, lease: Lease) -> None:
+    def _renew(self, lease: BrokerLease) -> None:
         if (started := time.monotonic()) < self._renew_at:
             return
         if self._ordered:
@@ -195,7 +204,7 @@ class StreamSource(Source):
         lease.renew(started + LEASE_SHARE * self._lease_s)
         self._renew_at = started + self._lease_s / 3
 
-    def _send_endings(self) -> None:
+    def _tell_broker(self) -> None:
         for ids in _chunks(self._ended):
             self._call("XACK", self._stream, self._group, *ids)
         for one in self._ended:
@@ -215,7 +224,7 @@ class StreamSource(Source):
 
     # Reading.
 
-    def _read(self, lease: Lease, most: int, wait_s: float) -> list[Record]:
+    def _read(self, lease: BrokerLease, most: int, wait_s: float) -> list[Record]:
         if time.monotonic() >= self._check_at:
             self._check_at = time.monotonic() + CHECK_INTERVAL_S
             if not self._ordered:
@@ -235,7 +244,7 @@ class StreamSource(Source):
             self._owner.wake.wait(wait_s)
         return []
 
-    def _claim_abandoned(self, lease: Lease, most: int, after: bytes) -> list[Record]:
+    def _claim_abandoned(self, lease: BrokerLease, most: int, after: bytes) -> list[Record]:
         """Take the next entries whose lease has run out. With the turn, that is all entries that are pending."""
         idle_ms = 0 if self._ordered else self._lease_ms
         pending = self._call("XPENDING", self._stream, self._group, "IDLE", idle_ms, b"(" + after, "+", most)
@@ -259,7 +268,7 @@ class StreamSource(Source):
             records.append(record)
         return records
 
-    def _record_of(self, lease: Lease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
+    def _record_of(self, lease: BrokerLease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
         self._held[position] = deliveries
         fields: dict[str, Any] = {}
         headers: dict[str, Any] = {}

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Final, NamedTuple
 
 from sinks.base import read_headers
-from sinks.contract.sources import Lease, Record
+from sinks.contract.sources import BrokerLease, Record
 from sinks.references import REFERENCE
 from sinks.shared.aws.attributes import ENCODING, PACKED, STORED_SIZE
 from sinks.shared.envelopes.reading import Plain, Unreadable, claims_our_format, plain_record, record_of, text_of
@@ -22,7 +22,7 @@ GROUP: Final = "MessageGroupId"
 _FIELDS: Final = ("message_id", "kind", "created_at")
 
 
-class _Sent(NamedTuple):
+class _Raw(NamedTuple):
     """What a writer has given to SQS or SNS, with the id and the time that it got there."""
 
     id: str
@@ -39,7 +39,7 @@ class Reader(NamedTuple):
     """True if the group of one of our messages is its key. Otherwise only the header of `for_handlers` has it."""
     foreign_kind: str | None
 
-    def record_of(self, message: Mapping[str, Any], lease: Lease) -> Record:
+    def record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
         sent, handle, group = _sent_of(message), message["ReceiptHandle"], message.get("Attributes", {}).get(GROUP)
         headers = dict(sent.attributes)
         fields: dict[str, Any] = {name: headers.pop(name) for name in _FIELDS if name in headers}
@@ -54,16 +54,16 @@ class Reader(NamedTuple):
             return plain_record(error, plain, self.foreign_kind, lease, handle)
 
 
-def _sent_of(message: Mapping[str, Any]) -> _Sent:
+def _sent_of(message: Mapping[str, Any]) -> _Raw:
     body, given = message["Body"], message.get("MessageAttributes", {})
     attributes = {name: one.get("StringValue") or text_of(one.get("BinaryValue")) for name, one in given.items()}
     # One of our messages may have a notification as its payload.
     if not claims_our_format(attributes) and '"TopicArn"' in body and (published := _published_of(body)):
         return published
-    return _Sent(message["MessageId"], int(message.get("Attributes", {}).get(SENT_AT, 0)), body.encode(), attributes)
+    return _Raw(message["MessageId"], int(message.get("Attributes", {}).get(SENT_AT, 0)), body.encode(), attributes)
 
 
-def _published_of(body: str) -> _Sent | None:
+def _published_of(body: str) -> _Raw | None:
     """Return the message in a notification of SNS, as raw delivery would have brought it; None for any other body."""
     try:
         notification = json.loads(body)
@@ -72,7 +72,7 @@ def _published_of(body: str) -> _Sent | None:
         given = notification.get("MessageAttributes") or {}
         attributes = {text_of(name.encode()): text_of(_bytes_of(one)) for name, one in given.items()}
         time_ms = round(1000 * datetime.fromisoformat(notification["Timestamp"]).timestamp())
-        return _Sent(text_of(notification["MessageId"].encode()), time_ms, notification["Message"].encode(), attributes)
+        return _Raw(text_of(notification["MessageId"].encode()), time_ms, notification["Message"].encode(), attributes)
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
         return None
 

@@ -22,7 +22,16 @@ from typing import Any, Final
 from botocore.config import Config
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.contract.sources import LEASE_SHARE, CannotRewind, Lease, Measurement, Owner, Record, Source, Subscription
+from sinks.contract.sources import (
+    LEASE_SHARE,
+    BrokerLease,
+    CannotRewind,
+    Measurement,
+    Owner,
+    Record,
+    Source,
+    Subscription,
+)
 from sinks.shared.aws.errors import AwsError, aws_errors
 from sinks.shared.aws.options import client_options, region_of
 from sinks.shared.aws.sink import MAX_ENTRIES
@@ -49,10 +58,10 @@ _IDENTITY: Final = ("profile_name", "aws_access_key_id")
 
 
 @dataclass(slots=True, eq=False)
-class _Receipt:
+class _Response:
     """The messages of one response that are still in flight."""
 
-    lease: Lease
+    lease: BrokerLease
     handles: set[str]
     renew_at: float
 
@@ -76,7 +85,7 @@ class SqsSource(Source):
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[Future[Any], Callable[[Any], None]] = {}
         """The running requests, each with its callback. That gets the response, or None after a failure."""
-        self._receipts: dict[Lease, _Receipt] = {}
+        self._responses: dict[BrokerLease, _Response] = {}
         self._fetched: list[Record] = []
         self._ended: list[Record] = []
         self._cooling: deque[tuple[float, Record]] = deque()
@@ -91,7 +100,7 @@ class SqsSource(Source):
     def fetch(self, most: int, wait_s: float) -> Sequence[Record]:
         self._connect()
         self._take_responses()
-        self._send_endings()
+        self._tell_broker()
         self._renew()
         most = min(most, max(self._fetch_bytes // self._message_bytes, 1))
         while (wanted := most - len(self._fetched) - self._asked) > 0 and self._may_receive(wanted):
@@ -122,21 +131,21 @@ class SqsSource(Source):
 
     def close(self) -> None:
         if self._threads is not None:
-            self._send_endings(is_last=True)
+            self._tell_broker(is_last=True)
             self._finish_calls()
             time.sleep(max(self._cooling[-1][0] - time.monotonic(), 0) if self._cooling else 0)
-            self._send_endings(is_last=True)
+            self._tell_broker(is_last=True)
             self._finish_calls()
-            for receipt in self._receipts.values():
-                if receipt.handles and not receipt.lease.is_lost():
-                    self._change_visibility(dict.fromkeys(receipt.handles, 0), lambda _: None)
-                receipt.lease.lose()
+            for held in self._responses.values():
+                if held.handles and not held.lease.is_lost():
+                    self._change_visibility(dict.fromkeys(held.handles, 0), lambda _: None)
+                held.lease.lose()
             self._finish_calls()
             self._threads.shutdown(wait=False, cancel_futures=True)
         if self._client is not None:
             self._client.close()
         self._client = self._threads = self._problem = None
-        self._calls, self._receipts, self._fetched, self._ended, self._released = {}, {}, [], [], []
+        self._calls, self._responses, self._fetched, self._ended, self._released = {}, {}, [], [], []
         self._asked = self._receives = self._deletes = 0
         self._cooling.clear()
 
@@ -238,9 +247,9 @@ class SqsSource(Source):
             note_received(messages, self._owner.observer)
             if response and messages:
                 # The lease counts from the request, because SQS may have hidden the messages at once.
-                lease = Lease(started + LEASE_SHARE * self._lease_s, response["at"] - HANDOVER_S)
+                lease = BrokerLease(started + LEASE_SHARE * self._lease_s, response["at"] - HANDOVER_S)
                 handles = {message["ReceiptHandle"] for message in messages}
-                self._receipts[lease] = _Receipt(lease, handles, started + self._lease_s / 3)
+                self._responses[lease] = _Response(lease, handles, started + self._lease_s / 3)
                 self._fetched += [self._record_of(message, lease) for message in messages]
                 self._message_bytes = 1 + sum(len(message["Body"]) for message in messages) // len(messages)
 
@@ -255,7 +264,7 @@ class SqsSource(Source):
             AttributeNames=["ApproximateReceiveCount", GROUP, SENT_AT],
         )
 
-    def _record_of(self, message: Mapping[str, Any], lease: Lease) -> Record:
+    def _record_of(self, message: Mapping[str, Any], lease: BrokerLease) -> Record:
         record = self._reader.record_of(message, lease)
         receives = int(message.get("Attributes", {}).get("ApproximateReceiveCount", 1))
         record.crashes, record.may_be_repeated = crashes_of(receives, self._most_receives), receives > 1
@@ -266,25 +275,23 @@ class SqsSource(Source):
 
     def _renew(self) -> None:
         now = time.monotonic()
-        for receipt in [one for one in self._receipts.values() if now >= one.renew_at or not one.handles]:
-            if not receipt.handles or receipt.lease.is_lost():
-                del self._receipts[receipt.lease]
+        for held in [one for one in self._responses.values() if now >= one.renew_at or not one.handles]:
+            if not held.handles or held.lease.is_lost():
+                del self._responses[held.lease]
             else:
-                receipt.renew_at = now + self._lease_s / 4
-                seconds = dict.fromkeys(receipt.handles, self._lease_s)
-                self._change_visibility(seconds, partial(self._renewed, receipt, list(seconds), now))
+                held.renew_at = now + self._lease_s / 4
+                seconds = dict.fromkeys(held.handles, self._lease_s)
+                self._change_visibility(seconds, partial(self._renewed, held, list(seconds), now))
 
-    def _renewed(
-        self, receipt: _Receipt, handles: list[str], started: float, response: Mapping[str, Any] | None
-    ) -> None:
+    def _renewed(self, held: _Response, handles: list[str], started: float, response: Mapping[str, Any] | None) -> None:
         renewed = {handles[int(one["Id"])] for one in (response or {}).get("Successful", ())}
         # An entry also fails if its message was deleted meanwhile, and that one needs no lease.
-        if receipt.handles <= renewed:
-            receipt.lease.renew(max(receipt.lease.until, started + LEASE_SHARE * self._lease_s))
+        if held.handles <= renewed:
+            held.lease.renew(max(held.lease.until, started + LEASE_SHARE * self._lease_s))
         else:
-            receipt.renew_at = min(receipt.renew_at, time.monotonic() + RENEW_AGAIN_S)
+            held.renew_at = min(held.renew_at, time.monotonic() + RENEW_AGAIN_S)
 
-    def _send_endings(self, *, is_last: bool = False) -> None:
+    def _tell_broker(self, *, is_last: bool = False) -> None:
         while self._cooling and self._cooling[0][0] <= time.monotonic():
             self._ended.append(self._cooling.popleft()[1])
         # A delete that is not full waits for the running ones, and fills up meanwhile.
@@ -309,8 +316,8 @@ class SqsSource(Source):
 
     def _forget(self, records: Sequence[Record]) -> None:
         for record in records:
-            if receipt := self._receipts.get(record.lease):
-                receipt.handles.discard(record.position)
+            if held := self._responses.get(record.lease):
+                held.handles.discard(record.position)
 
     def _change_visibility(self, seconds_by_handle: Mapping[str, int], on_end: Callable[[Any], None]) -> None:
         entries = [

@@ -198,5 +198,5 @@ def note_stuck(database: Database, shards: ShardQueue) -> None:
     for _ in range(20):
         claim = taken(shards)
         shards.settle(claim, shards.decide(claim, [DELIVERED] * len(claim.messages)))
-        if claim.stuck:
+        if claim.has_stuck_key:
             break

@@ -179,7 +179,7 @@ PLANTS: Mapping[str, Plant] = {
     "a probe always takes the oldest messages": Plant(
         [
             ("relay/delivery/recovery.py", "self._searches.take()", "None"),
-            ("relay/claims/outages/parking.py", "_Choice(1, 1, OTHERS_PROBED if", "_Choice(10) or (OTHERS_PROBED if"),
+            ("relay/claims/outages/parking.py", "_Counts(1, 1, OTHERS_PROBED if", "_Counts(10) or (OTHERS_PROBED if"),
             ("relay/claims/outages/parking.py", "and result.probes > 1", "and False"),
         ],
         frozenset({"no progress"}),
@@ -200,7 +200,7 @@ PLANTS: Mapping[str, Plant] = {
             (
                 SCHEDULER,
                 "self._most_messages - self._running\n",
-                "self._most_messages - self._running - len(self._stuck)\n",
+                "self._most_messages - self._running - len(self._stuck_calls)\n",
             )
         ],
         frozenset({"no progress"}),

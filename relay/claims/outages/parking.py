@@ -34,7 +34,7 @@ OTHERS_PROBED = 500
 HIGHEST_ID = 2**63 - 1
 
 
-class _Choice(NamedTuple):
+class _Counts(NamedTuple):
     """The numbers of parked messages to unpark. Of a stuck key, only the first message counts."""
 
     oldest: int = 0
@@ -78,7 +78,7 @@ def write_destinations(
         elif failures and is_probed and not result.delivered and result.probes > 1:
             # A sink may stop at the first refusal, and one message can fail a whole batch. So one more goes alone.
             result.lowest_unparked = min(
-                _unpark(conn, at, _Choice(newest=1) if failures % 2 else _Choice(random=1)), default=None
+                _unpark(conn, at, _Counts(newest=1) if failures % 2 else _Counts(random=1)), default=None
             )
 
 
@@ -91,7 +91,7 @@ def unpark_due_destinations(database: Database, destinations: int) -> int:
         due = conn.execute(statement("destinations/lock_due"), {"destinations": destinations}).fetchall()
         for sink, name, failures in due:
             at = {"sink": sink, "destination": name}
-            count = len(_unpark(conn, at, _probe(name, failures) if failures else _Choice(FEWEST_UNPARKED)))
+            count = len(_unpark(conn, at, _probe(name, failures) if failures else _Counts(FEWEST_UNPARKED)))
             conn.execute(statement("destinations/reschedule"), {**at, "works": False, "unparked": count})
             unparked += count
     return unparked
@@ -103,7 +103,7 @@ def unpark_surplus(database: Database, sink: str, name: str, messages: int) -> l
     with database.transaction() as conn:
         if _lock(conn, at)[0] != 0:
             return []
-        ids = _unpark(conn, at, _Choice(messages))
+        ids = _unpark(conn, at, _Counts(messages))
         conn.execute(statement("destinations/reschedule"), {**at, "works": True, "unparked": len(ids)})
     return ids
 
@@ -120,11 +120,11 @@ def count_waiting(
     return [Unavailable(*row) for row in database.query(statement("destinations/counts"), limits)]
 
 
-def _probe(name: str, failures: int) -> _Choice:
+def _probe(name: str, failures: int) -> _Counts:
     """Return the next probe of a destination: the oldest and the newest message, and every second time random ones. So
     messages that are always refused do not speak for all.
     """
-    return _Choice(1, 1, OTHERS_PROBED if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
+    return _Counts(1, 1, OTHERS_PROBED if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
 
 
 def _lock(conn: psycopg.Connection[Any], at: Mapping[str, Any]) -> tuple[int | None, bool]:
@@ -157,22 +157,22 @@ def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: D
     twice = min(2 * (result.delivered + result.untried), MOST_UNPARKED)
     if result.sorting:
         # One at a time while they are refused: only then is it sure which message was.
-        ids = _unpark(conn, at, _Choice(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
+        ids = _unpark(conn, at, _Counts(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
     elif failures and not works:
         ids = _unpark(conn, at, _probe(name, failures))
     elif name in POOLS:
         # Some messages of a pool may never be accepted, so it is worked through from where one was.
-        choice = _Choice(newest=twice if result.refused else max(twice, FEWEST_UNPARKED))
+        choice = _Counts(newest=twice if result.refused else max(twice, FEWEST_UNPARKED))
         ids = _unpark(conn, at, choice._replace(below=result.lowest_delivered or HIGHEST_ID)) or _unpark(
             conn, at, choice
         )
     else:
-        ids = _unpark(conn, at, _Choice(max(twice, FEWEST_UNPARKED)))
+        ids = _unpark(conn, at, _Counts(max(twice, FEWEST_UNPARKED)))
     result.lowest_unparked = min(ids, default=None)
     conn.execute(statement("destinations/reschedule"), {**at, "works": works, "unparked": len(ids)})
 
 
-def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Choice) -> list[int]:
+def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Counts) -> list[int]:
     """Unpark messages of the locked destination `at`, and return their ids. They are parked singly, or with a key."""
     wanted = {**at, **choice._asdict(), "sampled": SAMPLED, "from": random.getrandbits(64) - 2**63}
     singles = dict(conn.execute(statement("destinations/lock_parked"), wanted, binary=True).fetchall())

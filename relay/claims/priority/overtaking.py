@@ -22,7 +22,7 @@ from relay.basics.statements import statement
 from relay.claims.claim import ClaimResult
 from relay.claims.ctid import Ids
 from relay.claims.priority.choice import Choice
-from relay.claims.priority.scheduler import PriorityScheduler
+from relay.claims.priority.chooser import PriorityChooser
 from relay.claims.priority.shares import NO_GROUP, NORMAL, Candidate
 from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
@@ -39,11 +39,11 @@ Chains = Mapping[int, deque[int]]
 
 
 class Overtaking:
-    """The claims of one worker of an ordered sink that follow the choice of `PriorityScheduler`."""
+    """The claims of one worker of an ordered sink that follow the choice of `PriorityChooser`."""
 
-    def __init__(self, settings: SinkSettings, scheduler: PriorityScheduler, watermarks: Watermarks) -> None:
+    def __init__(self, settings: SinkSettings, chooser: PriorityChooser, watermarks: Watermarks) -> None:
         self._settings = settings
-        self._scheduler = scheduler
+        self._chooser = chooser
         self._watermarks = watermarks
 
     def claim(
@@ -56,7 +56,7 @@ class Overtaking:
             claim_ids: claims these messages in the transaction of `conn`, up to the first that has changed or does
                 not fit.
         """
-        chosen = choice.messages if self._scheduler.is_exact(choice) else list(self._affordable(choice))
+        chosen = choice.messages if self._chooser.is_exact(choice) else list(self._affordable(choice))
         shards = list(dict.fromkeys([one.shard for one in chosen]))
         locks = {"sink": self._settings.name, "shards": shards}
         for shard, is_locked, server in conn.execute(statement("claims/lock_shards"), locks, binary=True):
@@ -83,7 +83,7 @@ class Overtaking:
             else row._replace(send_limit=upto)
             for row in answer.rows
         ]
-        return answer._replace(rows=rows, shares=self._scheduler.charge_shares(choice, wanted[: len(rows)]))
+        return answer._replace(rows=rows, shares=self._chooser.charge_shares(choice, wanted[: len(rows)]))
 
     def _affordable(self, choice: Choice) -> Iterator[Candidate]:
         """Yield those of the chosen messages that leave shards for the other workers, and that `MOST_ROWS` allows."""
@@ -115,7 +115,7 @@ class Overtaking:
         # If the sink was resharded since this worker started, a shard may have no cursor and no watermark.
         cursors, watermarks = dict(enumerate(choice.memory.ordinary.cursors)), choice.view.watermarks.after
         params = {
-            **self._scheduler.bounds.params(),
+            **self._chooser.bounds.params(),
             "sink": self._settings.name,
             "shards": Ids(shards),
             "max_ids": Ids(shards.values()),

@@ -18,9 +18,9 @@ from uuid import uuid4
 
 from relay.claims.claim import Claim
 from relay.delivery.active import LONGEST_WAIT_S
-from relay.delivery.consuming.backlog import Backlog, Fetched
+from relay.delivery.consuming.fetched import FetchedJob, FetchedJobs
 from relay.delivery.consuming.holding import LONG_CALL_S, LONGEST_HOLD_S, Holding
-from relay.delivery.consuming.link import ConsumerLink
+from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.consuming.rows import SUSPECT_CRASHES
 from relay.delivery.consuming.store import MOST_STORED, Answer, KeyState, Lane, Store
 from relay.delivery.consuming.takeovers import Takeover
@@ -29,7 +29,7 @@ from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import DELIVERED, Cancellation, Defer, Reject, Retry, SinkUnavailable
 from sinks.contract.concurrency import Failed, Origin
-from sinks.contract.sources import Lease, Source
+from sinks.contract.sources import BrokerLease, Source
 from sinks.runtime.scheduling.jobs import CANCELLED, Feed, ScheduledCall
 
 TAKEOVER_S: Final = 5.0
@@ -57,7 +57,7 @@ class Dispatcher:
 
     def __init__(
         self,
-        link: ConsumerLink,
+        link: FetcherLink,
         feed: Feed,
         store: Store,
         source: Callable[[], Source],
@@ -68,14 +68,14 @@ class Dispatcher:
         self._link, self._scheduler, self._feed, self._store = link, link.scheduler, feed, store
         self._source, self._shutdown, self._metrics = source, shutdown, metrics
         self._settings = settings = link.shared.settings
-        self.backlog = Backlog(ordered=settings.ordered)
+        self.jobs = FetchedJobs(ordered=settings.ordered)
         self.start_at = 0.0
         """The `time.monotonic()` before which the sink cannot start jobs."""
         self.is_full = False
         """True if only the limit on its memory keeps the fetcher from reading more."""
         self._holding = Holding(settings.name)
         link.on_delivered = self._holding.note_kinds
-        self._free_keys: dict[str | None, Lease] = {}
+        self._free_keys: dict[str | None, BrokerLease] = {}
         """The keys that the database has just found free, each with the lease for which that answer holds."""
         self._takeover: Takeover | None = None
         """The takeover that is under way."""
@@ -83,22 +83,22 @@ class Dispatcher:
 
     def forget(self) -> None:
         """Forget all jobs, because the source has given them back."""
-        self.backlog, self.is_full = Backlog(ordered=self._settings.ordered), False
+        self.jobs, self.is_full = FetchedJobs(ordered=self._settings.ordered), False
         self._free_keys.clear()
 
     # Start.
 
     def dispatch(self) -> int:
         """Send each job that is ready on its way. Return the number of lanes that the scheduler got."""
-        backlog, scheduled = self.backlog, 0
+        fetched, scheduled = self.jobs, 0
         if self.is_full and self._holding.allowance:
             self._make_room()
-        if time.monotonic() >= backlog.held_until:
-            backlog.end_holds()
-        while backlog.has_ready:
-            runs: dict[Lease, list[Lane]] = {}
+        if time.monotonic() >= fetched.held_until:
+            fetched.end_holds()
+        while fetched.has_ready:
+            runs: dict[BrokerLease, list[Lane]] = {}
             failing: dict[str, list[Lane]] = {}
-            for lane in backlog.take(self._way_of):
+            for lane in fetched.take(self._way_of):
                 way, lease = self._way_of(lane[0])
                 if way is Way.RUN:
                     runs.setdefault(lease, []).append(lane)
@@ -120,23 +120,23 @@ class Dispatcher:
                 self._probe_or_hold(kind, lanes)
         return scheduled
 
-    def drop_waiting(self, is_leaving: Callable[[Lease], bool]) -> None:
+    def drop_waiting(self, is_leaving: Callable[[BrokerLease], bool]) -> None:
         """Give back the jobs of leaving leases that are not taken. The next consumer then knows that they never ran."""
-        backlog, kept = self.backlog, list[Fetched]()
-        backlog.end_holds()
-        while backlog.has_ready:
-            for lane in backlog.take(lambda job: job.record.lease):
+        fetched, kept = self.jobs, list[FetchedJob]()
+        fetched.end_holds()
+        while fetched.has_ready:
+            for lane in fetched.take(lambda job: job.record.lease):
                 if is_leaving(lane[0].record.lease):
                     self._drop(lane)
                 else:
                     kept += lane
-        backlog.put_back(kept)
+        fetched.put_back(kept)
 
     def _drop(self, lane: Lane) -> None:
         self._source().release([job.record for job in lane if not job.record.lease.is_lost()])
-        self.backlog.remove(lane)
+        self.jobs.remove(lane)
 
-    def _way_of(self, job: Fetched) -> tuple[Way, Lease]:
+    def _way_of(self, job: FetchedJob) -> tuple[Way, BrokerLease]:
         record, key = job.record, job.key
         lease = record.lease
         if lease.is_ending or lease.is_lost() or self._shutdown.is_set():
@@ -148,7 +148,7 @@ class Dispatcher:
             return Way.ASK, lease
         return Way.HOLD if job.message.kind in self._holding.outages else Way.RUN, lease
 
-    def _schedule(self, lease: Lease, lanes: Sequence[Lane]) -> None:
+    def _schedule(self, lease: BrokerLease, lanes: Sequence[Lane]) -> None:
         jobs, now, is_stopping = [job for lane in lanes for job in lane], time.monotonic(), self._shutdown.is_set
         cancellation = Cancellation(lease.is_lost, lambda: lease.is_ending or is_stopping())
         origin = Origin(time.time_ns() // 1000, None, cancellation, self._span(jobs), now + LONGEST_WAIT_S)
@@ -161,7 +161,7 @@ class Dispatcher:
                 job.next = following
         self._scheduler.add(self._feed, [lane[0] for lane in lanes])
 
-    def _span(self, jobs: Sequence[Fetched]) -> Context:
+    def _span(self, jobs: Sequence[FetchedJob]) -> Context:
         """Return a context with a trace span for these jobs, which links to their writers."""
         claim = Claim(uuid4(), self._settings.name, [], [job.message for job in jobs], 0)
         with self._metrics.traces.batch(claim, time.monotonic()):
@@ -174,7 +174,7 @@ class Dispatcher:
         if self._holding.take_probe(kind, now):
             # The probe is the newest job or a random one, because the oldest may be a run of bad messages.
             probe, *rest = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
-            self.backlog.put_back(rest)
+            self.jobs.put_back(rest)
             self._schedule(probe.record.lease, [[probe]])
         for lane in lanes:
             self._hold(lane, self._holding.outages.get(kind, now), is_urgent=self.is_full)
@@ -184,13 +184,13 @@ class Dispatcher:
         first, now = lane[0], time.monotonic()
         first.held_since = min(first.held_since, now)
         if is_blocked or is_urgent or now >= first.held_since + LONGEST_HOLD_S:
-            self._set_aside(lane if first.key is None else self.backlog.not_set_aside(first.key), is_free=is_blocked)
+            self._set_aside(lane if first.key is None else self.jobs.not_set_aside(first.key), is_free=is_blocked)
         if first.is_set_aside:
             if first.key is not None and not is_urgent:  # Count the key as slow, to set it aside sooner next time.
                 self._holding.note_call(first.key, now - first.held_since)
-            self.backlog.put_back(lane)
+            self.jobs.put_back(lane)
         else:
-            self.backlog.hold(lane, until)
+            self.jobs.hold(lane, until)
 
     def _set_aside(self, jobs: Lane, *, is_free: bool = False) -> bool:
         """Mark jobs for the outbox as far as the allowance goes, or all if `is_free`. Return False for none."""
@@ -201,15 +201,15 @@ class Dispatcher:
 
     def _make_room(self) -> None:
         """Free memory: set aside the kinds with an outage, and slow keys if there are fewer keys than slots."""
-        backlog = self.backlog
+        fetched = self.jobs
         if self._holding.outages:
-            backlog.held_until = min(backlog.held_until, time.monotonic() + SHORTEST_HOLD_S)
-        has_few_keys = len(backlog.of_key) < max(self._scheduler.slots(), 2)
-        for key in self._holding.slow_keys(backlog.of_key) if has_few_keys else ():
-            is_large = len(backlog.of_key[key]) * len(backlog.of_key) >= backlog.messages // 2
-            if is_large and self._set_aside(backlog.not_set_aside(key)):
+            fetched.held_until = min(fetched.held_until, time.monotonic() + SHORTEST_HOLD_S)
+        has_few_keys = len(fetched.of_key) < max(self._scheduler.slots(), 2)
+        for key in self._holding.slow_keys(fetched.of_key) if has_few_keys else ():
+            is_large = len(fetched.of_key[key]) * len(fetched.of_key) >= fetched.messages // 2
+            if is_large and self._set_aside(fetched.not_set_aside(key)):
                 self._scheduler.withdraw(self._feed)
-                backlog.held_until = 0.0
+                fetched.held_until = 0.0
 
     # Take over.
 
@@ -219,9 +219,9 @@ class Dispatcher:
         if self._takeover is not None or now < self._take_over_at:
             return
         self._take_over_at = now + SHORTEST_HOLD_S
-        due: dict[Fetched, ScheduledCall] = {}
+        due: dict[FetchedJob, ScheduledCall] = {}
         for call, job in self._scheduler.old_calls(now - HURRIED_TAKEOVER_S).items():
-            if not isinstance(job, Fetched) or job not in self.backlog.taken or call.is_cancelled or job.refusals > 1:
+            if not isinstance(job, FetchedJob) or job not in self.jobs.taken or call.is_cancelled or job.refusals > 1:
                 continue
             if job.key is not None and now >= call.started + LONG_CALL_S:
                 self._holding.note_call(job.key, now - call.started)
@@ -239,7 +239,7 @@ class Dispatcher:
         self._takeover, self._take_over_at = None, time.monotonic() + (LONGEST_WAIT_S if takeover.has_failed else 0.0)
         if takeover.claim is not None:
             self._link.take_over(takeover, takeover.claim)
-            self._acknowledge([job for job in takeover.taken if job in self.backlog.taken], are_stored=True)
+            self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)
         for job in () if takeover.has_failed else takeover.calls:
             job.refusals += 1
         self._end([job for job in takeover.ended if job not in takeover.taken])
@@ -248,7 +248,7 @@ class Dispatcher:
 
     def collect(self, *, early: bool = False) -> None:
         """Deal with the jobs that have ended, and with the answers of the database."""
-        jobs = cast("list[Fetched]", self._scheduler.collect(self._feed, early=early))
+        jobs = cast("list[FetchedJob]", self._scheduler.collect(self._feed, early=early))
         if (takeover := self._takeover) is not None:  # Its jobs wait here until it is known who owns them.
             takeover.ended += [job for job in jobs if job in takeover.calls]
             jobs = [job for job in jobs if job not in takeover.calls]
@@ -256,13 +256,13 @@ class Dispatcher:
         while self._store.answers:
             if isinstance(answer := self._store.answers.popleft(), Takeover):
                 self._end_takeover(answer)
-            elif answer.lane[0] in self.backlog.taken:
+            elif answer.lane[0] in self.jobs.taken:
                 self._take_answer(answer)
 
-    def _end(self, jobs: Sequence[Fetched]) -> None:
+    def _end(self, jobs: Sequence[FetchedJob]) -> None:
         if calls := [job.call for job in jobs if job.call is not None]:
             self._metrics.took_calls(self._settings.name, calls)
-        delivered, taken = [], self.backlog.taken
+        delivered, taken = [], self.jobs.taken
         for job in jobs:
             if job not in taken:  # The job is from before a restart of this thread.
                 continue
@@ -275,32 +275,32 @@ class Dispatcher:
             self._acknowledge(delivered)
             self._report(delivered)
 
-    def _not_delivered(self, job: Fetched) -> None:
+    def _not_delivered(self, job: FetchedJob) -> None:
         outcome = job.outcome
         if isinstance(outcome, Failed) and not isinstance(outcome.error, SinkUnavailable):
             outcome = job.outcome = Retry(outcome.reason)
         if job.cause is CANCELLED:
             self._acknowledge([job])
         elif outcome is None:
-            self.backlog.put_back([job])
+            self.jobs.put_back([job])
         elif isinstance(outcome, Defer) and outcome.destination is None:
             # The whole sink cannot run jobs now, so the outbox would be no better place.
             self.start_at = time.monotonic() + LONGEST_WAIT_S
-            self.backlog.put_back([job])
+            self.jobs.put_back([job])
         else:
             if self._holding.note_failure(job.message.kind, outcome):
                 self._scheduler.withdraw(self._feed)
             self._store.store([job])
 
-    def _learn_from(self, delivered: Sequence[Fetched]) -> None:
-        holding, backlog, successes = self._holding, self.backlog, len(delivered)
+    def _learn_from(self, delivered: Sequence[FetchedJob]) -> None:
+        holding, fetched, successes = self._holding, self.jobs, len(delivered)
         holding.note_kinds(job.message.kind for job in delivered)
         # A key with more than its share of the memory earns no allowance, or its whole backlog would be set aside.
         share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
-        for job in delivered if backlog.of_key else ():
+        for job in delivered if fetched.of_key else ():
             if job.key is not None and job.call is not None:
                 holding.note_call(job.key, job.call.ended - job.call.started)
-                successes -= len(backlog.of_key[job.key]) > share
+                successes -= len(fetched.of_key[job.key]) > share
         holding.earn(successes)
 
     def _take_answer(self, answer: Answer) -> None:
@@ -312,18 +312,20 @@ class Dispatcher:
         if answer.key in (None, KeyState.FREE):
             if answer.key is not None:
                 self._free_keys[lane[0].key] = lane[0].record.lease
-            self.backlog.put_back(lane)
+            self.jobs.put_back(lane)
         else:
             now = time.monotonic()
             until = now + min(max((now - lane[0].held_since) / 10, SHORTEST_HOLD_S), LONGEST_WAIT_S)
-            self._hold(lane, until, is_urgent=answer.key is KeyState.STUCK, is_blocked=answer.key is KeyState.BLOCKED)
+            self._hold(
+                lane, until, is_urgent=answer.key is KeyState.LONG_WAIT, is_blocked=answer.key is KeyState.BLOCKED
+            )
 
-    def _acknowledge(self, jobs: Sequence[Fetched], *, are_stored: bool = False) -> None:
+    def _acknowledge(self, jobs: Sequence[FetchedJob], *, are_stored: bool = False) -> None:
         now = time.monotonic()
         self._source().acknowledge([job.record for job in jobs if now < job.record.lease.until], are_stored=are_stored)
-        self.backlog.remove(jobs)
+        self.jobs.remove(jobs)
 
-    def _report(self, delivered: Sequence[Fetched]) -> None:
+    def _report(self, delivered: Sequence[FetchedJob]) -> None:
         name, began_us = self._settings.name, [job.message.created_us for job in delivered]
         self._metrics.count(name, {"delivered": len(delivered)}, began_us, time.time_ns() // 1000)
         self._link.note_delivery()

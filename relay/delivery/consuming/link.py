@@ -14,11 +14,11 @@ from relay.delivery.consuming.takeovers import Takeover
 from relay.delivery.sender import Sender
 from relay.runtime.shutdown import Shutdown
 from sinks.base import DELIVERED
-from sinks.runtime.scheduling.jobs import Feed, Job
+from sinks.runtime.scheduling.jobs import Feed, ScheduledJob
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 
-class ConsumerLink:
+class FetcherLink:
     """Connects the two threads. Only the worker opens and closes the sink. `feed` is the worker's feed."""
 
     def __init__(
@@ -52,7 +52,7 @@ class ConsumerLink:
 
     def take_over(self, takeover: Takeover, claim: Claim) -> None:
         """Pass the running jobs of a takeover to the worker, together with their new claim."""
-        active = self._claimer.hold(claim, USUAL, takeover.asked_at)
+        active = self._claimer.keep_alive(claim, USUAL, takeover.asked_at)
         active.is_scheduled = True
         origin = origin_of(active, self.shared.settings.max_attempts, self._shutdown.is_set)
         jobs = list(zip(takeover.taken, claim.messages, strict=True))
@@ -72,7 +72,7 @@ class ConsumerLink:
         """True if the worker must go on: a takeover's claim waits for it, or one may still come during the stop."""
         return (self._shutdown.is_set() and not self.ended.is_set()) or bool(self._arrived)
 
-    def receive(self, ended: Sequence[Job]) -> None:
+    def receive(self, ended: Sequence[ScheduledJob]) -> None:
         """Add the claims of takeovers to the worker's. Call this after each `Scheduler.collect`, with its result."""
         while self._arrived:
             claim = self._arrived.popleft().claim

@@ -13,7 +13,7 @@ from relay.claims.outcomes import sanitize, validate
 from relay.claims.settlement import UNCOUNTED_RETRY_S
 from relay.config.settings import SinkSettings
 from relay.database.failures import is_row_error
-from relay.delivery.consuming.backlog import Fetched
+from relay.delivery.consuming.fetched import FetchedJob
 from relay.errors import RelayError
 from sinks.base import Defer, Message, Outcome, Reject, Retry, Traced
 from sinks.contract.declared import Rewrite
@@ -31,7 +31,7 @@ class StoredRows:
         self._settings = settings
         self._names = {"sink": settings.name, "source": settings.source.name, "group": settings.subscription.group}
 
-    def row_of(self, job: Fetched, outcome: Outcome | None) -> dict[str, Any]:
+    def row_of(self, job: FetchedJob, outcome: Outcome | None) -> dict[str, Any]:
         """Return the row of a job. `outcome` is None if the job has not ended."""
         message, record = job.message, job.record
         (outcome,) = [None] if outcome is None or isinstance(outcome, Rewrite) else validate([outcome])
@@ -65,7 +65,7 @@ class StoredRows:
         columns = {name: [row[name] for row in rows] for name in rows[0]}
         return {**self._names, "blocks": self._settings.after_dead == "block", **columns}
 
-    def find_params(self, jobs: Sequence[Fetched]) -> dict[str, Any]:
+    def find_params(self, jobs: Sequence[FetchedJob]) -> dict[str, Any]:
         """Return the parameters of the statement `find`."""
         messages = [job.message for job in jobs]
         keys = [one.key if one.key is None or is_storable(one.key) else None for one in messages]

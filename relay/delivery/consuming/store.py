@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.backlog import Fetched
+from relay.delivery.consuming.fetched import FetchedJob
 from relay.delivery.consuming.holding import LONGEST_HOLD_S
 from relay.delivery.consuming.rows import StoredRows, is_refused, is_storable
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
@@ -30,7 +30,7 @@ from relay.runtime.outage_retries import Backoff
 from relay.telemetry.logs import log_failed
 from relay.telemetry.metrics import Metrics
 from sinks.base import Reject
-from sinks.contract.sources import UNREADABLE, Lease
+from sinks.contract.sources import UNREADABLE, BrokerLease
 
 MOST_STORED: Final = 100
 """A statement takes no further lane once it has this many jobs. Each needs a place in the server's table of locks."""
@@ -41,7 +41,7 @@ KEYS_INTERVAL_S: Final = 1.0
 OVERFLOW_INTERVAL_S: Final = 10.0
 """The fewest seconds between two such reads while there are more than `MOST_KEYS`."""
 
-Lane = Sequence[Fetched]
+Lane = Sequence[FetchedJob]
 
 
 class KeyState(StrEnum):
@@ -49,7 +49,7 @@ class KeyState(StrEnum):
 
     FREE = "free"
     WAITING = "waiting"
-    STUCK = "stuck"
+    LONG_WAIT = "stuck"
     """The key waits, and its next retry is more than `LONGEST_HOLD_S` away."""
     BLOCKED = "blocked"
     """The key waits for an operator."""
@@ -59,7 +59,7 @@ class Answer(NamedTuple):
     """The answer to `Store.store` or `Store.ask`."""
 
     lane: Lane
-    stored: Collection[Fetched]
+    stored: Collection[FetchedJob]
     """The lane's jobs that are in the outbox."""
     key: KeyState | None = None
     """The state of the lane's key; None in an answer to `store`."""
@@ -109,13 +109,13 @@ class Store:
     def wake(self) -> None:
         self._wake.set()
 
-    def may_wait(self, key: str, lease: Lease) -> bool:
+    def may_wait(self, key: str, lease: BrokerLease) -> bool:
         """Return False if a key is known not to wait."""
         # Read the time first. The other thread sets it last, so the keys are at least as new as the time.
         keys_at, keys = self._keys_at, self._keys
         return keys_at < lease.keys_since or keys is None or key in keys
 
-    def note_lease(self, lease: Lease) -> None:
+    def note_lease(self, lease: BrokerLease) -> None:
         """Have the waiting keys read again, unless the last read was well after the lease's `keys_since`."""
         is_too_many = self._keys is None or len(self._keys) > MOST_KEYS
         if (is_too_many or lease.keys_since > self._keys_at - KEYS_INTERVAL_S) and not self._wants_keys:
@@ -194,7 +194,7 @@ class Store:
 
     def _store_next(self) -> list[Answer]:
         answers: list[Answer] = []
-        jobs: list[Fetched] = []
+        jobs: list[FetchedJob] = []
         size = 0
         while len(answers) < len(self._lanes) and len(jobs) < MOST_STORED and size < self._settings.batch_bytes:
             lane = self._lanes[len(answers)]
@@ -219,7 +219,7 @@ class Store:
                 return
             message = jobs[0].message
             bare = message._replace(kind=UNREADABLE, key=None, payload=None, body=message.data, headers={})
-            stand_in = Fetched(replace(jobs[0].record, message=bare), 0, None)
+            stand_in = FetchedJob(replace(jobs[0].record, message=bare), 0, None)
             cause = error.__cause__ if isinstance(error, RelayError) else error
             reason = f"the database refuses its kind, key, headers or payload ({type(cause).__name__})"
             stand_in.outcome = Reject(jobs[0].record.problem or reason)

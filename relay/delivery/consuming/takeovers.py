@@ -21,7 +21,7 @@ from relay.basics.statements import statement
 from relay.claims.claim import Claim, Row, messages_of, payload_bytes
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
-from relay.delivery.consuming.backlog import Fetched
+from relay.delivery.consuming.fetched import FetchedJob
 from relay.delivery.consuming.rows import StoredRows, is_refused
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
@@ -32,15 +32,15 @@ from sinks.runtime.scheduling.jobs import ScheduledCall
 class Takeover:
     """Jobs that the outbox is asked to take over. Those that are not `taken` afterwards stay the broker's."""
 
-    calls: Mapping[Fetched, ScheduledCall]
+    calls: Mapping[FetchedJob, ScheduledCall]
     claim: Claim | None = None
-    taken: Sequence[Fetched] = ()
+    taken: Sequence[FetchedJob] = ()
     """The job of each of the claim's messages."""
     asked_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
     has_failed: bool = False
     """True if the takeover has failed through a fault of the database, and not because a job was refused."""
-    ended: list[Fetched] = field(default_factory=list)
+    ended: list[FetchedJob] = field(default_factory=list)
     """The jobs that ended while the request was under way."""
 
 
@@ -75,13 +75,13 @@ class Takeovers:
                 raise
             takeover.has_failed = not is_refused(error)
 
-    def _store(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> list[Fetched]:
+    def _store(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> list[FetchedJob]:
         """Store jobs, and return those that the outbox did not have yet."""
         rows = [self._rows.row_of(job, None) for job in jobs]
         results = conn.execute(statement("consuming/store"), self._rows.store_params(rows)).fetchall() if rows else []
         return [job for job, result in zip(jobs, results, strict=True) if result == ("stored",)]
 
-    def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[Fetched]) -> tuple[Claim, list[Fetched]]:
+    def _claim(self, conn: psycopg.Connection[Any], jobs: Sequence[FetchedJob]) -> tuple[Claim, list[FetchedJob]]:
         """Return the claim, and the jobs in the order of its messages, which may differ from the order of `jobs`."""
         settings, token = self._settings, uuid4()
         claimed = {"token": token, "worker": self._worker, "lease": settings.lease, "ordered": settings.ordered}
@@ -94,5 +94,5 @@ class Takeovers:
         claim = Claim(token, settings.name, rows, messages_of(rows, {}), time.time_ns() // 1000, payload_bytes(rows))
         if settings.ordered:
             claim.ordered, claim.is_narrowed, claim.shards = True, True, tuple({row.shard or 0 for row in rows})
-            claim.stuck = any(row.send_limit is not None for row in rows)
+            claim.has_stuck_key = any(row.send_limit is not None for row in rows)
         return claim, [jobs[nth - 1] for nth, *_ in found]

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from sinks.base import Defer, Message, Unsendable
-from sinks.kafka.client import Deadline, Record
+from sinks.kafka.client import Deadline, KafkaRecord
 from sinks.kafka.schema_registry import values
 from sinks.kafka.schema_registry.avro import AvroCodec
 from sinks.kafka.schema_registry.json_schema import JsonSchemaCodec
@@ -129,7 +129,7 @@ class RecordEncoder:
         self._down: RegistryDown | None = None
         self._spent_s = 0.0
 
-    def encode(self, message: Message, record: Record) -> Record | Defer:
+    def encode(self, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:
         """Return the record with its JSON payload encoded, and its key if there is a `key_subject`; `Defer` if a schema
         is unavailable. The value of a tombstone, or of a message with a body, is left unchanged.
 

@@ -13,17 +13,17 @@ from typing import Any, Final, ForwardRef, Literal, TypeVar, get_args, get_origi
 
 from sinks.local.arguments.codecs import (
     PLAIN,
-    Choice,
     Codec,
+    Dataclass,
     Field,
+    FixedTuple,
     Items,
     Keys,
     Later,
+    LiteralValue,
     Member,
     OneOf,
-    Plain,
-    Record,
-    Row,
+    PlainJson,
     Table,
 )
 from sinks.local.arguments.models import model_codec
@@ -63,7 +63,7 @@ def form_of(annotation: Any) -> str | None:
 def _build(annotation: Any, scope: Scope) -> Codec:
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Literal:
-        return Choice(arguments)
+        return LiteralValue(arguments)
     inner = [codec_of(one, scope) for one in arguments]
     if form_of(annotation) in _QUALIFIERS:
         return inner[0]
@@ -77,7 +77,7 @@ def _build(annotation: Any, scope: Scope) -> Codec:
         variables = dict(zip(origin.__type_params__, inner, strict=False))
         return codec_of(origin.__value__, replace(_scope_of(origin, scope), variables=variables))
     if origin is tuple and arguments and arguments[-1] is not ...:
-        return Row(tuple, inner)
+        return FixedTuple(tuple, inner)
     return _of_class(type(None) if origin is None else origin, inner, scope)
 
 
@@ -94,7 +94,7 @@ def _of_class(cls: Any, inner: list[Codec], scope: Scope) -> Codec:
     if cls in scope.classes and not inner:
         return scope.classes[cls]  # type: ignore[no-any-return]
     scope = replace(scope, variables=dict(zip(getattr(cls, "__parameters__", ()), inner, strict=False)))
-    plain = Plain((int, float) if cls is float else (cls,) if cls.__module__ == "builtins" else (str, int, float))
+    plain = PlainJson((int, float) if cls is float else (cls,) if cls.__module__ == "builtins" else (str, int, float))
     codec = TEXT_TYPES.get(cls) or model_codec(cls) or _of_fields(cls, scope) or plain
     if not inner:
         scope.classes[cls] = codec
@@ -105,9 +105,9 @@ def _of_fields(cls: Any, scope: Scope) -> Codec | None:
     """Return the codec of a dataclass, a named tuple or a `TypedDict`."""
     if is_dataclass(cls):
         given = {one.name: one.default is one.default_factory is MISSING for one in fields(cls) if one.init}
-        return Record(cls, {name: Field(codec_of(*_field(cls, name, scope)), given[name]) for name in given})  # type: ignore[arg-type]
+        return Dataclass(cls, {name: Field(codec_of(*_field(cls, name, scope)), given[name]) for name in given})  # type: ignore[arg-type]
     if issubclass(cls, tuple) and hasattr(cls, "_fields"):
-        return Row(cls, [codec_of(*_field(cls, name, scope)) for name in cls._fields], len(cls._field_defaults))
+        return FixedTuple(cls, [codec_of(*_field(cls, name, scope)) for name in cls._fields], len(cls._field_defaults))
     if hasattr(cls, "__required_keys__"):
         return Keys(cls, {name: _key(cls, name, scope) for name in inspect.get_annotations(cls)})
     return None

@@ -63,7 +63,7 @@ class Codec(ABC):
 
 
 @dataclass
-class Plain(Codec):
+class PlainJson(Codec):
     """JSON as it is. Only a union checks the `types`, to choose its member."""
 
     types: tuple[type, ...] = (object,)
@@ -87,7 +87,7 @@ class Plain(Codec):
         return float(raw) if type(raw) is Digits else raw
 
 
-PLAIN: Final = Plain()
+PLAIN: Final = PlainJson()
 
 
 class Later(Codec):
@@ -159,7 +159,7 @@ class Member(Codec):
 
 
 @dataclass
-class Choice(Codec):
+class LiteralValue(Codec):
     """A `Literal`."""
 
     values: tuple[Any, ...]
@@ -200,7 +200,7 @@ class Items(Codec):
 
 
 @dataclass
-class Row(Codec):
+class FixedTuple(Codec):
     """A tuple with a type for each place. In a named tuple, the last `optional` places have defaults."""
 
     cls: type
@@ -269,7 +269,7 @@ class Field(NamedTuple):
 
 
 @dataclass
-class Record(Codec):
+class Dataclass(Codec):
     """A dataclass, as an object with the arguments of its constructor."""
 
     cls: type
@@ -301,7 +301,7 @@ class Record(Codec):
         return converted
 
 
-class Keys(Record):
+class Keys(Dataclass):
     """A `TypedDict`. It may have further keys."""
 
     def encode(self, value: Any) -> Any:
@@ -324,7 +324,7 @@ class OneOf(Codec):
     def members(self) -> list[Codec]:
         found = [settled(one) for one in self.given]
         flat = [inner for one in found for inner in (one.members if isinstance(one, OneOf) else [one])]
-        return sorted(flat, key=lambda one: isinstance(one, Plain))
+        return sorted(flat, key=lambda one: isinstance(one, PlainJson))
 
     def encode(self, value: Any) -> Any:
         # A Decimal takes a whole number too, and a date takes a datetime, but only if no other member does.
@@ -338,7 +338,7 @@ class OneOf(Codec):
     def _first(self, members: Sequence[Codec], given: Any, direction: str) -> Any:
         errors = []
         for one in members:
-            if not isinstance(one, Plain) or isinstance(given, one.types):
+            if not isinstance(one, PlainJson) or isinstance(given, one.types):
                 try:
                     return getattr(one, direction)(given)
                 except Mismatch as error:

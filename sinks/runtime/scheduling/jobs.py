@@ -22,7 +22,7 @@ CANCELLED: Final = Reject("cancelled by an operator")
 """The `cause` of a job that an operator has cancelled while it ran. Its owner neither retries nor stores it."""
 
 
-class Job:
+class ScheduledJob:
     """One message, from its claim or fetch until the owner of its feed has collected it."""
 
     __slots__ = ("call", "cause", "destination", "feed", "message", "next", "origin", "outcome")
@@ -34,7 +34,7 @@ class Job:
         self.message = message
         self.origin = origin
         self.destination = destination
-        self.next: Job | None = None
+        self.next: ScheduledJob | None = None
         """The next job of its lane."""
         self.outcome: Outcome | None = None
         """The job's result; None if it was given back. A job whose owner sets this beforehand needs no call."""
@@ -42,9 +42,9 @@ class Job:
         """If the job was given back because of a failure, such as an earlier job's, that failure."""
         self.call: ScheduledCall | None = None
 
-    def lane(self) -> Iterator[Job]:
+    def lane(self) -> Iterator[ScheduledJob]:
         """Yield this job, and those that wait behind it."""
-        job: Job | None = self
+        job: ScheduledJob | None = self
         while job is not None:
             following = job.next
             yield job
@@ -82,7 +82,7 @@ class Feed:
     """True if the owner found no room, and must be woken when the other feed's jobs free a slot."""
     reserved_until: float = 0.0
     """The time until which the other feeds leave a slot free for this one."""
-    ended: list[Job] = field(default_factory=list)
+    ended: list[ScheduledJob] = field(default_factory=list)
     first_end: float = math.inf
     """The earliest end of a call that has not been collected."""
     collect_at: float = math.inf
@@ -94,24 +94,24 @@ class Feed:
         gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
         return gathered if gathered < self.collect_at else self.collect_at
 
-    def return_now(self, job: Job) -> None:
+    def return_now(self, job: ScheduledJob) -> None:
         """Have the owner collect a job without delay."""
         self.ended.append(job)
         self.collect_at = 0.0
 
 
-def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[Job]:
+def jobs_of(sink: Sink, messages: Sequence[Message], origin: Origin) -> list[ScheduledJob]:
     sole = sink.sole_destination
     if (sole and not isinstance(sink, Uploading)) or type(sink).destination is Sink.destination:
-        return [Job(message, origin, sole) for message in messages]
-    return [Job(message, origin, _destination_of(sink, message)) for message in messages]
+        return [ScheduledJob(message, origin, sole) for message in messages]
+    return [ScheduledJob(message, origin, _destination_of(sink, message)) for message in messages]
 
 
-def link_lanes(sink: Sink, jobs: Sequence[Job], *, ordered: bool) -> Sequence[Job]:
+def link_lanes(sink: Sink, jobs: Sequence[ScheduledJob], *, ordered: bool) -> Sequence[ScheduledJob]:
     """Put each job behind the one that it must follow, and return the first job of each lane."""
     if not ordered and not (isinstance(sink, Concurrent) and type(sink).lane is not Concurrent.lane):
         return jobs
-    heads, last = [], dict[str, Job]()
+    heads, last = [], dict[str, ScheduledJob]()
     for job in jobs:
         name = job.message.key if ordered else _lane_of(cast(Concurrent, sink), job)
         if name in last:
@@ -123,7 +123,7 @@ def link_lanes(sink: Sink, jobs: Sequence[Job], *, ordered: bool) -> Sequence[Jo
     return heads
 
 
-def _lane_of(sink: Concurrent, job: Job) -> str | None:
+def _lane_of(sink: Concurrent, job: ScheduledJob) -> str | None:
     try:
         return sink.lane(job.message, job.destination)
     except Exception:  # noqa: BLE001 - the call will say what is wrong with the message

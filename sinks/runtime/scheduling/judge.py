@@ -25,7 +25,7 @@ V = TypeVar("V")
 
 
 @dataclass(slots=True)
-class Record:
+class RecentCalls:
     """The recent calls of one destination. Times are those of `time.monotonic`."""
 
     accepted_start: float = -math.inf
@@ -35,7 +35,7 @@ class Record:
     """The number of calls since the last accepted one that may have failed through the destination's fault."""
 
 
-class _Failures(NamedTuple):
+class _FailureTimes(NamedTuple):
     """When a message has failed, in `time.monotonic()`."""
 
     first: float | None
@@ -48,38 +48,38 @@ class Judge:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._records: dict[str | None, Record] = {}
-        self._failures: dict[int, _Failures] = {}
+        self._recent: dict[str | None, RecentCalls] = {}
+        self._failures: dict[int, _FailureTimes] = {}
         self._accepted_start = -math.inf
         self.recent_from = -math.inf
         """Calls that were accepted before this `time.monotonic()` do not show that a destination works."""
 
-    def record(self, destination: str | None) -> Record:
+    def recent(self, destination: str | None) -> RecentCalls:
         with self._lock:
-            return _remember(self._records, destination, self._records.get(destination) or Record())
+            return _remember(self._recent, destination, self._recent.get(destination) or RecentCalls())
 
-    def accepted(self, record: Record, started: float, now: float) -> None:
+    def accepted(self, recent: RecentCalls, started: float, now: float) -> None:
         """Note that a destination has accepted a message of the call that began at `started`."""
-        record.accepted_end, record.failures = now, 0
-        if started > record.accepted_start:
-            record.accepted_start = started
+        recent.accepted_end, recent.failures = now, 0
+        if started > recent.accepted_start:
+            recent.accepted_start = started
             self._accepted_start = max(self._accepted_start, started)
 
     def outcome(self, result: Result, message_id: int, destination: str | None, started: float) -> Outcome:
         """Return the outcome of a message whose call began at `started`."""
         if isinstance(result, Doubt):
-            record = self.record(destination)
+            recent = self.recent(destination)
             with self._lock:
-                result = self._resolve(result, message_id, record, started)
+                result = self._resolve(result, message_id, recent, started)
         is_outage = isinstance(result, Failed) and isinstance(result.error, SinkUnavailable)
         if isinstance(result, Failed) and is_outage and destination and self._accepted_start > started:
             return Defer(result.reason, destination)  # The broker has accepted a later call, so it is not down.
         return result
 
-    def _resolve(self, doubt: Doubt, message_id: int, record: Record, started: float) -> Outcome:
+    def _resolve(self, doubt: Doubt, message_id: int, recent: RecentCalls, started: float) -> Outcome:
         now, before = time.monotonic(), self._failures.get(message_id)
-        is_singled_out = before is not None and record.accepted_start > before.last
-        is_down = record.failures >= FAILURES_IN_A_ROW or record.accepted_end < max(
+        is_singled_out = before is not None and recent.accepted_start > before.last
+        is_down = recent.failures >= FAILURES_IN_A_ROW or recent.accepted_end < max(
             started - RECENT_S, self.recent_from
         )
         first = None
@@ -90,10 +90,10 @@ class Judge:
         else:
             first = self._first_failure(before, now)
             outcome = Retry(doubt.reason, max(min((now - first) / 10, LONGEST_DELAY_S), doubt.after), counted=False)
-        _remember(self._failures, message_id, _Failures(first, now))
+        _remember(self._failures, message_id, _FailureTimes(first, now))
         return outcome
 
-    def _first_failure(self, before: _Failures | None, now: float) -> float:
+    def _first_failure(self, before: _FailureTimes | None, now: float) -> float:
         if before is None and len(self._failures) >= REMEMBERED:
             # This message may have been forgotten. Go by the oldest entry, so that its retries still slow down.
             before = next(iter(self._failures.values()))

@@ -18,8 +18,16 @@ from itertools import takewhile
 from sinks.base import DELIVERED, Defer, Message, Outcome
 from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
 from sinks.key_order import AFTER_FAILURE
-from sinks.runtime.scheduling.jobs import CANCELLED, GATHER_S, PREFETCH_S, RESERVATION_S, Feed, Job, ScheduledCall
-from sinks.runtime.scheduling.judge import RECENT_S, Judge, Record
+from sinks.runtime.scheduling.jobs import (
+    CANCELLED,
+    GATHER_S,
+    PREFETCH_S,
+    RESERVATION_S,
+    Feed,
+    ScheduledCall,
+    ScheduledJob,
+)
+from sinks.runtime.scheduling.judge import RECENT_S, Judge, RecentCalls
 
 
 class _Pace:
@@ -44,8 +52,8 @@ class _Destination:
 
     name: str | None
     capacity: Capacity
-    record: Record
-    waiting: deque[Job] = field(default_factory=deque)
+    recent: RecentCalls
+    waiting: deque[ScheduledJob] = field(default_factory=deque)
     """The jobs that need only a slot."""
     running: int = 0
     """The number of its slots that are in use."""
@@ -84,9 +92,9 @@ class Scheduler:
         self._destinations: dict[str | None, _Destination] = {}
         self._startable: dict[_Destination, None] = {}
         """The destinations that may have a waiting job and a free slot of their own."""
-        self._calls: dict[ScheduledCall, list[Job]] = {}
+        self._calls: dict[ScheduledCall, list[ScheduledJob]] = {}
         """The calls that have started and are not closed, oldest first, with their jobs."""
-        self._stuck: set[ScheduledCall] = set()
+        self._stuck_calls: set[ScheduledCall] = set()
         """The calls of stuck jobs. They are still in `_calls`, but have released their slots."""
         self._slots = self._running = self._running_bytes = 0
         """The number of slots in use, the number of jobs in them, and the bytes of those jobs."""
@@ -142,7 +150,7 @@ class Scheduler:
         """Return the most jobs that may be added now, whether or not slots are free for them."""
         return max(0, self._most_messages - self._running - feed.waiting)
 
-    def add(self, feed: Feed, lanes: Sequence[Job]) -> None:
+    def add(self, feed: Feed, lanes: Sequence[ScheduledJob]) -> None:
         """Add lanes of one origin, each given by its first job, and start as many calls as there are free slots."""
         with self._lock:
             for job in lanes:
@@ -166,7 +174,7 @@ class Scheduler:
             due = min([feed.announced, *(origin.start_by for origin in feed.origins if origin.unstarted)])
             return max(0.0, due - time.monotonic())
 
-    def collect(self, feed: Feed, *, early: bool = False) -> list[Job]:
+    def collect(self, feed: Feed, *, early: bool = False) -> list[ScheduledJob]:
         """Return the feed's jobs that have ended or are given back, those of a lane in their order. Delivered jobs are
         kept for a moment, so that more share a settle, unless the caller wants them `early`.
         """
@@ -187,7 +195,7 @@ class Scheduler:
                     self._give_back_waiting(one)
             calls = self._next_calls(now)
             self._note_congestion(now)
-            ended: list[Job] = []
+            ended: list[ScheduledJob] = []
             if early or now >= feed.due_at():
                 ended, feed.ended, feed.first_end = feed.ended, ended, math.inf
                 feed.low_water = feed.waiting // 2
@@ -203,7 +211,7 @@ class Scheduler:
             for origin in feed.origins:
                 origin.start_by = -math.inf
 
-    def transfer(self, job: Job, call: ScheduledCall, feed: Feed, origin: Origin, message: Message) -> None:
+    def transfer(self, job: ScheduledJob, call: ScheduledCall, feed: Feed, origin: Origin, message: Message) -> None:
         """Pass a started job to another feed, with a new `message` and `origin`. That feed collects the job, even if it
         has ended already. The rest of its lane is given back.
         """
@@ -221,18 +229,18 @@ class Scheduler:
         with self._lock:
             return next((call for call, jobs in self._calls.items() if jobs[0].feed is feed), None)
 
-    def old_calls(self, started_before: float) -> dict[ScheduledCall, Job]:
+    def old_calls(self, started_before: float) -> dict[ScheduledCall, ScheduledJob]:
         """Return the running calls that started before this `time.monotonic()`, each with its first job."""
         with self._lock:
             old = takewhile(lambda call: call.started < started_before, self._calls)
             return {call: self._calls[call][0] for call in old if not call.ended}
 
-    def stuck_jobs(self, feed: Feed) -> list[Job]:
+    def stuck_jobs(self, feed: Feed) -> list[ScheduledJob]:
         """Return the feed's stuck jobs, whose calls have released their slots. Nothing may wait for them."""
-        if not self._stuck:
+        if not self._stuck_calls:
             return []
         with self._lock:
-            return [job for call in self._stuck for job in self._calls[call] if job.feed is feed]
+            return [job for call in self._stuck_calls for job in self._calls[call] if job.feed is feed]
 
     def slow_destinations(self, full_s: float, also: Collection[str]) -> dict[str, int]:
         """Return how many more jobs each slow destination has room for, and each of `also`.
@@ -287,7 +295,7 @@ class Scheduler:
 
     # The way of a job: it waits, starts, and ends.
 
-    def _admit_followers(self, job: Job) -> None:
+    def _admit_followers(self, job: ScheduledJob) -> None:
         feed = job.feed
         while (following := job.next) is not None:
             if feed.behind >= self._most_messages:
@@ -301,7 +309,7 @@ class Scheduler:
             job.origin.unstarted += 1
             job = following
 
-    def _enqueue(self, job: Job | None) -> None:
+    def _enqueue(self, job: ScheduledJob | None) -> None:
         while job is not None and job.outcome is not None:
             job.origin.unstarted -= 1
             job.feed.return_now(job)
@@ -356,16 +364,16 @@ class Scheduler:
 
     def _release_slot(self, call: Call) -> None:
         with self._lock:
-            if not isinstance(call, ScheduledCall) or call.ended or call in self._stuck:
+            if not isinstance(call, ScheduledCall) or call.ended or call in self._stuck_calls:
                 return
             one = self._destinations[call.destination]
-            self._stuck.add(call)
+            self._stuck_calls.add(call)
             self._count_slot(call, one, -1)
             self._startable[one], self._calls[call][0].feed.collect_at = None, 0.0
             due = self._newly_due(has_free_slot=True)
         self._act(due, [])
 
-    def _fill(self, jobs: list[Job], one: _Destination, size: int) -> int:
+    def _fill(self, jobs: list[ScheduledJob], one: _Destination, size: int) -> int:
         """Add further jobs to the first of a call, as far as they fit. Return the bytes of all."""
         capacity = one.capacity
         while len(jobs) < capacity.messages:
@@ -404,15 +412,15 @@ class Scheduler:
         with self._lock:
             if not isinstance(call, ScheduledCall) or call.ended:
                 return
-            if call in self._stuck:  # Count its slot again, because `_close` frees one.
-                self._stuck.remove(call)
+            if call in self._stuck_calls:  # Count its slot again, because `_close` frees one.
+                self._stuck_calls.remove(call)
                 self._count_slot(call, self._destination(call.destination), 1)
             now, one = time.monotonic(), self._destinations[call.destination]
             call.ended, call.results = now, results
             if is_accepted := DELIVERED in results:
-                self._judge.accepted(one.record, call.started, now)
+                self._judge.accepted(one.recent, call.started, now)
             if not is_accepted and any(isinstance(result, Doubt) and result.outage for result in results):
-                one.record.failures += 1
+                one.recent.failures += 1
                 one.doubted.append(call)
                 owner = self._calls[call][0].feed
                 owner.collect_at = min(owner.collect_at, now + RECENT_S)
@@ -462,7 +470,7 @@ class Scheduler:
 
     def _note_failure(self, one: _Destination, outcome: Outcome) -> None:
         if isinstance(outcome, Defer) and outcome.destination in (None, one.name):
-            one.record.accepted_end = -math.inf
+            one.recent.accepted_end = -math.inf
             for refused in [one] if outcome.destination else self._destinations.values():
                 self._halt(refused, outcome)
 
@@ -471,7 +479,7 @@ class Scheduler:
         for feed in self._feeds:  # Wake both owners, because one of them may be busy.
             feed.collect_at = 0.0
 
-    def _follower(self, job: Job, *, goes_on: bool) -> Job | None:
+    def _follower(self, job: ScheduledJob, *, goes_on: bool) -> ScheduledJob | None:
         """Take the next job off a job's lane, or give back the rest of the lane unless it `goes_on`."""
         if not goes_on:
             self._give_back_followers(job, AFTER_FAILURE)
@@ -490,14 +498,14 @@ class Scheduler:
                 self._give_back_followers(job, one.cause)
         one.is_halted, one.cause = False, None
 
-    def _give_back_followers(self, job: Job, cause: Outcome | None) -> None:
+    def _give_back_followers(self, job: ScheduledJob, cause: Outcome | None) -> None:
         following, job.next = job.next, None
         for follower in following.lane() if following else ():
             job.feed.behind -= 1
             follower.next = None
             self._give_back(follower, cause)
 
-    def _give_back(self, job: Job, cause: Outcome | None) -> None:
+    def _give_back(self, job: ScheduledJob, cause: Outcome | None) -> None:
         job.outcome, job.cause = None, cause
         job.origin.unstarted -= 1
         job.feed.return_now(job)
@@ -506,7 +514,7 @@ class Scheduler:
 
     def _destination(self, name: str | None) -> _Destination:
         if name not in self._destinations:
-            self._destinations[name] = _Destination(name, self._capacity(name), self._judge.record(name))
+            self._destinations[name] = _Destination(name, self._capacity(name), self._judge.recent(name))
         return self._destinations[name]
 
     def _capacity(self, name: str | None) -> Capacity:

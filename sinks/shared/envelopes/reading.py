@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 from uuid import NAMESPACE_URL, UUID, uuid5
 
 from sinks.base import Message, read_headers
-from sinks.contract.sources import JOB, UNREADABLE, Lease, Record
+from sinks.contract.sources import JOB, UNREADABLE, BrokerLease, Record
 from sinks.references import REFERENCE
 from sinks.shared.envelopes.cloudevents import CONTENT_TYPE, JSON_EVENT
 from sinks.shared.envelopes.json_events import Event, Malformed, is_json, read_event
@@ -54,7 +54,7 @@ def claims_our_format(fields: dict[str, Any]) -> bool:
 
 
 def record_of(
-    fields: dict[str, Any], key: str | None, data: bytes, headers: dict[str, Any], lease: Lease, position: Any
+    fields: dict[str, Any], key: str | None, data: bytes, headers: dict[str, Any], lease: BrokerLease, position: Any
 ) -> Record:
     """Return the record of a message. Raises `Unreadable`.
 
@@ -90,7 +90,9 @@ def record_of(
     return Record(tuple.__new__(Message, values), lease, position, 0, job.get("max_attempts"))
 
 
-def plain_record(error: Unreadable, plain: Plain, foreign_kind: str | None, lease: Lease, position: Any) -> Record:
+def plain_record(
+    error: Unreadable, plain: Plain, foreign_kind: str | None, lease: BrokerLease, position: Any
+) -> Record:
     """Return the record of what `record_of` has refused.
 
     A foreign one is a job of `foreign_kind`, if there is such a kind. Any other has a `problem`, and its raw content.

@@ -8,7 +8,7 @@ from statistics import median
 import pytest
 
 from relay.claims import queue, start_hint, watermarks
-from relay.claims.priority import groups, ordinary_rows, overtaking, scheduler
+from relay.claims.priority import chooser, groups, ordinary_rows, overtaking
 from relay.database.connection import Database
 from relay.process.worker import new_queue
 from sinks.base import DELIVERED, Retry
@@ -316,7 +316,7 @@ def test_an_ordinary_message_is_found_among_many_that_came_back(backlog, monkeyp
 
 
 def test_a_message_that_was_made_ready_by_hand_is_found_while_the_backlog_lasts(backlog, monkeypatch):
-    monkeypatch.setattr(scheduler, "FORGET_EVERY", 5)
+    monkeypatch.setattr(chooser, "FORGET_EVERY", 5)
     sink = backlog()
     sink.write("low", 100, "low")
     sink.sink.insert(None, kind="by hand", run_at="2999-01-01")
@@ -346,7 +346,7 @@ def test_a_stream_of_new_groups_keeps_no_old_one_waiting(backlog):
 
 @both_orders
 def test_a_sink_without_priorities_and_groups_runs_no_statement_for_them(backlog, monkeypatch, order):
-    monkeypatch.setattr(scheduler, "statement", pytest.fail)
+    monkeypatch.setattr(chooser, "statement", pytest.fail)
     sink = backlog(order=order, rate="100/s")
     sink.write("ordinary", 100)
     assert sink.batches(3, 20) == {"ordinary": 60}

@@ -16,7 +16,7 @@ from relay.database.connection import Database
 from relay.process.lag_watch import AgeEstimate
 from relay.telemetry.source_stats import SourceStats, from_reports
 from relay.telemetry.stats_collector import StatsCollector
-from sinks.contract.sources import Lease, Measurement
+from sinks.contract.sources import BrokerLease, Measurement
 from sinks.kafka.progress import Progress
 from sinks.redis import lag as redis_lag
 from tests.facts import Facts
@@ -161,7 +161,7 @@ def test_kafka_s_lag_has_neither_ended_records_nor_markers(request, outbox, kafk
     assert producer.flush(30) == 0
     producer.abort_transaction(30)
     producer = Producer(kafka.client)
-    progress = Progress(Lease(0.0), -1, None)
+    progress = Progress(BrokerLease(0.0), -1, None)
     for offset in range(10):
         producer.produce(topic, b"{}", partition=0, timestamp=round(1000 * (time.time() - 3600 * (10 - offset))))
     assert producer.flush(30) == 0

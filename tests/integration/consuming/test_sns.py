@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from sinks.contract.sources import Lease
+from sinks.contract.sources import BrokerLease
 from sinks.sqs.reading import Reader
 from tests.harness.consuming import FOLDER, Broker, Shop
 from tests.integration.consuming.members import Group, ours, take
@@ -30,7 +30,7 @@ def queue_sink(moto, topic, *, is_raw):
 def read(body, attributes=None, message_id="one"):
     given = {name: {"StringValue": text} for name, text in (attributes or {}).items()}
     message = {"MessageId": message_id, "ReceiptHandle": "", "Body": json.dumps(body), "MessageAttributes": given}
-    return Reader("orders", True, "legacy").record_of(message, Lease(0)).message
+    return Reader("orders", True, "legacy").record_of(message, BrokerLease(0)).message
 
 
 @pytest.mark.one_case

@@ -8,7 +8,7 @@ import pytest
 from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database
-from relay.delivery.consuming.backlog import Fetched
+from relay.delivery.consuming.fetched import FetchedJob
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import DatabaseUnavailable
 from tests.harness.consuming import Shop, new_broker, numbered
@@ -71,7 +71,7 @@ def fetched(shop):
     with closing(open_source(settings)) as source:
         records = []
         wait_until(lambda: records.extend(source.fetch(1, 0.1)) or records)
-        yield settings, Fetched(records[0], 0, records[0].message.key)
+        yield settings, FetchedJob(records[0], 0, records[0].message.key)
 
 
 @pytest.mark.parametrize("ordered", [False, True])

@@ -14,7 +14,7 @@ from relay.config.load import load
 from relay.database.connection import Database
 from relay.maintenance import floors
 from relay.process.context import Context
-from relay.process.scheduler import Scheduler
+from relay.process.maintenance import Maintenance
 from relay.process.worker import new_queue
 from relay.rate_limits.limiter import Limiter
 from relay.telemetry.stats_collector import SnapshotBuilder
@@ -72,7 +72,7 @@ class Relay:
         self.queues = [new_queue(self.database, sink, "a worker") for sink in settings.sinks.values()]
         self.limiter = Limiter(self.database, settings.sinks["paced"], self.context.metrics)
         watches = Mock(waits=lambda: dict.fromkeys(SINKS, 0.0))
-        self.scheduler = Scheduler(self.context, self.database, Mock(), Mock(), watches)
+        self.scheduler = Maintenance(self.context, self.database, Mock(), Mock(), watches)
         for name in self.scheduler.jobs.keys() - {"poll", "expiry", "next_due", "stuck_keys", "promoter", "floors"}:
             del self.scheduler.jobs[name]
 

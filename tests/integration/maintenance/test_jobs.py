@@ -23,11 +23,11 @@ from relay.maintenance import holds, promoter, rerouting
 from relay.maintenance.floors import Floors
 from relay.maintenance.job import Result
 from relay.maintenance.rerouting import Rerouting
-from relay.process import scheduler
+from relay.process import maintenance
 from relay.process.context import Context
 from relay.process.drain import Drain, is_drained
+from relay.process.maintenance import Maintenance
 from relay.process.registration import Registrar, SinkRegistration, other_relays
-from relay.process.scheduler import Scheduler
 from relay.process.sleep import Watch
 from relay.process.supervisor import Supervisor
 from relay.process.watches import Watches
@@ -85,7 +85,7 @@ class Relay:
         )
         watches = Watches(dict, self.looking.is_in_database)
         watches.wake_all = self._wake
-        self.scheduler = Scheduler(self.context, self.database, self.looking, self.registrar, watches)
+        self.scheduler = Maintenance(self.context, self.database, self.looking, self.registrar, watches)
 
     def _wake(self) -> None:
         self.woken += 1
@@ -125,7 +125,7 @@ def relay(relay_database_url: str) -> Iterator[Relay]:
 
 def test_a_round_with_nothing_to_do(relay: Relay) -> None:
     wait = relay.tick()
-    assert 0.8 * scheduler.MAX_WAIT_S <= wait <= scheduler.MAX_WAIT_S
+    assert 0.8 * maintenance.MAX_WAIT_S <= wait <= maintenance.MAX_WAIT_S
     assert relay.woken == 0
 
 
@@ -168,7 +168,7 @@ def test_what_is_due_becomes_ready_and_wakes_the_workers(relay: Relay) -> None:
 
 
 def test_it_comes_again_when_the_next_message_is_due(relay: Relay, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(scheduler, "MAX_WAIT_S", 1000.0)
+    monkeypatch.setattr(maintenance, "MAX_WAIT_S", 1000.0)
     monkeypatch.setattr(Floors, "params", property(lambda _: NO_FLOORS, lambda *_: None), raising=False)
     relay.insert(1, run_at="now() + interval '400 seconds'")
     assert 300 < relay.tick() < 400
@@ -182,7 +182,7 @@ def test_a_burst_of_due_messages_leaves_each_round_to_all_jobs(relay, monkeypatc
     relay.insert(25, run_at="now() + interval '1 hour'")
     relay.sql("update relay.outbox set run_at = now() - interval '1 second'")
     for rounds, ready in enumerate((10, 20), start=1):
-        assert relay.tick("supervisor") == scheduler.MIN_WAIT_S
+        assert relay.tick("supervisor") == maintenance.MIN_WAIT_S
         assert (relay.count("run_at is null"), relay.woken, relay.looking.looks) == (ready, rounds, 1 + rounds)
     relay.tick()
     assert relay.count("run_at is null") == 25
@@ -212,7 +212,7 @@ def test_a_job_that_fails_stops_no_other(relay, error):
 
 
 def test_registration_and_reloads_go_on_between_jobs_that_wait_for_a_locked_table(relay, monkeypatch):
-    monkeypatch.setattr(scheduler, "SLOW_RUN_S", 0.0)
+    monkeypatch.setattr(maintenance, "SLOW_RUN_S", 0.0)
     jobs, looks = relay.scheduler.jobs, []
 
     def time_out():

@@ -147,7 +147,7 @@ def test_a_relay_that_loses_its_choices_sends_the_oldest_only_if_nobody_has_had_
     sink.write(100, "'large'", "'large ' || n")
     sink.write(100, "'tenant ' || n % 10", "n")
     late = sink.sink.queue()
-    choose = late._scheduler.choose
+    choose = late._chooser.choose
 
     def choose_too_slowly(*arguments, **keywords):
         choice = choose(*arguments, **keywords)
@@ -157,7 +157,7 @@ def test_a_relay_that_loses_its_choices_sends_the_oldest_only_if_nobody_has_had_
             sink.sink.outbox.sql("delete from relay.outbox where id = any(%s)", [one.id for one in choice.messages])
         return choice
 
-    late._scheduler.choose = choose_too_slowly
+    late._chooser.choose = choose_too_slowly
     claim = late.claim(2)
     assert [message.kind for message in claim.messages] == ["large", "large"]
     sink.sink.outbox.sql("update relay.paces set tokens = 100")

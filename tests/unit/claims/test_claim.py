@@ -8,7 +8,7 @@ import pytest
 
 from relay.claims.claim import EARLIEST, LATEST, messages_of, payload_bytes
 from relay.claims.outages.destinations import DestinationResult
-from relay.claims.settlement import Failed, Settlement, StuckKey
+from relay.claims.settlement import FailedRow, Settlement, StuckKey
 from relay.database.connection import EPOCH_2000_US
 from tests.unit.claims.rows import row
 
@@ -72,5 +72,5 @@ def test_what_failed_is_what_is_tried_again() -> None:
         StuckKey(row(id=2), "no", counted=False),
         StuckKey(row(id=3), "no", blocked=True),
     ]
-    failed = Settlement(retry=[Failed(row(id=4), "why", 1.0)], stuck=keys).failed()
+    failed = Settlement(retry=[FailedRow(row(id=4), "why", 1.0)], stuck_keys=keys).failed()
     assert [(one.row.id, one.reason) for one in failed] == [(4, "why"), (1, "no")]

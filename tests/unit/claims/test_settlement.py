@@ -11,7 +11,7 @@ import pytest
 
 from relay.claims.claim import Claim, Row, messages_of
 from relay.claims.outages.destinations import Destinations
-from relay.claims.settlement import UNCOUNTED_RETRY_S, Failed, Settlement, StuckKey, decide
+from relay.claims.settlement import UNCOUNTED_RETRY_S, FailedRow, Settlement, StuckKey, decide
 from relay.config.load import load
 from sinks.base import ARRIVED, DELIVERED, Defer, Outcome, Reject, Retry
 from tests.unit.claims.rows import row
@@ -32,14 +32,14 @@ def claim(*keys: str | None, ordered: bool = True, limits: Mapping[str, int] | N
         for number, key in enumerate(keys, start=1)
     ]
     messages = messages_of(rows, {})
-    return Claim(uuid4(), "main", rows, messages, claimed_us=0, ordered=ordered, stuck=bool(limits))
+    return Claim(uuid4(), "main", rows, messages, claimed_us=0, ordered=ordered, has_stuck_key=bool(limits))
 
 
 def ids(rows: Iterable[Row]) -> list[int]:
     return [one.id for one in rows]
 
 
-def failed(found: Iterable[Failed]) -> list[tuple[int, str]]:
+def failed(found: Iterable[FailedRow]) -> list[tuple[int, str]]:
     return [(one.row.id, one.reason) for one in found]
 
 
@@ -57,19 +57,19 @@ def test_a_message_without_a_key_orders_nothing() -> None:
     assert (failed(found.retry), found.retry[0].after) == ([(1, "no")], 5.0)
     assert failed(found.dead) == [(2, "bad")]
     assert (ids(found.delivered), ids(found.arrived)) == ([3, 4], [3])
-    assert (found.stuck, found.waiting, found.uncounted) == ([], [], {})
+    assert (found.stuck_keys, found.waiting, found.uncounted) == ([], [], {})
 
 
 def test_a_key_orders_nothing_where_no_order_is_promised() -> None:
     found = decided(claim("a", "a", ordered=False), [Retry("no"), DELIVERED])
-    assert (failed(found.retry), ids(found.delivered), found.stuck) == ([(1, "no")], [2], [])
+    assert (failed(found.retry), ids(found.delivered), found.stuck_keys) == ([(1, "no")], [2], [])
 
 
 def test_what_follows_the_first_undelivered_message_of_a_key_waits() -> None:
     """Even what the sink delivered: it stays, and is sent again in its order."""
     first = claim("a", "a", "b", "a", attempt=2)
     found = decided(first, [Retry("no", 7.0), DELIVERED, DELIVERED, Reject("bad")])
-    assert found.stuck == [StuckKey(first.rows[0], "no", attempts=2, after=7.0, traced=Retry("no", 7.0))]
+    assert found.stuck_keys == [StuckKey(first.rows[0], "no", attempts=2, after=7.0, traced=Retry("no", 7.0))]
     assert found.waiting == [first.rows[1], first.rows[3]]
     assert (ids(found.delivered), found.dead, failed(found.failed())) == ([3], [], [(1, "no")])
 
@@ -88,7 +88,7 @@ def test_an_attempt_that_does_not_count_is_never_the_last() -> None:
     outcomes = [Retry("no", 0.0, counted=False), Retry("no", 9.0, counted=False), Retry("no", 9.0, counted=False)]
     given = claim("a", None, None, attempt=3)
     found = decided(given, outcomes)
-    assert found.stuck == [StuckKey(given.rows[0], "no", after=UNCOUNTED_RETRY_S, counted=False)]
+    assert found.stuck_keys == [StuckKey(given.rows[0], "no", after=UNCOUNTED_RETRY_S, counted=False)]
     assert found.uncounted == {(9.0, "no"): given.rows[1:]}
     assert (found.dead, found.retry, found.failed()) == ([], [], [])
 
@@ -98,9 +98,9 @@ def test_a_dead_message_blocks_its_key_or_leaves_the_rest_ready() -> None:
     given = claim("a", "a", None)
     found = decided(given, outcomes, order="key", shards=32)
     assert failed(found.dead) == [(1, "bad"), (3, "bad")]
-    assert (found.delivered, found.waiting, found.stuck) == ([], [], [])
+    assert (found.delivered, found.waiting, found.stuck_keys) == ([], [], [])
     found = decided(given, outcomes, order="key", shards=32, after_dead="block")
-    assert found.stuck == [StuckKey(given.rows[0], "bad", blocked=True)]
+    assert found.stuck_keys == [StuckKey(given.rows[0], "bad", blocked=True)]
     assert ids(found.waiting) == [2]
     assert (failed(found.dead), found.failed()) == ([(1, "bad"), (3, "bad")], [])
 
@@ -111,7 +111,7 @@ def test_where_the_whole_sink_is_unavailable_nothing_is_stuck() -> None:
     found = decided(given, [HERE, DELIVERED, HERE, Defer("too")])
     assert found.uncounted == {(0.0, "down"): [given.rows[0], given.rows[2]], (0.0, "too"): [given.rows[3]]}
     assert (found.unavailable, found.destinations) == ("down", {})
-    assert (found.delivered, found.stuck, found.waiting) == ([], [], [])
+    assert (found.delivered, found.stuck_keys, found.waiting) == ([], [], [])
 
 
 def test_the_only_destination_of_a_sink_is_the_sink() -> None:
@@ -129,7 +129,7 @@ def test_messages_of_an_unavailable_destination_are_parked_and_those_of_a_key_wa
     given = claim("a", None, "a", None, attempt=3)
     found = decided(given, [held, held, DELIVERED, held])
     assert ids(found.destinations["there"].rows) == [2, 4]
-    assert found.stuck == [StuckKey(given.rows[0], "missing", counted=False, destination="there")]
+    assert found.stuck_keys == [StuckKey(given.rows[0], "missing", counted=False, destination="there")]
     assert ids(found.waiting) == [3]
     assert (found.unavailable, found.uncounted, found.failed()) == (None, {}, [])
 

@@ -10,7 +10,7 @@ from cloudevents.core.bindings.kafka import to_binary, to_structured
 from cloudevents.core.formats.json import JSONFormat
 from cloudevents.core.v1.event import CloudEvent
 
-from sinks.contract.sources import Lease
+from sinks.contract.sources import BrokerLease
 from sinks.shared.envelopes.cloudevents import JSON_EVENT, CloudEvents
 from sinks.shared.envelopes.reading import Unreadable, record_of
 from sinks.testing import PAYLOADS, message
@@ -26,7 +26,7 @@ DEEP = b"[" * 5000 + b'"]"' + b"]" * 5000
 
 def read(data, headers=None, fields=None):
     headers = {"content-type": JSON_EVENT} if headers is None else headers
-    return record_of(dict(fields or {}), None, data, headers, Lease(0), None).message
+    return record_of(dict(fields or {}), None, data, headers, BrokerLease(0), None).message
 
 
 def event(**members):

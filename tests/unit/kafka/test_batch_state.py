@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from sinks.base import ARRIVED, DELIVERED, Defer, Message, Reject, never
 from sinks.kafka.batch_state import BatchLimits, BatchState
-from sinks.kafka.client import Deadline, Record
+from sinks.kafka.client import Deadline, KafkaRecord
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch as batch_of
 from sinks.testing import message
@@ -21,10 +21,10 @@ MIXTURES = st.lists(
 
 def work(mixture: list[tuple[str | None, str, int]], *, ordered: bool = True) -> BatchState:
     messages: list[Message] = []
-    records: list[Record | Reject] = []
+    records: list[KafkaRecord | Reject] = []
     for number, (key, topic, size) in enumerate(mixture):
         messages.append(message(number, key=key))
-        records.append(Record(topic, b"", key.encode() if key else None, 0, [], size))
+        records.append(KafkaRecord(topic, b"", key.encode() if key else None, 0, [], size))
     return BatchState(batch_of(messages), records, Deadline(10, never), ordered=ordered)
 
 

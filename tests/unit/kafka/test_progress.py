@@ -5,12 +5,12 @@ import random
 
 import pytest
 
-from sinks.contract.sources import Lease
+from sinks.contract.sources import BrokerLease
 from sinks.kafka.progress import Progress
 
 
 def owner(offset=-1001, note=None):
-    return Progress(Lease(math.inf), offset, note)
+    return Progress(BrokerLease(math.inf), offset, note)
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -14,7 +14,7 @@ from sinks.kafka import transactions
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.claim_log import ClaimLog
 from sinks.kafka.classifier import ReportClassifier
-from sinks.kafka.client import UNREPORTED, Deadline, Record
+from sinks.kafka.client import UNREPORTED, Deadline, KafkaRecord
 from sinks.kafka.commit_record import ANYWHERE
 from sinks.kafka.options import KafkaOptions, producer_options
 from sinks.kafka.session import CommitInDoubt
@@ -40,7 +40,7 @@ def failure(time_is_over: Callable[[], bool] = lambda: False) -> SinkUnavailable
     """Send one message, and return the exception."""
     config = SinkConfig("orders", KafkaOptions(exactly_once=True), client={"bootstrap.servers": "127.0.0.1:1"})
     sender = transactions.TransactionalSender(ReportClassifier(producer_options(config)), "orders", "claims")
-    state = BatchState(batch([message(1)]), [Record("orders", b"", None, 0, [], 1)], Deadline(inf, time_is_over))
+    state = BatchState(batch([message(1)]), [KafkaRecord("orders", b"", None, 0, [], 1)], Deadline(inf, time_is_over))
     with pytest.raises(SinkUnavailable) as raised:
         sender.send(state)
     return raised.value

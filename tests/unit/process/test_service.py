@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from relay.config.load import load
 from relay.errors import ActionRequired, DatabaseUnavailable
 from relay.process import service as module
-from relay.process.processes import Child, Report
+from relay.process.processes import ChildRelay, Report
 from relay.process.service import Service
 from relay.telemetry.http import HealthResult
 
@@ -47,7 +47,7 @@ def test_an_abort_during_an_outage_waits_for_one_claim_and_not_for_each(service,
 
 
 def test_health_is_that_of_the_worst_running_process(service):
-    health, child = service._health, Child(7, Mock())
+    health, child = service._health, ChildRelay(7, Mock())
     service._supervisor.began = True
     service._parent.children.append(child)
     assert (health.live().good, health.ready().detail["state"]) == (True, "starting")

@@ -10,7 +10,7 @@ import relay
 from relay.claims.outcomes import validate
 from sinks import base
 from sinks.local import Defer, Message, Reject, Retry, Snooze, TimedOut
-from sinks.local.definition import Backoff
+from sinks.local.definition import JobBackoff
 from sinks.local.endings import Failures
 from sinks.local.handlers import Handler, HandlerMap
 from sinks.local.options import LocalOptions
@@ -200,4 +200,4 @@ def test_an_installed_application_is_told_from_its_libraries():
 
 def test_a_job_s_backoff_doubles_up_to_its_bound(monkeypatch):
     monkeypatch.setattr("random.random", lambda: 0.5)
-    assert [Backoff(2, 10).delay_s(attempt) for attempt in (1, 2, 3, 4, 2**31)] == [1, 2, 4, 5, 5]
+    assert [JobBackoff(2, 10).delay_s(attempt) for attempt in (1, 2, 3, 4, 2**31)] == [1, 2, 4, 5, 5]

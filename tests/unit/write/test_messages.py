@@ -23,7 +23,7 @@ from relay import (
     publish_many,
 )
 from relay.errors import InvalidMessage
-from relay.write.messages import Row, batches, columns, row_of, to_message
+from relay.write.messages import NewRow, batches, columns, row_of, to_message
 from tests.facts import Facts
 
 ID = UUID("0c9a1e3a-0000-4000-8000-00000000002a")
@@ -47,7 +47,7 @@ class Nowhere(tzinfo):
 
 def test_an_event_becomes_text_and_bytes() -> None:
     row = row_of(to_message(Event, (Kind.CREATED, {"id": 42}, "42", {"a": 1}, ID, "orders"), ""))
-    assert row == Row(
+    assert row == NewRow(
         "order.created", "42", '{"id":42}', None, '{"a":1}', str(ID), True, None, None, None, None, "orders",
         None, None, None, None, None,
     )  # fmt: skip

@@ -26,7 +26,7 @@ FORGET_EVERY = 4096
 """The number of choices after which all searches begin anew, and so find what somebody made ready by hand."""
 
 
-class PriorityScheduler:
+class PriorityChooser:
     """One worker's choice of messages. Call `choose` before each claim. After it, call `charge_shares` if it took
     chosen messages, and `claimed_oldest` otherwise. Methods raise as `Database.query` does.
     """

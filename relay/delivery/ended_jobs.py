@@ -16,13 +16,13 @@ from relay.delivery.active import USUAL, ActiveClaim, ClaimOrigin, Purpose, Sent
 from relay.delivery.recovery import Recovery
 from sinks.base import DELIVERED, Outcome, SinkUnavailable
 from sinks.contract.concurrency import Failed
-from sinks.runtime.scheduling.jobs import Job
+from sinks.runtime.scheduling.jobs import ScheduledJob
 
 
-class Ending(NamedTuple):
+class EndedJobs(NamedTuple):
     """Jobs that share a settle."""
 
-    jobs: Sequence[Job]
+    jobs: Sequence[ScheduledJob]
     active: ActiveClaim | None = None
     """Their claim, if the jobs are judged together, as those of a probe are. With None, each call is judged alone."""
     error: BaseException | None = None
@@ -33,15 +33,15 @@ class Ending(NamedTuple):
 class _Group:
     """Jobs that are settled together. `left` is the number of those that have not ended."""
 
-    ending: Ending
+    ended: EndedJobs
     left: int
 
 
-class Endings:
+class SettleGroups:
     """Keeps the jobs of a probe back until all have ended, because only together do they show an outage."""
 
     def __init__(self) -> None:
-        self._groups: dict[Job, _Group] = {}
+        self._groups: dict[ScheduledJob, _Group] = {}
         self._probe: _Group | None = None
 
     @property
@@ -49,56 +49,56 @@ class Endings:
         """True while a probe of the circuit runs."""
         return self._probe is not None and self._probe.left > 0
 
-    def expect_probes(self, active: ActiveClaim, lanes: Sequence[Job], unavailable: Collection[str]) -> None:
+    def expect_probes(self, active: ActiveClaim, lanes: Sequence[ScheduledJob], unavailable: Collection[str]) -> None:
         """Group the jobs of each probe in a claim. It may test the circuit, a search, or unavailable destinations."""
         if active.purpose != USUAL:
             group = self.expect(active, lanes)
             self._probe = group if active.purpose.is_probe else self._probe
         elif unavailable:
             tested = {row.id: row.destination for row in active.claim.rows if row.destination in unavailable}
-            probes: defaultdict[str | None, list[Job]] = defaultdict(list)
+            probes: defaultdict[str | None, list[ScheduledJob]] = defaultdict(list)
             for first in lanes if tested else ():
                 if first.message.id in tested:
                     probes[tested[first.message.id]].append(first)
             for together in probes.values():
                 self.expect(active, together)
 
-    def expect(self, active: ActiveClaim, lanes: Iterable[Job]) -> _Group:
+    def expect(self, active: ActiveClaim, lanes: Iterable[ScheduledJob]) -> _Group:
         """Make a group of whole lanes. A job must not be settled before an earlier one of its lane."""
         jobs = [job for first in lanes for job in first.lane()]
-        group = _Group(Ending(jobs, active), len(jobs))
+        group = _Group(EndedJobs(jobs, active), len(jobs))
         self._groups.update(dict.fromkeys(jobs, group))
         return group
 
-    def of(self, ended: Sequence[Job], stuck: Collection[Job] = ()) -> list[Ending]:
+    def of(self, collected: Sequence[ScheduledJob], stuck: Collection[ScheduledJob] = ()) -> list[EndedJobs]:
         """Return the settles that the end of these jobs makes due. A group does not wait for its stuck jobs."""
-        endings = [Ending([job for job in ended if job not in self._groups] if self._groups else ended)]
-        for job in ended if self._groups else ():
+        settles = [EndedJobs([job for job in collected if job not in self._groups] if self._groups else collected)]
+        for job in collected if self._groups else ():
             if (group := self._groups.pop(job, None)) is not None:
                 group.left -= 1
-                endings += [] if group.left else [group.ending]
+                settles += [] if group.left else [group.ended]
         for group, count in Counter(self._groups[job] for job in stuck if job in self._groups).items() if stuck else ():
             if group.left == count:
-                group.left, jobs = 0, group.ending.jobs
-                endings.append(group.ending._replace(jobs=[job for job in jobs if not self._groups.pop(job, None)]))
+                group.left, jobs = 0, group.ended.jobs
+                settles.append(group.ended._replace(jobs=[job for job in jobs if not self._groups.pop(job, None)]))
         if self._probe is not None and not self._probe.left:
             self._probe = None
-        return [part for ending in endings for part in _without_crashes(ending) if part.jobs]
+        return [part for ended in settles for part in _without_crashes(ended) if part.jobs]
 
 
-def _without_crashes(ending: Ending) -> list[Ending]:
+def _without_crashes(ended: EndedJobs) -> list[EndedJobs]:
     """Give each call that raised an unexpected exception a settle of its own, after that of the other jobs."""
-    crashes: dict[object, Ending] = {}
-    for job in [job for job in ending.jobs if job.outcome is not DELIVERED]:
+    crashes: dict[object, EndedJobs] = {}
+    for job in [job for job in ended.jobs if job.outcome is not DELIVERED]:
         if isinstance(job.outcome, Failed) and not isinstance(job.outcome.error, SinkUnavailable):
-            of_call = [other for other in ending.jobs if other.call is job.call]
-            crashes[job.call] = Ending(of_call, None, job.outcome.error)
+            of_call = [other for other in ended.jobs if other.call is job.call]
+            crashes[job.call] = EndedJobs(of_call, None, job.outcome.error)
     if not crashes:
-        return [ending]
-    return [ending._replace(jobs=[job for job in ending.jobs if job.call not in crashes]), *crashes.values()]
+        return [ended]
+    return [ended._replace(jobs=[job for job in ended.jobs if job.call not in crashes]), *crashes.values()]
 
 
-def ids_by_claim(jobs: Iterable[Job]) -> dict[ActiveClaim, set[int]]:
+def ids_by_claim(jobs: Iterable[ScheduledJob]) -> dict[ActiveClaim, set[int]]:
     """Return the message ids of these jobs, by the claim that they are in."""
     ids: defaultdict[object, set[int]] = defaultdict(set)
     for job in jobs:
@@ -106,28 +106,28 @@ def ids_by_claim(jobs: Iterable[Job]) -> dict[ActiveClaim, set[int]]:
     return {cast(ClaimOrigin, origin).active: taken for origin, taken in ids.items()}
 
 
-def pool_refused(ending: Ending, recovery: Recovery) -> None:
+def pool_refused(ended: EndedJobs, recovery: Recovery) -> None:
     """Tell `recovery` what each call or probe was refused. The outcomes of refused jobs then say where to park them."""
-    if ending.error or (
-        recovery.is_untroubled and ending.active is None and all(job.outcome is DELIVERED for job in ending.jobs)
+    if ended.error or (
+        recovery.is_untroubled and ended.active is None and all(job.outcome is DELIVERED for job in ended.jobs)
     ):
         return
-    pieces: defaultdict[object, list[Job]] = defaultdict(list)
-    for job in sorted(ending.jobs, key=lambda job: job.message.id):
+    pieces: defaultdict[object, list[ScheduledJob]] = defaultdict(list)
+    for job in sorted(ended.jobs, key=lambda job: job.message.id):
         if job.call is not None:
-            pieces[ending.active or job.call].append(job)
-    rows = {row.id: row for active in ids_by_claim(ending.jobs) for row in active.claim.rows}
+            pieces[ended.active or job.call].append(job)
+    rows = {row.id: row for active in ids_by_claim(ended.jobs) for row in active.claim.rows}
     for jobs in pieces.values():
         active = cast(ClaimOrigin, jobs[0].origin).active
         claim, messages = active.claim, [job.message for job in jobs]
         part = Claim(claim.token, claim.sink, [rows[one.id] for one in messages], messages, 0, ordered=claim.ordered)
         answers = validate([job.outcome for job in jobs])
-        pooled = recovery.pooled(Sent(active, part, answers, answers, purpose=_purpose(ending)))
+        pooled = recovery.pooled(Sent(active, part, answers, answers, purpose=_purpose(ended)))
         for job, outcome in zip(jobs, pooled, strict=True):
             job.outcome = outcome
 
 
-def sent_of(ending: Ending, ids: dict[ActiveClaim, set[int]]) -> Sent:
+def sent_of(ended: EndedJobs, ids: dict[ActiveClaim, set[int]]) -> Sent:
     """Return the result of ended jobs as a `Sent`. They move to a new claim, unless they are all the rest of their own.
 
     Args:
@@ -138,11 +138,11 @@ def sent_of(ending: Ending, ids: dict[ActiveClaim, set[int]]) -> Sent:
     # A narrowed claim is replaced too, or the history would show its mark "(keys only)" in the worker's name.
     if len(ids) > 1 or len(ids[first]) < len(claim.rows) or claim.is_narrowed:
         claim = regroup([(active.claim, taken) for active, taken in ids.items()], uuid4())
-    others = {job.message.id: job.outcome or UNSENT for job in ending.jobs if job.outcome is not DELIVERED}
+    others = {job.message.id: job.outcome or UNSENT for job in ended.jobs if job.outcome is not DELIVERED}
     outcomes: list[Outcome] = [others.get(row.id, DELIVERED) for row in claim.rows]
-    answers = [job.outcome for job in ending.jobs if job.call is not None and job.outcome is not None]
-    return Sent(first, claim, outcomes, answers, ending.error, _purpose(ending), is_overlapped=True)
+    answers = [job.outcome for job in ended.jobs if job.call is not None and job.outcome is not None]
+    return Sent(first, claim, outcomes, answers, ended.error, _purpose(ended), is_overlapped=True)
 
 
-def _purpose(ending: Ending) -> Purpose:
-    return USUAL if ending.active is None else ending.active.purpose
+def _purpose(ended: EndedJobs) -> Purpose:
+    return USUAL if ended.active is None else ended.active.purpose

@@ -19,7 +19,7 @@ from relay.claims.outcomes import sanitize
 from relay.database.connection import Database
 from relay.delivery.call_engine import MOST_BATCHES
 from relay.delivery.consuming.dispatcher import Dispatcher
-from relay.delivery.consuming.link import ConsumerLink
+from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.consuming.store import Store
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
@@ -28,7 +28,7 @@ from relay.runtime.shutdown import Shutdown
 from relay.telemetry.metrics import Metrics
 from sinks.base import SHADOW, Sink, SinkUnavailable
 from sinks.basics.patterns import matches
-from sinks.contract.sources import Consumable, Lease, Owner, Record
+from sinks.contract.sources import BrokerLease, Consumable, Owner, Record
 
 IDLE_WAIT_S: Final = 0.25
 """The longest wait for a record, in seconds. A stop or a pause is noticed this late."""
@@ -38,7 +38,7 @@ WARNING_INTERVAL_S: Final = 600.0
 """The fewest seconds between two warnings about messages that are left to other consumers."""
 
 
-class Consumer:
+class Fetcher:
     """Runs the messages of a broker in the sink of one worker. `run` and `store_failures` each need a thread.
 
     Args:
@@ -49,7 +49,7 @@ class Consumer:
 
     def __init__(
         self,
-        link: ConsumerLink,
+        link: FetcherLink,
         broker: Sink,
         database: Database,
         *,
@@ -69,12 +69,14 @@ class Consumer:
         self._source = cast(Consumable, broker).source(settings.subscription, self._owner)
         self._scheduler, self._feed = link.scheduler, link.scheduler.new_feed(self._wake.set)
         self._store = Store(database, settings, link.worker, metrics, self._wake.set)
-        self._jobs = Dispatcher(link, self._feed, self._store, lambda: self._source, shutdown=shutdown, metrics=metrics)
+        self._dispatcher = Dispatcher(
+            link, self._feed, self._store, lambda: self._source, shutdown=shutdown, metrics=metrics
+        )
         kinds = settings.subscription.kinds
         self._is_wanted = lru_cache(1024)(lambda kind: any(matches(pattern, kind) for pattern in kinds))
         self._backoff = Backoff(0.1, 1.0)
         self._fetch_at = 0.0
-        self._wanted = self._fetched = 0
+        self._wanted = self._received = 0
         """The number of jobs that the scheduler had room for at the last fetch, and the number of records that came."""
         self._not_run = 0
         """How many records of the last fetch filled no slot. The next fetch asks for twice as many in addition."""
@@ -87,10 +89,10 @@ class Consumer:
 
     def run(self) -> None:
         try:
-            while not self._shutdown.wait_for_abort(0) and (self._jobs.backlog.taken or not self._shutdown.is_set()):
+            while not self._shutdown.wait_for_abort(0) and (self._dispatcher.jobs.taken or not self._shutdown.is_set()):
                 self._round()
-            self._jobs.collect(early=True)
-            self._jobs.drop_waiting(lambda _: True)
+            self._dispatcher.collect(early=True)
+            self._dispatcher.drop_waiting(lambda _: True)
         finally:
             self._leave()
         self._link.end()
@@ -101,7 +103,7 @@ class Consumer:
 
     def _is_drained(self) -> bool:
         """Return whether the broker has no wanted message left; False in an outage. Any thread may ask."""
-        if self._jobs.backlog.messages:
+        if self._dispatcher.jobs.messages:
             return False
         source = cast(Consumable, self._broker).source(self._settings.subscription, Owner())
         try:
@@ -120,21 +122,21 @@ class Consumer:
 
     def _round(self) -> None:
         self._wake.clear()
-        jobs = self._jobs
-        jobs.collect()
-        jobs.take_over_long_jobs()
+        dispatcher = self._dispatcher
+        dispatcher.collect()
+        dispatcher.take_over_long_jobs()
         may_start = self._link.is_open and not self._is_paused()
-        if is_dispatching := self._shutdown.is_set() or (may_start and time.monotonic() >= jobs.start_at):
-            scheduled = jobs.dispatch()
-            if scheduled < min(self._wanted, self._fetched):
-                self._not_run = self._fetched - scheduled
-            self._fetched = 0
-        if jobs.backlog.taken or (may_start and not self._shutdown.is_set()):
-            held_s = jobs.backlog.held_until - time.monotonic() if is_dispatching else math.inf
+        if is_dispatching := self._shutdown.is_set() or (may_start and time.monotonic() >= dispatcher.start_at):
+            scheduled = dispatcher.dispatch()
+            if scheduled < min(self._wanted, self._received):
+                self._not_run = self._received - scheduled
+            self._received = 0
+        if dispatcher.jobs.taken or (may_start and not self._shutdown.is_set()):
+            held_s = dispatcher.jobs.held_until - time.monotonic() if is_dispatching else math.inf
             self._fetch(self._room() if may_start and not self._shutdown.is_set() else 0, max(held_s, 0.0))
         else:
             # Leave the group, so that other consumers get the records, and an operator can rewind the group.
-            jobs.drop_waiting(lambda _: True)
+            dispatcher.drop_waiting(lambda _: True)
             self._leave()
             self._note_broker(None)
             self._shutdown.wait(BUSY_WAIT_S if not self._is_paused() else IDLE_WAIT_S)
@@ -142,35 +144,35 @@ class Consumer:
     def _leave(self) -> None:
         expect_progress_within(3 * self._broker.config.send_timeout)
         self._source.close()
-        self._jobs.forget()
+        self._dispatcher.forget()
 
-    def _wind_down(self, leases: Collection[Lease]) -> None:
+    def _wind_down(self, leases: Collection[BrokerLease]) -> None:
         for lease in leases:
             lease.is_ending = True
         # The wait must be short, because the other leases are not renewed meanwhile.
         deadline = time.monotonic() + min(self._settings.send_timeout, self._settings.lease / 3)
-        while time.monotonic() < deadline and any(job.record.lease.is_ending for job in self._jobs.backlog.taken):
+        while time.monotonic() < deadline and any(job.record.lease.is_ending for job in self._dispatcher.jobs.taken):
             self._wake.wait(BUSY_WAIT_S)
             self._wake.clear()
-            self._jobs.collect()
-            self._jobs.take_over_long_jobs()
-        self._jobs.drop_waiting(lambda lease: lease.is_ending)
+            self._dispatcher.collect()
+            self._dispatcher.take_over_long_jobs()
+        self._dispatcher.drop_waiting(lambda lease: lease.is_ending)
 
     # Fetch.
 
     def _room(self) -> int:
-        settings, backlog, self._jobs.is_full = self._settings, self._jobs.backlog, False
-        if backlog.has_ready or not (room := self._scheduler.room(self._feed)):
+        settings, fetched, self._dispatcher.is_full = self._settings, self._dispatcher.jobs, False
+        if fetched.has_ready or not (room := self._scheduler.room(self._feed)):
             return 0
         stuck = [len(job.message.data) for job in self._scheduler.stuck_jobs(self._feed)]
-        size, messages = backlog.size - sum(stuck), backlog.messages - len(stuck)
+        size, messages = fetched.size - sum(stuck), fetched.messages - len(stuck)
         fitting = -((size - MOST_BATCHES * settings.batch_bytes) // self._record_bytes)
         space = max(0, min(2 * settings.batch_messages - messages, fitting))
-        self._wanted, self._jobs.is_full = room, not space
+        self._wanted, self._dispatcher.is_full = room, not space
         return min(room + 2 * self._not_run, space)
 
     def _fetch(self, most: int, longest_s: float) -> None:
-        usual_s = BUSY_WAIT_S if self._jobs.backlog.taken and (most or self._jobs.is_full) else IDLE_WAIT_S
+        usual_s = BUSY_WAIT_S if self._dispatcher.jobs.taken and (most or self._dispatcher.is_full) else IDLE_WAIT_S
         wait_s = min(usual_s, longest_s, self._scheduler.until_due(self._feed))
         if (started := time.monotonic()) < self._fetch_at:
             self._wake.wait(min(wait_s, self._fetch_at - started))
@@ -205,9 +207,9 @@ class Consumer:
             wanted.append(record)
         self._source.acknowledge(shadows)
         self._pass_over(unwanted)
-        self._jobs.backlog.add(wanted)
+        self._dispatcher.jobs.add(wanted)
         self._not_run = len(shadows) + len(unwanted)
-        self._fetched, self._record_bytes = len(records), size // len(records) + 1
+        self._received, self._record_bytes = len(records), size // len(records) + 1
         if self._settings.ordered:
             for lease in {record.lease for record in wanted}:
                 self._store.note_lease(lease)

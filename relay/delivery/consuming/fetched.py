@@ -9,13 +9,13 @@ from operator import attrgetter
 from typing import Final
 
 from sinks.contract.sources import Record
-from sinks.runtime.scheduling.jobs import Job
+from sinks.runtime.scheduling.jobs import ScheduledJob
 
 MOST_TOGETHER: Final = 100
 """The most jobs of one key that are taken at once."""
 
 
-class Fetched(Job):
+class FetchedJob(ScheduledJob):
     """The job of a broker's record. It gets its `origin` when it goes to the scheduler."""
 
     __slots__ = ("held_since", "is_set_aside", "key", "number", "record", "refusals")
@@ -33,7 +33,7 @@ class Fetched(Job):
         self.destination = self.next = self.outcome = self.cause = self.call = None
 
 
-class Backlog:
+class FetchedJobs:
     """Each job is *ready* for its next step, *taken* by the scheduler or the `Store`, *held back* for a while, or
     *behind* an earlier job of its key.
     """
@@ -43,23 +43,23 @@ class Backlog:
         self._numbers = count()
         self.messages = self.size = 0
         """The number of jobs in all states, and the bytes of their data."""
-        self.of_key: dict[str, dict[Fetched, None]] = {}
+        self.of_key: dict[str, dict[FetchedJob, None]] = {}
         """All jobs of each key, in their order."""
-        self.taken: set[Fetched] = set()
+        self.taken: set[FetchedJob] = set()
         self.held_until = math.inf
         """The `time.monotonic()` at which the held jobs should become ready."""
-        self._held: list[Fetched] = []
-        self._ready: list[Fetched] = []
+        self._held: list[FetchedJob] = []
+        self._ready: list[FetchedJob] = []
         self._ahead_of_key: dict[str, int] = {}
         """The number of each key's jobs that are taken or held."""
-        self._behind: dict[str, list[Fetched]] = {}
+        self._behind: dict[str, list[FetchedJob]] = {}
 
     @property
     def has_ready(self) -> bool:
         return bool(self._ready)
 
     def add(self, records: Iterable[Record]) -> None:
-        jobs = [Fetched(one, next(self._numbers), one.message.key if self._ordered else None) for one in records]
+        jobs = [FetchedJob(one, next(self._numbers), one.message.key if self._ordered else None) for one in records]
         self._ready += jobs
         self.messages += len(jobs)
         self.size += sum([len(job.message.data) for job in jobs])
@@ -67,12 +67,12 @@ class Backlog:
             if job.key is not None:
                 self.of_key.setdefault(job.key, {})[job] = None
 
-    def take(self, way_of: Callable[[Fetched], Hashable]) -> list[list[Fetched]]:
+    def take(self, way_of: Callable[[FetchedJob], Hashable]) -> list[list[FetchedJob]]:
         """Take the ready jobs, in lanes. A job without a key is a lane by itself. The first jobs of a key share a lane,
         as long as `way_of` returns the same for them.
         """
         ready, self._ready = sorted(self._ready, key=attrgetter("number")), []
-        lanes, of_key = [], dict[str, list[Fetched]]()
+        lanes, of_key = [], dict[str, list[FetchedJob]]()
         for job in ready:
             if (key := job.key) is None:
                 lanes.append([job])
@@ -89,14 +89,14 @@ class Backlog:
             self.taken.add(job)
         return lanes
 
-    def put_back(self, jobs: Iterable[Fetched]) -> None:
+    def put_back(self, jobs: Iterable[FetchedJob]) -> None:
         """Make taken jobs wait again, in their places in the order."""
         for job in jobs:
             job.outcome = job.cause = job.call = None
             (self._ready if job.key is None else self._behind.setdefault(job.key, [])).append(job)
             self._untake(job)
 
-    def hold(self, lane: Sequence[Fetched], until: float) -> None:
+    def hold(self, lane: Sequence[FetchedJob], until: float) -> None:
         """Keep a taken lane, and the rest of its key, from being taken until `end_holds`."""
         self.taken.difference_update(lane)
         self._held += lane
@@ -107,11 +107,11 @@ class Backlog:
         self.taken.update(held)
         self.put_back(held)
 
-    def not_set_aside(self, key: str) -> list[Fetched]:
+    def not_set_aside(self, key: str) -> list[FetchedJob]:
         """Return the jobs of a key that follow the last one that is set aside, in their order."""
         return list(takewhile(lambda job: not job.is_set_aside, reversed(self.of_key[key])))[::-1]
 
-    def remove(self, jobs: Iterable[Fetched]) -> None:
+    def remove(self, jobs: Iterable[FetchedJob]) -> None:
         """Forget taken jobs."""
         for job in jobs:
             self.messages -= 1
@@ -122,7 +122,7 @@ class Backlog:
                 if not self.of_key[key]:
                     del self.of_key[key]
 
-    def _untake(self, job: Fetched) -> None:
+    def _untake(self, job: FetchedJob) -> None:
         self.taken.remove(job)
         if (key := job.key) is not None:
             self._ahead_of_key[key] -= 1

@@ -17,7 +17,7 @@ from relay.maintenance.expiry import Expiry
 from relay.maintenance.floors import Floors
 from relay.maintenance.history_retention import HistoryRetention
 from relay.maintenance.holds import HoldRelease
-from relay.maintenance.job import Job, Result
+from relay.maintenance.job import MaintenanceJob, Result
 from relay.maintenance.ledger_retention import LedgerRetention
 from relay.maintenance.next_due import NextDue
 from relay.maintenance.promoter import Promoter
@@ -46,7 +46,7 @@ MAX_FAILURE_WAIT_S = 10.0
 """The longest pause of a job that keeps failing, in seconds."""
 
 
-class Supervision(Job):
+class Supervision(MaintenanceJob):
     """Starts and stops workers as the configuration, the database and other relays demand."""
 
     name = "supervisor"
@@ -64,17 +64,17 @@ class Supervision(Job):
 
 
 @dataclass
-class ScheduledJob:
+class TimedJob:
     """A job with the timer of its next run, and its backoff while it fails."""
 
-    job: Job
+    job: MaintenanceJob
     timer: Interval = field(default_factory=lambda: Interval(0.0))
     backoff: Backoff = field(default_factory=lambda: Backoff(0.2, MAX_FAILURE_WAIT_S))
     outage: str | None = None
     """The error of the last run, if that was a transient one of the database, such as a time-out."""
 
 
-class Scheduler:
+class Maintenance:
     """Runs the periodic jobs of one process in rounds, on one connection."""
 
     def __init__(
@@ -96,7 +96,7 @@ class Scheduler:
             database, lambda: {name: shared.destinations for name, shared in list(context.sinks.items())}
         )
         self._next_due = NextDue(database, probes, lambda: poll.answer and poll.answer.next_due, context.floors)
-        jobs: Sequence[Job] = (
+        jobs: Sequence[MaintenanceJob] = (
             poll,
             ReplicaIdentity(database),
             registrar,
@@ -120,7 +120,7 @@ class Scheduler:
             Promoter(database, self._next_due),
             floors,
         )
-        self.jobs = {job.name: ScheduledJob(job) for job in jobs}
+        self.jobs = {job.name: TimedJob(job) for job in jobs}
         self._min_wait_s = MIN_WAIT_S
         self.outage: str | None = None
         """The reason why the database was unreachable or too slow in the last round; None if it was not."""
@@ -151,9 +151,9 @@ class Scheduler:
         """
         results, started_round = [], time.monotonic()
         self._poll.answer = None
-        for scheduled in self.jobs.values():
+        for timed in self.jobs.values():
             started = time.monotonic()
-            results.append(self._run_if_due(scheduled))
+            results.append(self._run_if_due(timed))
             if time.monotonic() - started > SLOW_RUN_S:
                 # A locked table makes many jobs wait for their time-out, one after the other.
                 self._poll.answer = None
@@ -173,10 +173,10 @@ class Scheduler:
             longest -= since_poll
         return longest if due is None else min(max(due, self._min_wait_s), longest)
 
-    def _run_if_due(self, scheduled: ScheduledJob) -> Result:
-        if self._shutdown.is_set() or not scheduled.timer.is_due():
+    def _run_if_due(self, timed: TimedJob) -> Result:
+        if self._shutdown.is_set() or not timed.timer.is_due():
             return Result()
-        job, started = scheduled.job, time.monotonic()
+        job, started = timed.job, time.monotonic()
         try:
             is_idle = self._poll.answer is not None and job.name in self._poll.answer.idle_jobs
             result = job.skip() if is_idle else job.run()
@@ -184,14 +184,14 @@ class Scheduler:
             took_s = time.monotonic() - started
             # If this fails too, it is an outage and ends the round: each further job would wait for its own time-out.
             self._database.query(statement("database/backend_pid"))
-            scheduled.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
-            if scheduled.backoff.failures == 0:
+            timed.outage = str(error) if isinstance(error, DatabaseUnavailable) else None
+            if timed.backoff.failures == 0:
                 job.log_failure(describe_own_error(error))
             # A job that runs into its time-out leaves the thread to the others for a while.
-            scheduled.timer.restart(max(scheduled.backoff.next(), min(took_s, MAX_FAILURE_WAIT_S)))
+            timed.timer.restart(max(timed.backoff.next(), min(took_s, MAX_FAILURE_WAIT_S)))
             return Result()
-        scheduled.backoff.reset()
-        scheduled.outage = None
+        timed.backoff.reset()
+        timed.outage = None
         usual = job.interval_after(time.monotonic() - started)
-        scheduled.timer.restart(usual if result.next_run_s is None else result.next_run_s)
+        timed.timer.restart(usual if result.next_run_s is None else result.next_run_s)
         return result
