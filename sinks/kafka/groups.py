@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final, NamedTuple
 
-from confluent_kafka import Consumer, ConsumerGroupState, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 
 from sinks.base import SinkUnavailable
@@ -58,7 +58,11 @@ class GroupReader:
         return sorted(group.group_id for group in listed.valid)
 
     def groups(self, named: Sequence[str], partitions: Collection[Partition]) -> dict[str, Group]:
-        """Return the `named` groups, or else all of them, with their commits in these partitions."""
+        """Return the `named` groups, or else all of them, with their commits in these partitions.
+
+        Only commands may call this. librdkafka can abort the process if a coordinator's connection fails during the
+        description, and no other request names the members in both of Kafka's group protocols.
+        """
         names, found = list(dict.fromkeys(named)) or self.names(), {}
         with ThreadPoolExecutor(GROUPS_AT_ONCE) as pool:
             commits = dict(zip(names, pool.map(lambda name: self._commits(name, partitions), names), strict=True))
@@ -107,17 +111,18 @@ class GroupReader:
     def refuse_share_group(self, name: str) -> None:
         """Raise `SinkUnavailable` if this group, which has no commits, is a share group.
 
-        librdkafka cannot read a share group's offsets, and describes it like a group that does not exist. Only the
+        librdkafka cannot read a share group's offsets, and leaves it out of the list of consumer groups. Only the
         oldest version of the request for the list of groups shows that it does exist.
         """
         timeout = min(self._timeout, TYPE_TIMEOUT_S)
         # Brokers that lack these requests have no share groups. A later client may lack the deprecated method.
         with suppress(KafkaException, AttributeError), warnings.catch_warnings():
             warnings.filterwarnings("ignore", "list_groups", DeprecationWarning)
-            if not self._admin.list_groups(name, timeout=timeout):
+            # That version calls each group dead that does not use the classic protocol.
+            if not any(group.state == "Dead" for group in self._admin.list_groups(name, timeout=timeout)):
                 return
-            described = self._admin.describe_consumer_groups([name], request_timeout=timeout)[name].result()
-            if described.state == ConsumerGroupState.DEAD:
+            listed = self._admin.list_consumer_groups(request_timeout=timeout).result()
+            if not (listed.errors or any(group.group_id == name for group in listed.valid)):
                 raise SinkUnavailable(
                     f'"{name}" is a share group, whose offsets the Kafka client cannot read. Take it out of '
                     "consumer_groups. With no other group, use a rate and no window, and ramp --without consumers",

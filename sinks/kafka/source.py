@@ -15,7 +15,7 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import Any, Final
 
-from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, TopicPartition
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.basics.patterns import matches, overlap
@@ -37,7 +37,7 @@ from sinks.kafka.listeners import bootstrap_addresses
 from sinks.kafka.membership import PROOFS, Membership, is_classic, lease_s_of
 from sinks.kafka.options import KafkaOptions
 from sinks.kafka.progress import Progress
-from sinks.kafka.reader import TopicReader, consumer_of, offsets_of
+from sinks.kafka.reader import consumer_of, offsets_of
 from sinks.kafka.records import CREATED_AT, KIND, MESSAGE_ID, TOMBSTONE, topic_problem
 from sinks.shared.envelopes.reading import Plain, Unreadable, plain_record, record_of, text_of
 
@@ -55,7 +55,7 @@ class KafkaSource(Source):
     def __init__(
         self, config: SinkConfig[KafkaOptions], options: Mapping[str, Any], subscription: Subscription, owner: Owner
     ) -> None:
-        self._config, self._options, self._owner = config, options, owner
+        self._options, self._owner = options, owner
         self._group, self._timeout = subscription.group, config.send_timeout
         self._topics = _topics_of(config, subscription)
         self._subscription, self._lease_s = subscription, lease_s_of(options, subscription.lease_s)
@@ -117,16 +117,17 @@ class KafkaSource(Source):
         with consumer_of(self._options, "read_committed", self._group) as consumer:
             if not (partitions := self._partitions(consumer)):
                 raise CannotRewind(f"Kafka has no topic {', '.join(self._topics)}")
-            groups = TopicReader(self._options, self._config).group_reader().groups([self._group], partitions)
-            if members := len(groups[self._group].members):
-                raise CannotRewind(
-                    f'group "{self._group}" still has {members} consumers, and Kafka rewinds only a group without any:'
-                    " pause the sink, and try again once its running jobs have ended"
-                )
             ends, found = (self._offsets_at(consumer, partitions, at) for at in (OFFSET_END, max(to_ms, 0)))
             starts = [TopicPartition(*one, ends[one] if at < 0 else at) for one, at in found.items()]
-            # Kafka refuses this if a consumer has joined meanwhile.
-            offsets_of(consumer.commit(offsets=starts, asynchronous=False))
+            try:
+                offsets_of(consumer.commit(offsets=starts, asynchronous=False))
+            except KafkaException as error:
+                if error_of(error).code() != KafkaError.UNKNOWN_MEMBER_ID:
+                    raise
+                raise CannotRewind(
+                    f'group "{self._group}" still has consumers, and Kafka rewinds only a group without any:'
+                    " pause the sink, and try again once its running jobs have ended"
+                ) from error
 
     def conflict_with(self, other: Source) -> str | None:
         if not (isinstance(other, KafkaSource) and other._group == self._group):
