@@ -28,16 +28,14 @@ def private_parts(library: str) -> Iterator[None]:
     except (AttributeError, ImportError, KeyError) as error:
         if isinstance(error, ModuleNotFoundError) and not str(error.name).startswith(f"{library}."):
             raise  # The library, or one that it needs, is not installed at all.
-        raise UnsupportedLibrary(
-            f"{library} {_version(library)} lacks a private part that outbox-relay uses ({error}): "
-            f"upgrade outbox-relay, or go back to the version of {library} that worked"
-        ) from error
+        raise unsupported(library, error) from error
 
 
-def _version(library: str) -> str:
-    from importlib.metadata import PackageNotFoundError, version
+def unsupported(library: str, problem: object) -> UnsupportedLibrary:
+    from importlib.metadata import distributions
 
-    try:
-        return sys.version.split()[0] if library == "Python" else version(library)
-    except PackageNotFoundError:
-        return "(of unknown version)"
+    versions = sys.version.split() if library == "Python" else [one.version for one in distributions(name=library)]
+    return UnsupportedLibrary(
+        f"{library} {next(iter(versions), '(of unknown version)')} has changed a private part that outbox-relay "
+        f"uses ({problem}): upgrade outbox-relay, or go back to the version of {library} that worked"
+    )

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections import Counter
 from collections.abc import Mapping
 from functools import cached_property, partial
+from importlib.util import find_spec
 from inspect import signature
-from traceback import walk_stack
 from typing import Any, Final
 
 import celery
 from celery import signals
-from celery.backends.base import BaseBackend
 from celery.utils import uuid
 from celery.utils.serialization import strtobool
 from kombu.serialization import registry
@@ -23,16 +23,12 @@ from relay.celery.addresses import BROKERS
 from relay.celery.databases import database_for, database_of, uses_django
 from relay.celery.failures import Unreachable, summary_of
 from relay.celery.pool import pool_of
-from relay.celery.producer import OutboxProducer, one_write
+from relay.celery.producer import OutboxProducer, in_one_write
 from relay.celery.rows import content_type_problem, insert, message_bytes_of
 from relay.celery.sends import timeout_of
 from relay.errors import ConfigError, InvalidMessage
 from relay.write.django_threads import track_connections
 from relay.write.messages import Event, row_of
-
-with private_parts("celery"):
-    # These two are recognized by their names on the stack.
-    _ = celery.group._apply_tasks, BaseBackend.on_chord_part_return
 
 _DEDUPLICATION: Final = ("dedupe_key", "on_duplicate", "max_wait")
 _OPTIONS: Final = ("key", "priority", "sink", "max_attempts", *_DEDUPLICATION)
@@ -59,22 +55,13 @@ class Celery(celery.Celery):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         with private_parts("celery"):
-            _ = self._tasks, type(celery.current_app)._get_current_object
+            _ = self._tasks
         if uses_django() or "django" in sys.modules:
             track_connections()
 
     @cached_property
     def outbox_bypasses(self) -> Counter[str]:
         return Counter()
-
-    @property
-    def _custom_task_cls_used(self) -> bool:
-        # Celery 5.5 and 5.6 assume that any subclass has its own task class, and then leave `delay_on_commit` out.
-        return bool(self.task_cls != celery.Celery.task_cls)
-
-    @_custom_task_cls_used.setter
-    def _custom_task_cls_used(self, _: bool) -> None:
-        pass
 
     def send_task(
         self,
@@ -109,11 +96,6 @@ class Celery(celery.Celery):
             self._has_written = True
             backends.adapt(self.backend)
         return super().send_task(name, args, kwargs, **options)
-
-    def producer_or_acquire(self, producer: Any = None) -> Any:
-        acquiring = super().producer_or_acquire(producer)
-        # Celery has no hook around a group. An application's own block may wait for results, so its tasks cannot wait.
-        return one_write(acquiring) if sys._getframe(1).f_code.co_name == "_apply_tasks" else acquiring
 
     def outbox_options(self, task: Any, given: bool | Mapping[str, Any] | None = None) -> dict[str, Any] | None:
         """Return the outbox options of a task, or None if it goes straight to the broker.
@@ -209,6 +191,10 @@ class Celery(celery.Celery):
             locks.warn_of_locks(self)
 
     def create_task_cls(self) -> Any:
+        # Celery 5.5 and 5.6 assume that any subclass has its own task class, and then leave `delay_on_commit` out.
+        has_fixup = self.fixups and os.environ.get("DJANGO_SETTINGS_MODULE") and "django" in sys.modules
+        if has_fixup and self.task_cls == celery.Celery.task_cls and find_spec("celery.contrib.django"):
+            self.task_cls: Any = "celery.contrib.django.task:DjangoTask"
         base = super().create_task_cls()
         for method in "delay", "apply_async":
             on_commit = getattr(base, f"{method}_on_commit", None)
@@ -252,8 +238,7 @@ class Celery(celery.Celery):
         """Return whether the worker sends the next step of a workflow. Nobody commits what a task has left open."""
         if (running := self.current_worker_task) is None or running.request.is_eager:
             return False
-        ends_chord = any(frame.f_code.co_name == "on_chord_part_return" for frame, _ in walk_stack(sys._getframe()))
-        return ends_chord or options.get("parent_id", "") == running.request.id
+        return backends.ends_chord.get() or options.get("parent_id", "") == running.request.id
 
 
 def _value(option: Any, args: Any, kwargs: Any) -> Any:
@@ -280,6 +265,8 @@ def _note_worker(sender: Any, **_: Any) -> None:
         sender.app._is_worker = True
 
 
+celery.group.apply_async = in_one_write(celery.group.apply_async)  # Celery has no hook around a group.
+signals.task_prerun.connect(backends.watch_chords)
 signals.worker_init.connect(_note_worker)
 signals.beat_init.connect(_note_worker)
 plain_apps.watch()

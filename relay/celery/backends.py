@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextvars import ContextVar
 from functools import partial
-from types import SimpleNamespace
-from typing import Any
+from typing import Any, Final
 
 from celery import exceptions
 from celery.backends.rpc import RPCBackend
-from celery.result import AsyncResult
 from kombu.common import maybe_declare
 from kombu.utils.compat import detect_environment
 
@@ -23,8 +22,8 @@ from relay.errors import UsageError
 with private_parts("celery"):
     from celery._state import task_join_will_block
 
-    # With stand-ins, because a real application would load its settings.
-    _ = AsyncResult("", app=object(), backend=SimpleNamespace(remove_pending_result=lambda _: None))._cache
+ends_chord: Final = ContextVar("outbox_ends_chord", default=False)
+"""True while a backend notes the end of a chord's member. After the last member, it sends the chord's body."""
 
 
 class NotCommitted(UsageError, exceptions.TimeoutError):
@@ -42,6 +41,20 @@ def adapt(backend: Any) -> None:
     for name in "wait_for_pending", "iter_native":
         if hasattr(backend, name):
             setattr(backend, name, partial(_wait, backend.app, getattr(backend, name)))
+
+
+def watch_chords(sender: Any, **_: Any) -> None:
+    """Have the backend of a task that is about to run set `ends_chord`."""
+    if "on_chord_part_return" not in vars(backend := sender.backend):
+        backend.on_chord_part_return = partial(_on_chord_part_return, backend.on_chord_part_return)
+
+
+def _on_chord_part_return(original: Any, *args: Any, **kwargs: Any) -> Any:
+    token = ends_chord.set(True)
+    try:
+        return original(*args, **kwargs)
+    finally:
+        ends_chord.reset(token)
 
 
 def _on_task_call(backend: Any, original: Any, producer: Any, task_id: str) -> Any:
@@ -64,9 +77,7 @@ def _subscribe_unless_in_group(original: Any, result: Any, weak: bool = False, *
 
 
 def _subscribe_to_members(backend: Any, original: Any, group: Any, *args: Any, **kwargs: Any) -> Any:
-    for member in group.results:
-        if not hasattr(member, "results") and not member._cache:
-            backend.add_pending_result(member, weak=True)
+    backend.add_pending_results([member for member in group.results if not hasattr(member, "results")], weak=True)
     return original(group, *args, **kwargs)
 
 

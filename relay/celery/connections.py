@@ -107,8 +107,10 @@ class SqlAlchemyConnection(OwnConnection):
         _connect_timeout_s.set(_for_libpq(timeout_s))
         self.conn = _with_pool(self._engine, self._pool).connect()
         self._dbapi, self._driver = self.conn.connection.dbapi_connection, self.conn.connection.driver_connection
-        is_asyncpg = self.conn.dialect.driver == "asyncpg"
-        return int((self._driver._transport.get_extra_info("socket") if is_asyncpg else self._driver).fileno())
+        if self.conn.dialect.driver != "asyncpg":
+            return int(self._driver.fileno())
+        with private_parts("asyncpg"):
+            return int(self._driver._transport.get_extra_info("socket").fileno())
 
     def begin(self) -> None:
         conn, dbapi = self.conn, self._dbapi
@@ -156,7 +158,7 @@ class SqlAlchemyConnection(OwnConnection):
         if pools_nothing:
             pool_class = AsyncAdaptedQueuePool if self._engine.dialect.is_async else QueuePool
             with private_parts("sqlalchemy"):
-                pool = pool_class(model._creator, dialect=model._dialect, _dispatch=model.dispatch)
+                pool = pool_class(model._creator, dialect=self._engine.dialect, _dispatch=model.dispatch)
         else:
             pool = model.recreate()
         event.listen(pool, "connect", on_connect)

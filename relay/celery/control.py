@@ -14,7 +14,6 @@ from celery.app import control
 from celery.utils.functional import maybe_list
 from kombu.utils.json import loads
 
-from relay.basics.private_parts import private_parts
 from relay.basics.statements import statement
 from relay.celery import transactions
 from relay.celery.bypasses import log
@@ -24,9 +23,6 @@ from relay.celery.rows import message_id_of
 from relay.celery.sends import at_once
 from relay.errors import ConfigError
 from relay.write.connections import SqlCall, run_sync
-
-with private_parts("celery"):
-    _ = control.Inspect._request
 
 NODE: Final = "outbox"
 """The name under which the outbox appears among the workers."""
@@ -47,9 +43,9 @@ class _Waiting(NamedTuple):
 class Inspect(control.Inspect):
     """The class of `app.control.inspect()`."""
 
-    def _request(self, command: str, **arguments: Any) -> Any:
-        replies = super()._request(command, **arguments)
-        if command != "scheduled" or self.destination or self.pattern:
+    def scheduled(self, *args: Any, **options: Any) -> Any:
+        replies = super().scheduled(*args, **options)
+        if self.destination or self.pattern:
             return replies
         if not (scheduled := [_as_scheduled(task) for task in _waiting(self.app, only_scheduled=True)]):
             return replies

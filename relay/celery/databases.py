@@ -8,10 +8,8 @@ import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import cache
-from importlib import import_module
 from typing import Any, Final
 
-from relay.basics.private_parts import private_parts
 from relay.celery.connections import DjangoConnection, OwnConnection, SqlAlchemyConnection, limit_connecting
 from relay.errors import ConfigError
 
@@ -100,9 +98,6 @@ class _SqlAlchemyDatabase(Database):
         self.hosts = ",".join(url.normalized_query.get("host", [url.host or ""])).count(",") + 1
         self._url = url.set(drivername=f"postgresql+{dialect.driver}")
         self._is_async = dialect.driver == "asyncpg" or (engine is not None and engine.dialect.is_async)
-        if dialect.driver == "asyncpg":
-            with private_parts("asyncpg"):
-                _ = import_module("asyncpg").Connection._transport
 
     def connection(self) -> OwnConnection:
         from sqlalchemy import create_engine

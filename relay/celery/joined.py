@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from relay.basics.private_parts import private_parts
+from relay.basics.private_parts import private_parts, unsupported
 from relay.basics.statements import statement
 from relay.celery.bypasses import first_of, log
 from relay.celery.failures import is_database_error, sqlstate_of
@@ -108,6 +108,8 @@ class PsycopgTasks(Tasks):
 
     def __init__(self, conn: Any) -> None:
         super().__init__(conn)
+        self._has_begun = conn.info.transaction_status != _IDLE
+        """True if the commands seen so far have left a transaction open. libpq's status shows if we missed one."""
         with private_parts("psycopg"):
             _ = conn._num_transactions
             conn._exec_command = partial(self._observe, conn._exec_command)
@@ -115,13 +117,26 @@ class PsycopgTasks(Tasks):
     def enter(self) -> None:
         self.committed = False
         if self.conn.info.transaction_status == _IDLE:  # A statement of the application may have ended a transaction.
-            self._joined.clear()
+            self._has_begun, self._joined = False, []
 
     def is_open(self) -> bool:
+        self._notice_missed_end()
         return bool(self.conn._num_transactions) or super().is_open()
+
+    def add(self, sends: Sequence[Send]) -> None:
+        super().add(sends)
+        if self.conn.info.transaction_status == _IN_TRANSACTION and not (self._has_begun or self.conn.autocommit):
+            raise unsupported("psycopg", "a transaction has begun without _exec_command")
+
+    def _notice_missed_end(self) -> None:
+        """Take the unseen end of a transaction for a commit, so that no task is lost."""
+        if self._has_begun and self.conn.info.transaction_status == _IDLE:
+            self.committed, self._has_begun, self._joined = True, False, []
 
     def _observe(self, execute: Any, command: Any, *args: Any, **kwargs: Any) -> Generator[Any, Any, Any]:
         text = command if isinstance(command, bytes) else b""
+        if text.startswith(b"BEGIN"):
+            self._notice_missed_end()
         ending: Ending = "dropped" if text == b"ROLLBACK" or has_failed(self.conn) else "committed"
         try:
             return (yield from execute(command, *args, **kwargs))
@@ -131,8 +146,10 @@ class PsycopgTasks(Tasks):
         finally:
             if text in (b"COMMIT", b"ROLLBACK"):
                 self.committed |= ending == "committed"
-                self._savepoints = []
+                self._savepoints, self._has_begun = [], False
                 self._end(ending)
+            elif text.startswith(b"BEGIN"):
+                self._has_begun = True
             elif text.startswith(b"SAVEPOINT"):
                 self._begin_savepoint()
             elif text.startswith(b"ROLLBACK TO"):

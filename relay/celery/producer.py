@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import partial
+from functools import partial, wraps
 from itertools import groupby
 from typing import Any, Final
 
-from kombu.connection import Connection
+from kombu.exceptions import OperationalError
 
-from relay.basics.private_parts import private_parts
 from relay.celery import transactions
 from relay.celery.background import background_of
 from relay.celery.rows import rows_of, unfit
 from relay.celery.sends import Ending, Send, end
 from relay.errors import InvalidMessage
-
-with private_parts("kombu"):
-    _ = Connection._reraise_as_library_errors
 
 _group: Final[ContextVar[list[tuple[Send, bool]] | None]] = ContextVar("outbox_group", default=None)
 """The tasks of the group that is being sent, each with its flag `alone`."""
@@ -30,26 +25,28 @@ def is_sending_group() -> bool:
     return _group.get() is not None
 
 
-@contextmanager
-def one_write(acquiring: Any) -> Iterator[Any]:
-    """Give the producer of the block `acquiring`. Collect the tasks of a group meanwhile, and write them at the end."""
-    if is_sending_group():
-        with acquiring as producer:
-            yield producer
-        return
-    collected: list[tuple[Send, bool]] = []
-    token = _group.set(collected)
-    try:
+def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a method like `group.apply_async` that collects the tasks of our applications, and writes them last."""
+
+    @wraps(apply)
+    def apply_async(group: Any, *args: Any, **options: Any) -> Any:
+        if is_sending_group() or not hasattr(group.app, "outbox_options") or group.app.conf.task_always_eager:
+            return apply(group, *args, **options)
+        collected: list[tuple[Send, bool]] = []
+        token = _group.set(collected)
         try:
-            with acquiring as producer:
-                yield producer
-        finally:
-            _group.reset(token)
-        for (app, alone), alike in groupby(collected, lambda one: (one[0].app, one[1])):
-            transactions.write(app, [send for send, _ in alike], alone=alone)
-    except BaseException:
-        end([send for send, _ in collected], "dropped")
-        raise
+            try:
+                result = apply(group, *args, **options)
+            finally:
+                _group.reset(token)
+            for (app, alone), alike in groupby(collected, lambda one: (one[0].app, one[1])):
+                transactions.write(app, [send for send, _ in alike], alone=alone)
+        except BaseException:
+            end([send for send, _ in collected], "dropped")
+            raise
+        return result
+
+    return apply_async
 
 
 @dataclass
@@ -100,5 +97,8 @@ class OutboxProducer:
         if self._written:
             # The call has returned. The caller's producer may be back in the pool, and Celery no longer retries.
             self.given, options["retry"] = None, options.get("retry") or self.from_worker
-        with self.app.producer_or_acquire(self.given) as real, real.connection._reraise_as_library_errors():
-            real.publish(**options)
+        with self.app.producer_or_acquire(self.given) as real:
+            try:
+                real.publish(**options)
+            except real.connection.recoverable_connection_errors + real.connection.recoverable_channel_errors as error:
+                raise OperationalError(str(error)) from error  # As with plain Celery, whatever the broker is.

@@ -8,11 +8,10 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import Self
+from typing import Any, Self
 
 import uvicorn
 
-from relay.basics.private_parts import private_parts
 from relay.config.dashboard import read_dashboard
 from relay.config.http import split_address
 from relay.config.settings import Settings
@@ -20,10 +19,6 @@ from relay.dashboard.app import application
 from relay.dashboard.site import Site
 from relay.errors import UsageError
 from relay.runtime.log import log
-
-with private_parts("uvicorn"):
-    from uvicorn.protocols.http.h11_impl import H11Protocol
-
 
 STOP_TIMEOUT_S = 2
 """Seconds that a shutdown waits for open requests."""
@@ -50,7 +45,7 @@ class Server:
         self.site = Site(settings, own)
         config = uvicorn.Config(
             application(self.site),
-            http=_bounded_protocol(),
+            http="h11",
             backlog=MAX_CONNECTIONS,  # Also how many are accepted at once.
             log_config=None,
             access_log=False,  # A URL may hold a key.
@@ -60,6 +55,8 @@ class Server:
             ws="none",
             timeout_graceful_shutdown=STOP_TIMEOUT_S,
         )
+        config.load()
+        config.http_protocol_class = _bounded(config.http_protocol_class)
         self._server = uvicorn.Server(config)
 
     def run(self) -> None:
@@ -88,13 +85,13 @@ class Server:
             self._server.run([self._socket])
 
 
-def _bounded_protocol() -> type[asyncio.Protocol]:
+def _bounded(protocol: Any) -> type[asyncio.Protocol]:
     """Return an HTTP protocol that drops the oldest connection beyond `MAX_CONNECTIONS`. uvicorn keeps any number of
     idle ones, so a client could exhaust the relay's file descriptors."""
     oldest_first: list[asyncio.Transport] = []
 
-    class BoundedProtocol(H11Protocol):
-        def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+    class BoundedProtocol(protocol):  # type: ignore[misc]
+        def connection_made(self, transport: asyncio.Transport) -> None:
             super().connection_made(transport)
             oldest_first.append(transport)
             if len(oldest_first) > MAX_CONNECTIONS:

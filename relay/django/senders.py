@@ -22,7 +22,7 @@ def celery_app() -> Any:
 
 
 def _current_app() -> Any:
-    return import_module("relay.celery.plain_apps").current_app() if "celery._state" in sys.modules else None
+    return import_module("relay.celery.plain_apps").current_app() if "celery.app" in sys.modules else None
 
 
 def wrong_class() -> str | None:

@@ -29,8 +29,6 @@ def install() -> None:
 
     with private_parts("django"):
         _ = atomic()._from_testcase
-    with private_parts("asgiref"):
-        _ = SyncToAsync.thread_handler  # `callers` looks for it on the stack.
     register = BaseDatabaseWrapper.on_commit
     call_in_thread: Any = SyncToAsync.__call__
 

@@ -45,7 +45,7 @@ def callers() -> Iterator[FrameType]:
     frame: FrameType | None = sys._getframe(1)
     while frame:
         yield frame
-        if frame.f_code.co_qualname in (*_OWN_STARTS, "SyncToAsync.thread_handler"):
+        if frame.f_code.co_qualname in _OWN_STARTS or module_of(frame) == "asgiref.sync":
             return
         frame = frame.f_back
 

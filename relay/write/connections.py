@@ -232,14 +232,11 @@ def _in_transaction(conn: Any) -> bool:
 
 
 def _ended_by_sql(conn: Any) -> bool:
-    """Return True if the application ended the transaction with an SQL COMMIT or ROLLBACK, unnoticed by the driver.
+    """Return True if the application ended the transaction with an SQL COMMIT or ROLLBACK, unnoticed by psycopg2.
 
     The driver then sends no BEGIN, so each further statement would commit at once.
     """
-    if getattr(conn, "status", None) == _PSYCOPG2_BEGUN:
-        return bool(conn.info.transaction_status == _IDLE)
-    # SQLAlchemy's adapter for asyncpg.
-    return getattr(conn, "_transaction", None) is not None and not conn.driver_connection.is_in_transaction()
+    return getattr(conn, "status", None) == _PSYCOPG2_BEGUN and conn.info.transaction_status == _IDLE
 
 
 def _psycopg(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Rows]:
@@ -320,12 +317,12 @@ def _sqlalchemy(conn: Any, calls: Sequence[SqlCall], required: bool) -> list[Row
         raise UsageError(
             f"expected SQLAlchemy on PostgreSQL with psycopg, psycopg2 or asyncpg, got {dialect.name}+{dialect.driver}"
         )
-    if dialect.driver == "asyncpg":
-        with private_parts("sqlalchemy"):
-            _ = conn.connection.dbapi_connection._transaction  # `_ended_by_sql` would not miss it.
-    commits_at_once = conn.connection.dbapi_connection.autocommit
-    _require(not commits_at_once or not required, "on a connection whose isolation level is not AUTOCOMMIT")
-    _require(not required or not _ended_by_sql(conn.connection.dbapi_connection), _NOT_BY_SQL)
+    dbapi = conn.connection.dbapi_connection
+    _require(not dbapi.autocommit or not required, "on a connection whose isolation level is not AUTOCOMMIT")
+    _require(not required or not _ended_by_sql(dbapi), _NOT_BY_SQL)
+    if required and dialect.driver == "asyncpg":
+        with private_parts("sqlalchemy"):  # Its adapter, like psycopg2, does not notice an SQL COMMIT.
+            _require(dbapi._transaction is None or dbapi.driver_connection.is_in_transaction(), _NOT_BY_SQL)
     # Outside a transaction, SQLAlchemy 1.4 commits some statements at once and rolls the others back.
     _require(getattr(conn, "_is_future", True) or conn.in_transaction() or not required, "with conn.begin(): …")
     sessions.mark_changed(conn)

@@ -14,7 +14,6 @@ from contextlib import contextmanager
 from types import CodeType, FrameType
 from typing import Any, Final
 
-from relay.basics.private_parts import private_parts
 from sinks.local.places import places_of, ways_on
 
 Step = Callable[[FrameType, int], None]
@@ -129,11 +128,12 @@ if sys.version_info >= (3, 12):
 
 else:
     _Tracer: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_void_p, ctypes.c_int, ctypes.c_void_p)
-    _state: Final = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))
-    with private_parts("Python"):
-        _set_trace: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, _Tracer, ctypes.c_void_p)(
-            ("_PyEval_SetTrace", ctypes.pythonapi)
-        )
+    try:
+        _state: Callable[..., object] = ctypes.PYFUNCTYPE(ctypes.c_void_p)(("PyThreadState_Get", ctypes.pythonapi))
+        _SetTrace: Final = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, _Tracer, ctypes.c_void_p)
+        _set_trace: Callable[..., object] = _SetTrace(("_PyEval_SetTrace", ctypes.pythonapi))
+    except AttributeError:  # A build may not export them. A job that overruns is then stuck, as in a call of C.
+        _state = _set_trace = lambda *_: None
 
     class TracedThread(_Watchable):
         def __init__(self) -> None:

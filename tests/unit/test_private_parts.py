@@ -34,16 +34,11 @@ BOUND = (
 MOVED = [
     ("asgiref", "_work_thread", CELERY),
     ("bullmq", "SCRIPT_DEFINITIONS", "import sinks.redis.bullmq.sink"),
-    ("celery", "_apply_tasks", CELERY),
-    ("celery", "_cache", CELERY),
-    ("celery", "_request", CELERY),
     ("celery", "_tasks", CELERY),
     ("django", "_from_testcase", "from relay.report import in_django; in_django.install()"),
-    ("kombu", "_reraise_as_library_errors", CELERY),
     ("redis", "_sock", "import sinks.redis.stream"),
     ("sqlalchemy", "_autobegin", BOUND),
     ("sqlalchemy", "_flushing", SESSION),
-    ("uvicorn", "H11Protocol", "import relay.dashboard.server"),
 ]
 
 
@@ -71,6 +66,29 @@ def test_the_check_of_the_configuration_names_the_library(tmp_path: Path):
     program = "import jsonschema._utils; del jsonschema._utils.re; from relay.cli import main; main()"
     done = python(program, "--config", str(file), "config", "check")
     assert (done.returncode, f"jsonschema {version('jsonschema')} " in done.stderr) == (2, True), done.stderr
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="later versions have sys.monitoring")
+def test_a_python_without_the_c_function_for_interrupts_lets_a_job_run_to_its_end():
+    program = """
+import ctypes.util
+ctypes.pythonapi = ctypes.PyDLL(ctypes.util.find_library("m"))
+from tests.interrupted import Job, wait_until
+def spins():
+    while not ended:
+        rounds.append(1)
+ended, rounds = False, []
+job = Job(spins)
+wait_until(lambda: rounds)
+job.interrupter.advance()
+rounds.clear()
+wait_until(lambda: len(rounds) > 10)
+ended = True
+job.thread.join()
+assert job.error is None
+"""
+    done = python(program)
+    assert done.returncode == 0, done.stderr
 
 
 def test_a_moved_module_differs_from_a_missing_library():

@@ -84,3 +84,11 @@ def test_switched_off_needs_no_schema_and_no_postgresql(new_app, database_url, r
     with Session(sqlite) as session, bind(session), session.begin():
         use_everything(new_app(broker_url=redis_url, outbox_enabled=False, outbox_database=sqlite))
     assert [record for record in caplog.records if record.name == "relay.celery"] == []
+
+
+def test_scheduled_tasks_are_listed_without_a_worker(new_app):
+    app = new_app()
+    result = app.add.apply_async([1], countdown=3600)
+    (listed,) = app.control.inspect(timeout=0.01).scheduled()["outbox"]
+    assert listed["request"]["id"] == result.id
+    assert app.control.inspect(["a worker"], timeout=0.01).scheduled() is None

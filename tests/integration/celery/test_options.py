@@ -116,6 +116,8 @@ def test_a_result_is_subscribed_to_when_it_is_awaited(new_app, redis_url, redis_
     both = celery.group(app.add.s(), app.add.s(), app=app).delay()
     app.backend.mark_as_done(both[0].id, 1)
     assert both.get(timeout=30, on_interval=lambda: app.backend.mark_as_done(both[1].id, 2)) == [1, 2]
+    assert both.get(timeout=30) == [1, 2]
+    wait_until(lambda: redis_client.pubsub_channels() == [])
 
 
 def test_the_event_of_a_task_needs_no_producer_of_the_pool(new_app, written, redis_url, redis_client):

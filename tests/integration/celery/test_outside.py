@@ -8,7 +8,7 @@ import celery
 import psycopg
 import pytest
 import sqlalchemy as sa
-from kombu.exceptions import EncodeError
+from kombu.exceptions import EncodeError, OperationalError
 from sqlalchemy.orm import Session
 
 from relay import DatabaseUnavailable
@@ -192,3 +192,12 @@ def test_a_transaction_pooler_passes_no_setting_on(new_app, outbox, written):
             list(threads.map(app.add.delay, range(40)))
         assert connection.cursor().execute("show statement_timeout").fetchone() == ("0",)
     assert sorted(written()) == [*range(40)]
+
+
+def test_without_database_and_broker_a_group_raises_kombus_error(new_app, engine):
+    with run_redis() as stopped:
+        missing = sa.create_engine(engine.url.set(database="missing"))
+        app = new_app(broker_url=stopped.url, outbox_database=missing, task_publish_retry=False)
+        app.add.apply_async(outbox=False)
+    with pytest.raises(OperationalError):
+        celery.group(app.add.s(1), app.add.s(2), app=app).delay()

@@ -64,7 +64,6 @@ def test_retries_and_chains_go_on(new_app, outbox, redis_url, redis_client, modu
         wait_until(lambda: sorted(redis_client.lrange("ran", 0, -1)) == expected, timeout=60)
 
 
-@pytest.mark.long
 def test_workflows_go_on_although_nobody_commits_the_workers_connection(new_app, outbox, redis_url, written):
     app = new_app(celery.Celery, broker_url=redis_url, result_backend=redis_url)
     note = partial(app.signature, "note", immutable=True)
