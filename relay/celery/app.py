@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections import Counter
 from collections.abc import Mapping
 from functools import cached_property, partial
-from importlib.util import find_spec
 from inspect import signature
 from typing import Any, Final
 
@@ -51,6 +49,8 @@ class Celery(celery.Celery):
     _is_worker = False
     """True in the processes of a worker and of beat."""
     _has_written = False
+    # Celery 5.5 and 5.6 assume that any subclass has its own task class, and then leave `delay_on_commit` out.
+    _custom_task_cls_used = property(lambda app: app.task_cls != celery.Celery.task_cls, lambda *_: None)
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -191,10 +191,6 @@ class Celery(celery.Celery):
             locks.warn_of_locks(self)
 
     def create_task_cls(self) -> Any:
-        # Celery 5.5 and 5.6 assume that any subclass has its own task class, and then leave `delay_on_commit` out.
-        has_fixup = self.fixups and os.environ.get("DJANGO_SETTINGS_MODULE") and "django" in sys.modules
-        if has_fixup and self.task_cls == celery.Celery.task_cls and find_spec("celery.contrib.django"):
-            self.task_cls: Any = "celery.contrib.django.task:DjangoTask"
         base = super().create_task_cls()
         for method in "delay", "apply_async":
             on_commit = getattr(base, f"{method}_on_commit", None)
