@@ -6,7 +6,16 @@ insert into relay.paces (sink) select name from relay.sinks where name = %(sink)
 -- name: row
 -- The row of the sink `asked.sink`. Beside an old snapshot, the index has an entry for each page of its dead versions. The newest is
 -- usually the last, so the scan goes backwards. With "=", the planner would ignore that order.
-select * from (select * from relay.paces p where p.sink <= asked.sink order by p.sink desc limit 1) last where last.sink = asked.sink
+select * from (select p.ctid as place, p.* from relay.paces p where p.sink <= asked.sink order by p.sink desc limit 1) last
+ where last.sink = asked.sink
+
+-- name: own_row
+select p.* from (select %(sink)s::text as sink) asked cross join lateral ({rate_limits/row}) p
+
+-- name: places
+-- The two ctids by which an update finds the row `p`: that of its snapshot, and the newest, which it locks. They differ if another
+-- relay has changed the row meanwhile. The update then goes on to the newest version, and tests its condition again there.
+array[p.place, (select newest.ctid from relay.paces newest where newest.sink <= p.sink order by newest.sink desc limit 1 for no key update)]
 
 -- name: state
 -- The rate and window state of these sinks. Writes nothing, so a relay that is idle or waits costs no WAL.
@@ -35,16 +44,19 @@ update relay.paces
  where sink = %(sink)s and not (%(throttled)s and coalesce(slowed_at > clock_timestamp() - interval '1 second', false))
 returning slowed_to
 
+-- name: is_read_due
+coalesce(asked_at not between clock_timestamp() - make_interval(secs => %(every)s) and clock_timestamp(), true)
+
 -- name: begin_read
 -- Elect this relay to poll the broker this second; no row if another relay did. Returns how many of the messages taken so far can no longer
 -- arrive after the read has begun. A batch is taken only while its claim stands, so these are all but those that claims have. Both numbers
 -- are from the statement's snapshot: "returning taken" could be newer than the claims.
 update relay.paces
    set asked_at = clock_timestamp()
- where sink = %(sink)s
-   and coalesce(asked_at not between clock_timestamp() - make_interval(secs => %(every)s) and clock_timestamp(), true)
-returning (select before.taken from relay.paces before where before.sink = %(sink)s)
-          - (select coalesce(sum(cardinality(c.ids)), 0) from relay.claims c where c.sink = %(sink)s)
+ where ctid = any((select {rate_limits/places} from ({rate_limits/own_row}) p where {rate_limits/is_read_due})::tid[])
+   and {rate_limits/is_read_due}
+returning (select before.taken from ({rate_limits/own_row}) before)
+          - (select coalesce(sum(cardinality(c.ids)), 0) from ({floors/claims}) c where c.sink = %(sink)s collate "C")
 
 -- name: end_read
 -- Store the broker's load. Of the messages that had arrived before the read, all but its depth are consumed.
@@ -59,7 +71,7 @@ update relay.paces
                     else 'read' end,
        answered_at = clock_timestamp(), failure = null, failed_since = null
   from load
- where sink = %(sink)s
+ where ctid = any((select {rate_limits/places} from ({rate_limits/own_row}) p)::tid[])
 
 -- name: fail_read
 -- Record a failed poll. The window keeps its state, and fails open after `open_after` seconds of failures. A state from before a period in
@@ -72,4 +84,4 @@ update relay.paces
                 coalesce(case when recent then failed_since end, clock_timestamp())
            from (select coalesce(answered_at > clock_timestamp() - make_interval(secs => %(valid)s), false) as recent) last),
        answered_at = clock_timestamp(), failure = %(failure)s
- where sink = %(sink)s
+ where ctid = any((select {rate_limits/places} from ({rate_limits/own_row}) p)::tid[])

@@ -1,34 +1,44 @@
 -- Running jobs: relay/delivery/running.py reports them, and relay/admin/running.py lists and cancels them.
 
 -- name: report
--- Make this relay's rows match its jobs, and return the numbers of the cancelled ones. A job's row is written again only when half
--- of its time is over, or its message has moved from a broker to the outbox. A broker may deliver a cancelled job once more if its
--- relay has died, so a new row inherits the cancellation.
+-- Make this relay's rows match its jobs, and return the numbers of the cancelled ones. `reported` has the numbers of the report before.
+-- A job's row is written again only when half of its time is over, or its message has moved from a broker to the outbox. A broker may
+-- deliver a cancelled job once more if its relay has died, so a new row of such a job inherits the cancellation.
 with jobs as materialized (
   select * from unnest(%(numbers)s::bigint[], %(sinks)s::text[], %(ids)s::bigint[], %(message_ids)s::uuid[], %(kinds)s::text[],
                        %(keys)s::text[], %(attempts)s::integer[], %(seconds)s::float8[])
                 as j (number, sink, id, message_id, kind, key, attempt, seconds)
+), own as materialized (
+  select r.ctid as place, r.number, r.id, r.valid_until, r.cancelled_at
+    from relay.running_jobs r
+   where r.relay = %(relay)s and r.number = any(%(reported)s::bigint[])
 ), cancelled as materialized (
-  select r.relay, r.number, r.sink, r.id, r.message_id, r.cancelled_at from relay.running_jobs r where r.cancelled_at is not null
+  select r.sink, r.message_id, r.cancelled_at from relay.running_jobs r where r.cancelled_at is not null and r.id is null
 ), ended as (
   delete from relay.running_jobs
    where ctid = any(array(
            select r.ctid from relay.running_jobs r
-            where case when r.relay = %(relay)s then r.number not in (select number from jobs)
-                       else r.valid_until < now() - case when r.cancelled_at is null then interval '0' else interval '1 day' end end
+            where r.ctid = any(array(select place from own where number not in (select number from jobs)))
               for update skip locked))
 ), written as (
   insert into relay.running_jobs (relay, number, sink, id, message_id, kind, key, attempt, started_at, valid_until, cancelled_at)
   select %(relay)s, j.number, j.sink, j.id, j.message_id, j.kind, j.key, j.attempt, now() - make_interval(secs => j.seconds),
          now() + make_interval(secs => %(valid)s::float8),
-         (select min(c.cancelled_at) from cancelled c where (c.sink, c.message_id, c.id) is not distinct from (j.sink, j.message_id, j.id))
+         case when j.id is null then (select min(c.cancelled_at) from cancelled c where (c.sink, c.message_id) = (j.sink, j.message_id)) end
     from jobs j
    where (j.number, j.id is null) not in (
-           select r.number, r.id is null from relay.running_jobs r
-            where r.relay = %(relay)s and r.valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
+           select number, id is null from own where valid_until > now() + make_interval(secs => %(valid)s::float8 / 2))
       on conflict (relay, number) do update set valid_until = excluded.valid_until, id = excluded.id
 )
-select c.number from cancelled c where c.relay = %(relay)s
+select number from own where cancelled_at is not null
+
+-- name: delete_leftovers
+-- Delete the rows of relays that have died, and those that a failed report has left. A cancellation is kept for a day.
+delete from relay.running_jobs
+ where ctid = any(array(
+         select r.ctid from relay.running_jobs r
+          where r.valid_until < now() - case when r.cancelled_at is null then interval '0' else interval '1 day' end
+            for update skip locked))
 
 -- name: is_running
 -- Whether the job `r` still runs. A relay that ends reports no more, so a job of the outbox also needs its claim.

@@ -24,6 +24,8 @@ LONG_S: Final = 1.0
 REPORT_INTERVAL_S: Final = 1.0
 VALID_S: Final = 10.0
 """The seconds after which the jobs of a relay that has died are no longer listed."""
+CLEANUP_INTERVAL_S: Final = 60.0
+"""The seconds between searches for the rows of such relays. A search reads the table's dead rows too."""
 LONGEST_TEXT: Final = 2000
 """The most characters of a kind or a key that are reported."""
 
@@ -40,6 +42,7 @@ class RunningJobs:
         self._relay = relay
         self._schedulers = schedulers
         self._timer = Interval(REPORT_INTERVAL_S)
+        self._cleanup = Interval(CLEANUP_INTERVAL_S)
         self._counter = count(1)
         self._numbers: dict[ScheduledCall, int] = {}
         """For each job of the last report, the number by which `relay.running_jobs` knows it."""
@@ -71,21 +74,27 @@ class RunningJobs:
         }
         if not (owners or self._numbers):
             return
+        reported = list(self._numbers.values())
         self._numbers = {call: self._numbers.get(call) or next(self._counter) for call in owners}
-        cancelled = self._write(database, [sink for sink, _ in owners.values()])
+        cancelled = self._write(database, [sink for sink, _ in owners.values()], reported)
         for call, (sink, scheduler) in owners.items():
             if self._numbers[call] in cancelled and not call.is_cancelled:
                 message = call.messages[0]
                 facts = {"sink": sink, "kind": _text(message.kind), "message_id": str(message.message_id)}
                 log.warning("job was cancelled by an operator", code="job_cancelled", **facts)
                 scheduler.cancel(call)
+        if self._cleanup.fire():
+            database.run(statement("running/delete_leftovers"))
 
-    def _write(self, database: Database, sinks: list[str]) -> set[int]:
-        """Store the jobs of `_numbers`, which belong to these sinks. Return the numbers of the cancelled ones."""
+    def _write(self, database: Database, sinks: list[str], reported: list[int]) -> set[int]:
+        """Store the jobs of `_numbers`, which belong to these sinks, in place of those with the numbers `reported`.
+        Return the numbers of the cancelled ones.
+        """
         calls, now = list(self._numbers), time.monotonic()
         messages = [call.messages[0] for call in calls]
         jobs = {
             "numbers": list(self._numbers.values()),
+            "reported": reported,
             "sinks": sinks,
             "ids": [call.messages[0].id if isinstance(call.origin, ClaimOrigin) else None for call in calls],
             "message_ids": [message.message_id for message in messages],

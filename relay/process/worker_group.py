@@ -154,6 +154,6 @@ def new_worker_group(
     if sink.window:
         name = f"window {sink.name}"
         renew = SecretRenewal(settings, sink)
-        watch = WindowPoller(database(name), sink, context.metrics, workers[0].wake, renew)
+        watch = WindowPoller(database(name), sink, context.metrics, workers[0].wake, renew, context.floors)
         group.add(name, partial(watch.run, shutdown.wait))
     return group

@@ -7,13 +7,15 @@ than stopping all deliveries because of a missing permission.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from typing import Any
 
 from relay.basics.statements import statement
 from relay.claims.outcomes import describe_error, sanitize
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
+from relay.database.scans import NO_FLOORS
 from relay.errors import RelayError
 from relay.rate_limits.state import LimitState, ensure_limit_state
 from relay.runtime.log import log
@@ -36,6 +38,7 @@ class WindowPoller:
     Args:
         wake: called when the window may have room again.
         renew: called after a failed poll; returns the sink object to use next, which may have rotated credentials.
+        floors: returns the parameters with which a read skips the claims that have ended.
     """
 
     def __init__(
@@ -45,12 +48,14 @@ class WindowPoller:
         metrics: Metrics,
         wake: Callable[[], None] = lambda: None,
         renew: Callable[[Sink], Sink] = lambda sink: sink,
+        floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
     ) -> None:
         self._database = database
         self._settings = settings
         self._metrics = metrics
         self._wake = wake
         self._renew = renew
+        self._floors = floors
         self._sink = settings.sink_class(settings.config)
         self._last: LimitState | None = None
 
@@ -72,7 +77,8 @@ class WindowPoller:
         sink = self._settings.name
         before = ensure_limit_state(self._database, sink)
         # A little early, or timer jitter would make a relay skip every other poll.
-        elected = self._database.query(statement("rate_limits/begin_read"), {"sink": sink, "every": 0.9 * READ_EVERY_S})
+        params = {"sink": sink, "every": 0.9 * READ_EVERY_S, **self._floors()}
+        elected = self._database.query(statement("rate_limits/begin_read"), params)
         if elected:
             self._read(elected[0][0])
         if now := ensure_limit_state(self._database, sink) if elected else before:

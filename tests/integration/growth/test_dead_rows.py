@@ -11,14 +11,18 @@ import pytest
 from relay.admin.apply import apply
 from relay.claims import queue, start_hint, watermarks
 from relay.config.load import load
+from relay.delivery.active import ClaimOrigin
 from relay.database.connection import Database
+from relay.delivery.running import RunningJobs
 from relay.maintenance import floors
 from relay.process.context import Context
 from relay.process.maintenance import Maintenance
 from relay.process.worker import new_queue
 from relay.rate_limits.limiter import Limiter
+from relay.rate_limits.window import WindowPoller
 from relay.telemetry.stats_collector import SnapshotBuilder
 from sinks.base import DELIVERED, Retry
+from sinks.testing import message
 from tests.harness.buffers import metered, quiet_server  # noqa: F401
 from tests.harness.walk import run
 
@@ -27,9 +31,10 @@ SINKS = {
     "keys": {"type": "memory", "order": "key", "shards": 4},
     "fair": {"type": "memory", "fair_by": "{key}"},
     "paced": {"type": "memory", "rate": "1000000/s"},
+    "windowed": {"type": "sidekiq", "url": "REDIS", "window": {"depth": 1000}},
 }
 KEYS = {"backoff": {"base": "1ms", "max": "1ms"}}
-TABLES = ("outbox", "stuck_keys", "claims", "paces")
+TABLES = ("outbox", "stuck_keys", "claims", "paces", "running_jobs")
 # Each message was delayed, expires, and was made ready. Each key was stuck.
 DEAD_ROWS = """
 insert into relay.outbox (sink, kind, key, payload, run_at, expires_at)
@@ -44,6 +49,9 @@ delete from relay.stuck_keys;
 insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
 select gen_random_uuid(), 'rows', repeat('x', 500), now(), now(), '{{}}' from generate_series(1, {rows});
 delete from relay.claims;
+insert into relay.running_jobs (relay, number, sink, message_id, kind, attempt, started_at, valid_until)
+select 'a relay', -n, 'rows', gen_random_uuid(), repeat('x', 500), 1, now(), now() from generate_series(1, {rows}) n;
+delete from relay.running_jobs;
 do $$ begin for n in 1 .. {rows} loop update relay.paces set taken = taken + 1; commit; end loop; end $$
 """
 WORK = """
@@ -55,22 +63,30 @@ FREQUENT = {
     *("claims/claim_rows", "claims/claim_shards", "claims/sink_bounds", "claims/watermarks", "turns/state"),
     *("process/poll", "maintenance/next_due", "maintenance/promote", "settle/lock_due_keys", "floors/raise"),
     *("stats/sinks", "stats/counts", "stats/oldest", "rate_limits/state", "rate_limits/take"),
+    *("rate_limits/begin_read", "rate_limits/end_read", "running/report"),
 }
 ROWS_A_PAGE = {"stats/counts": 10, "turns/find_groups": 40}
 """The statements that still read a page for so many dead rows: of stuck keys, and of groups without a message."""
 
 
+def long_job():
+    return Mock(messages=[message(1)], origin=Mock(ClaimOrigin), started=0.0)
+
+
 class Relay:
     """The workers, the maintenance and the stats of one relay, which a test drives step by step."""
 
-    def __init__(self, url, stack):
-        sinks = json.dumps({name: keys | KEYS for name, keys in SINKS.items()})
+    def __init__(self, url, redis_url, stack):
+        sinks = json.dumps({name: keys | KEYS for name, keys in SINKS.items()}).replace("REDIS", redis_url)
         settings = load(None, {"RELAY_DATABASE_URL": url, "RELAY_SINKS": sinks})
         self.url, self.context = url, Context(settings)
         self.database = stack.enter_context(closing(Database(url)))
         apply(self.database, settings)
         self.queues = [new_queue(self.database, sink, "a worker") for sink in settings.sinks.values()]
         self.limiter = Limiter(self.database, settings.sinks["paced"], self.context.metrics)
+        window = WindowPoller(self.database, settings.sinks["windowed"], self.context.metrics, floors=lambda: self.context.floors())
+        self.window = stack.enter_context(closing(window))
+        self.jobs = RunningJobs("a relay", lambda: [("rows", Mock(stoppable_calls=lambda _: [long_job()]))])
         watches = Mock(waits=lambda: dict.fromkeys(SINKS, 0.0))
         self.scheduler = Maintenance(self.context, self.database, Mock(), Mock(), watches)
         for name in self.scheduler.jobs.keys() - {"poll", "expiry", "next_due", "stuck_keys", "promoter", "floors"}:
@@ -86,6 +102,8 @@ class Relay:
             self.scheduler.run_round()
             self.scheduler.run_round()
             SnapshotBuilder(self.database, None, self.context.floors()).read()
+            self.window.tick()
+            self.jobs.report(self.database)
             assert self.limiter.allowance(1).messages
             assert self.limiter.take(1, None)
             for one in self.queues:
@@ -105,7 +123,7 @@ class Relay:
 
 
 @pytest.mark.usefixtures("quiet_server")
-def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_database_url, monkeypatch):
+def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_database_url, redis_url, monkeypatch):
     # No timer hides a search, and none adds a full one.
     monkeypatch.setattr(queue, "UPKEEP_MESSAGES", 0)
     for name, value in {
@@ -116,12 +134,15 @@ def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_dat
     }.items():
         monkeypatch.setattr(watermarks, name, value)
     monkeypatch.setattr("relay.claims.sink_bounds.FULL_SCAN_INTERVAL_S", 1e9)
+    monkeypatch.setattr("relay.rate_limits.window.READ_EVERY_S", 0.0)
+    monkeypatch.setattr("relay.delivery.running.REPORT_INTERVAL_S", 0.0)
+    monkeypatch.setattr("relay.delivery.running.CLEANUP_INTERVAL_S", 1e9)
     monkeypatch.setattr(start_hint, "FULL_SCAN_SHARE", 1.0)
     for name, value in {"FULL_SCAN_SHARE": 1e-12, "LONGEST_PAUSE_S": 1e9, "SLACK_S": 0.0}.items():
         monkeypatch.setattr(floors, name, value)
     pages = []
     with ExitStack() as stack:
-        relay = Relay(relay_database_url, stack)
+        relay = Relay(relay_database_url, redis_url, stack)
         relay.work()
         holder = stack.enter_context(psycopg.connect(relay_database_url, autocommit=True))
         holder.execute("begin isolation level repeatable read; select pg_current_xact_id()")

@@ -61,6 +61,19 @@ def test_a_run_that_has_ended_is_not_cancelled(desk):
     assert list(desk.states()) == [number]
 
 
+@only_unordered
+def test_the_rows_of_a_relay_that_died_are_deleted_but_for_its_cancellations(desk, monkeypatch):
+    monkeypatch.setattr(reports, "LONG_S", 0.0)
+    dies, follows = Stoppable(Capacity(2, 2)), Stoppable(Capacity(1, 1))
+    dies.add([message(1), message(2)])
+    follows.add([message(3)])
+    reports.RunningJobs("dies", lambda: [("main", dies.scheduler)]).report(desk.database)
+    assert running.cancel(desk.database, "dies", 2)
+    desk.sink.sql("update relay.running_jobs set valid_until = now()")
+    reports.RunningJobs("follows", lambda: [("main", follows.scheduler)]).report(desk.database)
+    assert desk.sink.sql("select relay, number from relay.running_jobs order by 1") == [("dies", 2), ("follows", 1)]
+
+
 def test_a_cancel_waits_for_a_message_that_is_given_back(desk, monkeypatch):
     desk.sink.insert("k")
     claim = desk.claim()

@@ -5,9 +5,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest.mock import patch
 
+import psycopg
 import pytest
 from structlog.testing import capture_logs
 
@@ -78,6 +80,29 @@ def test_a_batch_that_is_sent_during_a_read_counts(sink: Limited, redis_client: 
     with patch.object(SidekiqSink, "load", overtaken):
         sink.read()
     assert (sink.send(), redis_client.llen(QUEUE)) == (0, 10)
+
+
+@pytest.mark.parametrize("step", ["begin_read", "end_read"])
+def test_a_read_that_waits_for_another_relay_s_batch_is_stored(sink: Limited, redis_client: Any, step: str) -> None:
+    sink.read()
+    sink.age("asked_at", 1)
+    redis_client.sadd("queues", "default")
+    redis_client.lpush(QUEUE, *"abc")
+    load = SidekiqSink.load
+    with psycopg.connect(sink.outbox.url) as other, ThreadPoolExecutor(1) as pool:
+
+        def take_at(moment: str) -> None:
+            if moment == step:
+                other.execute("update relay.paces set taken = taken + 2")
+
+        with patch.object(SidekiqSink, "load", lambda *arguments: take_at("end_read") or load(*arguments)):
+            take_at("begin_read")
+            read = pool.submit(sink.watch.tick)
+            waits = "select from pg_stat_activity where wait_event_type = 'Lock' and datname = current_database()"
+            wait_until(lambda: sink.outbox.sql(waits), what="the read's wait for the row")
+            other.commit()
+            read.result()
+    assert sink.send() == 10 - 3 - 2
 
 
 def test_a_worker_that_comes_second_gives_its_claim_back(sink: Limited, redis_client: Any) -> None:
