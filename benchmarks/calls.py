@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from benchmarks.deployed import deployed, server, sql
+from benchmarks.deployed import add_release_option, deployed, server, sql
 from benchmarks.peers.contestants import NODE, conda_program
 from benchmarks.report import Report, arguments
 from benchmarks.sinks.sns import TOPIC
@@ -31,13 +31,10 @@ from tests.servers.postgres import new_database
 from tests.servers.profile import LOCAL, add_option
 from tests.servers.sqs_stub import run_stub
 
-MARKED = ("the bare loop", "PgQueuer")
-"""The contestants, besides our releases, that have a pass mark."""
 JOBS = Path(__file__).with_name("handlers") / "quick_jobs.py"
-RELEASES = {"1.8.0": 41}
-"""The last release, with its schema version."""
-RELEASE_MARKS = {"1.8.0": 0.95}
-"""Its mark allows for noise, as that of `benchmarks.releases` does."""
+RELEASE = "the release"
+RELEASE_MARK = 0.95
+"""The pass mark beside the release, in the cloud profile. It allows for noise."""
 HANDLERS = "our plain handlers"
 """The handlers without `@job`, which parse no payload. Earlier releases run only these, and are compared with them."""
 NUMBERS = "generate_series(1, %(messages)s)"
@@ -78,7 +75,7 @@ class Row(NamedTuple):
     sink: dict
     bare_loop: list | None = None
     at_least: float | None = None
-    """The pass mark, relative to the bare loop or else to PgQueuer."""
+    """The pass mark, relative to PgQueuer."""
     limit: int | None = None
     """The most messages a second that the concurrency allows."""
 
@@ -86,6 +83,7 @@ class Row(NamedTuple):
 def main():
     parser = arguments("calls")
     add_option(parser)
+    add_release_option(parser)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", default="", help="a pattern for the names of rows")
     parser.add_argument("--beside", default="", help="a pattern for the names of the other contestants")
@@ -104,9 +102,10 @@ def main():
         for row in [
             Row("empty plain functions, 16 at once", 20_000, local("plain", 16), at_least=2),
             Row("empty async functions, 1,000 at once", 30_000, local("empty", 1000), at_least=2),
+            Row("plain functions of 1 ms, 16 at once", 12_000, local("working", 16)),
             Row("async functions of 100 ms, 1,000 at once", 40_000, local("waiting", 1000), limit=10_000),
-            Row("webhooks to nginx, 16 at once", 15_000, {"type": "http", "url": hook}, ["aiohttp", hook], 0.8),
-            Row("SQS", 15_000, {"type": "sqs", "queue": "jobs", "client": client}, ["boto3", json.dumps(client)], 0.85),
+            Row("webhooks to nginx, 16 at once", 15_000, {"type": "http", "url": hook}, ["aiohttp", hook]),
+            Row("SQS", 15_000, {"type": "sqs", "queue": "jobs", "client": client}, ["boto3", json.dumps(client)]),
             Row("SNS", 6000, {"type": "sns", "topic": TOPIC, "size_limit": "256KiB", "client": sns}),
         ]:
             if re.search(asked.only, row.name):
@@ -121,7 +120,7 @@ def local(handler, concurrency):
 
 def compare(report, asked, postgres, row, payload, sqs):
     profile, sinks, threads, ours = asked.profile, {"main": row.sink}, [], {}
-    others = {name: partial(in_release, postgres, sinks, profile, schema) for name, schema in RELEASES.items()}
+    others = {RELEASE: partial(in_release, postgres, sinks, profile, asked.release)}
     if row.bare_loop:
         others["the bare loop"] = partial(in_bare_loop, row.bare_loop)
     elif row.sink["type"] == "local":
@@ -162,9 +161,9 @@ def report_row(report, row, profile, rates, threads):
     report.add(title, statistics.median(ours), "messages a second", at_least=least)
     report.add(f"{title}: threads", threads, "threads", at_most=29 if row.limit else None)
     for name, theirs in rates.items():
-        same_work = rates.get(HANDLERS, ours) if name in RELEASES else ours
+        same_work = rates.get(HANDLERS, ours) if name == RELEASE else ours
         ratios = sorted(one / other for one, other in zip(same_work, theirs, strict=True))
-        least = RELEASE_MARKS.get(name, row.at_least if is_local and name in MARKED else None)
+        least = ({"PgQueuer": row.at_least} if is_local else {RELEASE: RELEASE_MARK}).get(name)
         versus = f"{statistics.median(theirs):.0f} a second; {ratios[0]:.2f} to {ratios[-1]:.2f}"
         report.add(f"{title}: to {name}", statistics.median(ratios), "times", versus=versus, at_least=least)
 

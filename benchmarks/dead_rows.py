@@ -56,6 +56,7 @@ class Load(NamedTuple):
     failing: float = 0.0
     delay: float = 0.0
     keys: str = ""
+    has_snapshot: bool = True
 
 
 LOADS = {
@@ -63,6 +64,7 @@ LOADS = {
     "ordered": Load("an hour, a tenth retried, ordered", 50, 180_000, failing=0.1, keys='order = "key"'),
     "rate": Load("an hour with a rate", 50, 180_000, keys='rate = "100000/s"\nbatch_messages = 10'),
     "delays": Load("three minutes, each delayed", 500, 90_000, delay=0.5),
+    "control": Load("three minutes, each delayed, no snapshot", 500, 90_000, delay=0.5, has_snapshot=False),
     "textbook": Load("an hour, textbook, no retries", 50, 180_000),
 }
 
@@ -70,7 +72,7 @@ LOADS = {
 def main() -> None:
     parser = arguments("dead_rows")
     parser.add_argument("--only", action="append", choices=LOADS)
-    parser.add_argument("--seconds", type=int, default=20, help="the length of each measurement")
+    parser.add_argument("--seconds", type=int, default=60, help="the length of each measurement")
     parser.add_argument("--share", type=float, default=1.0, help="the fraction of the jobs between them")
     options = parser.parse_args()
     report = Report("dead_rows", check=options.check)
@@ -92,7 +94,8 @@ def measure(report: Report, url: str, folder: Path, load: Load, seconds: int, *,
         conn = stack.enter_context(psycopg.connect(url, autocommit=True))
         write, done = stack.enter_context(ours(relay, conn, load, waits) if is_ours else theirs(url, conn))
         holder = stack.enter_context(psycopg.connect(url, autocommit=True))
-        holder.execute("begin isolation level repeatable read; select count(*) from pg_class")
+        if load.has_snapshot:
+            holder.execute("begin isolation level repeatable read; select count(*) from pg_class")
         for moment in ("at first", "at the end"):
             for _ in range(load.jobs // STEP if moment == "at the end" else 0):
                 wanted = done() + STEP

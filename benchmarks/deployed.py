@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.stage import SERVER
-from tests.compat.releases import TREE
+from tests.compat.releases import COMMITS, TREE
 from tests.crash.brokers import section
 from tests.servers.base import autocommit, run_server
 from tests.servers.packages import run_quietly
@@ -13,6 +13,11 @@ from tests.servers.postgres import new_cluster, new_database
 from tests.servers.profile import LOCAL
 
 ROOT = Path(__file__).parents[1]
+
+
+def add_release_option(parser):
+    text = "the schema version of the release to compare with (default: the last release)"
+    parser.add_argument("--release", type=int, choices=COMMITS, default=max(COMMITS), help=text)
 
 
 @contextmanager

@@ -9,9 +9,9 @@ from contextlib import ExitStack
 
 import psycopg
 
-from benchmarks.deployed import deployed, server, sql
+from benchmarks.deployed import add_release_option, deployed, server, sql
 from benchmarks.report import Report, arguments
-from tests.compat.releases import COMMITS, TREE, install
+from tests.compat.releases import TREE, install
 from tests.servers import kafka
 from tests.servers.base import wait_until
 from tests.servers.fast_receiver import run_fast_receiver
@@ -28,6 +28,7 @@ WHOLE_BATCHES = ("redis", "kafka")
 def main():
     parser = arguments("releases")
     add_option(parser)
+    add_release_option(parser)
     parser.add_argument("--pairs", type=int, default=5)
     parser.add_argument("--only", default="", help="a pattern for the names of figures")
     asked = parser.parse_args()
@@ -51,7 +52,7 @@ def main():
             "local": {"type": "local", "handlers": {"*": "builtins:id"}, "concurrency": 16},
         }
         ours, last = (
-            stack.enter_context(deployed(postgres, sinks, profile, one)) for one in (TREE, install(max(COMMITS)))
+            stack.enter_context(deployed(postgres, sinks, profile, one)) for one in (TREE, install(asked.release))
         )
 
         def compare(name, unit, measure, *args, **bar):
@@ -62,7 +63,7 @@ def main():
             ]
             ratios = sorted(pair[ours] / pair[last] for pair in pairs)
             report.add(f"{profile.name}, {name}", statistics.median(pair[ours] for pair in pairs), unit)
-            versus = f"the last release; {ratios[0]:.2f} to {ratios[-1]:.2f}"
+            versus = f"schema {asked.release}; {ratios[0]:.2f} to {ratios[-1]:.2f}"
             report.add(f"{profile.name}, {name}, ratio", statistics.median(ratios), "times", versus=versus, **bar)
 
         compare("p50 at 10 a second", "ms", latency, redis, 10, at_most=1.25)

@@ -1,4 +1,4 @@
--- The pytest plug-in for applications: relay/testing.py.
+-- The pytest plug-in for applications: relay/testing/.
 
 -- name: messages
 -- All messages, oldest first. The last two columns are created_at in microseconds since 1970, and whether the message is due.

@@ -2,12 +2,19 @@
 
 import asyncio
 
+import quick_jobs
+
 from relay.jobs import job
 
 
 @job(max_attempts=5, timeout="30s")
 def plain(text):
     pass
+
+
+@job(max_attempts=5, timeout="30s")
+def working(text):
+    quick_jobs.working(text)
 
 
 @job(max_attempts=5, timeout="30s")

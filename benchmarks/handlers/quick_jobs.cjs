@@ -10,6 +10,9 @@ const worker = {
   completeJobBatchDelay: 0,
   failJobBatchDelay: 0,
 };
-const main = handler === "waiting" ? () => setTimeout(100) : () => {};
+const working = () => {
+  for (const until = performance.now() + 1; performance.now() < until; );
+};
+const main = { waiting: () => setTimeout(100), working }[handler] ?? (() => {});
 
 require("graphile-worker").run({ preset: { worker }, taskList: { main }, crontab: "" });

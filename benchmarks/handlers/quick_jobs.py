@@ -1,6 +1,7 @@
 """The jobs of `benchmarks.calls` for the local sink. As a program: PgQueuer with the same jobs, or a bare loop."""
 
 import asyncio
+import inspect
 import json
 import os
 import sys
@@ -11,6 +12,13 @@ from uuid import uuid4
 
 def plain(message):
     pass
+
+
+def working(message):
+    """Compute for a millisecond."""
+    until = time.thread_time() + 0.001
+    while time.thread_time() < until:
+        sum(range(1000))
 
 
 async def empty(message):
@@ -27,13 +35,13 @@ async def pgqueuer(handler, concurrency):
 
     queries = Queries(AsyncpgDriver(await asyncpg.connect(os.environ["DATABASE_URL"])))
     await queries.install()
-    manager = QueueManager(queries)
+    manager, function = QueueManager(queries), globals()[handler]
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(int(concurrency)))
 
     async def in_thread(job):  # PgQueuer runs only async functions.
-        await asyncio.to_thread(plain, job)
+        await asyncio.to_thread(function, job)
 
-    manager.entrypoint("main")(in_thread if handler == "plain" else globals()[handler])
+    manager.entrypoint("main")(function if inspect.iscoroutinefunction(function) else in_thread)
     await manager.run(batch_size=int(concurrency) // 2, max_concurrent_tasks=int(concurrency))
 
 

@@ -102,7 +102,7 @@ language sql stable
 return exists (select from relay.claims c where c.sink = is_claimed.sink and is_claimed.id = any(c.ids));
 comment on function relay.is_claimed is 'A look without locks: the answer can be out of date at once.';
 
--- The generated column relay.routes.kind_like has the same expression, and sinks/patterns.py has the rule for Python.
+-- The generated column relay.routes.kind_like has the same expression, and sinks/basics/patterns.py has the rule for Python.
 create or replace function relay.like_of(pattern text) returns text
 language sql immutable parallel safe
 return replace(replace(replace(replace(replace(pattern, E'\\', E'\\\\'), '%', E'\\%'), '_', E'\\_'), '*', '%'), '?', '_');

@@ -11,8 +11,8 @@ import pytest
 from relay.admin.apply import apply
 from relay.claims import queue, start_hint, watermarks
 from relay.config.load import load
-from relay.delivery.active import ClaimOrigin
 from relay.database.connection import Database
+from relay.delivery.active import ClaimOrigin
 from relay.delivery.running import RunningJobs
 from relay.maintenance import floors
 from relay.process.context import Context
@@ -20,6 +20,7 @@ from relay.process.maintenance import Maintenance
 from relay.process.worker import new_queue
 from relay.rate_limits.limiter import Limiter
 from relay.rate_limits.window import WindowPoller
+from relay.telemetry.metrics import Metrics
 from relay.telemetry.stats_collector import SnapshotBuilder
 from sinks.base import DELIVERED, Retry
 from sinks.testing import message
@@ -84,11 +85,11 @@ class Relay:
         apply(self.database, settings)
         self.queues = [new_queue(self.database, sink, "a worker") for sink in settings.sinks.values()]
         self.limiter = Limiter(self.database, settings.sinks["paced"], self.context.metrics)
-        window = WindowPoller(self.database, settings.sinks["windowed"], self.context.metrics, floors=lambda: self.context.floors())
-        self.window = stack.enter_context(closing(window))
-        self.jobs = RunningJobs("a relay", lambda: [("rows", Mock(stoppable_calls=lambda _: [long_job()]))])
+        self.jobs = RunningJobs("a relay", lambda: [("rows", Mock(old_calls=lambda _: [long_job()]))])
         watches = Mock(waits=lambda: dict.fromkeys(SINKS, 0.0))
         self.scheduler = Maintenance(self.context, self.database, Mock(), Mock(), watches)
+        window = WindowPoller(self.database, settings.sinks["windowed"], Metrics(), floors=self.context.floors)
+        self.window = stack.enter_context(closing(window))
         for name in self.scheduler.jobs.keys() - {"poll", "expiry", "next_due", "stuck_keys", "promoter", "floors"}:
             del self.scheduler.jobs[name]
 
