@@ -191,7 +191,7 @@ def test_python_names_and_signatures_stay(release):
             path = f"{module}.{name}" if is_in_place else f"{found.__module__}.{found.__name__}"
             old = before[f"{module}.{name}"]
             if is_renamed and old.is_attribute:  # It was a former name in the release already.
-                old = before[path]
+                old = before[f"{module}.{found.__name__}"]
             lost += breakages(old, after[path])
             compared += 1
     assert compared > 30
