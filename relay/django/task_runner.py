@@ -9,6 +9,7 @@ import os
 import socket
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from importlib import import_module
 from traceback import format_exception
@@ -67,7 +68,9 @@ def run(found: Any, payload: Mapping[str, Any], earlier_attempts: int = 0) -> No
         raise
     # django-tasks has the first name since 0.12.
     status = getattr(base.TaskResultStatus, "SUCCESSFUL", None) or base.TaskResultStatus.SUCCEEDED
-    _update(result, status=status, finished_at=timezone.now(), _return_value=value)
+    _update(result, status=status, finished_at=timezone.now())
+    with suppress(AttributeError):  # The field is private. Without it, a task that has succeeded must not run again.
+        _update(result, _return_value=value)
     send_signal("task_finished", result)
 
 

@@ -96,3 +96,24 @@ def test_a_moved_module_differs_from_a_missing_library():
         import_module("redis.moved")
     with pytest.raises(ModuleNotFoundError), private_parts("not_installed"):
         import_module("not_installed.part")
+
+
+TASK = """
+import django, django.conf
+django.conf.settings.configure()
+django.setup()
+from django_tasks import signals, task
+from relay.django.task_runner import run
+signals.task_finished.connect(lambda task_result, **_: print(task_result.return_value), weak=False)
+@task
+def answer():
+    return 42
+options = dict(id="1", run_after=None, enqueued_at=None, backend="default", queue_name="default", priority=0)
+run(answer, {"task": options, "args": [], "kwargs": {}})
+"""
+
+
+@pytest.mark.parametrize(("moved", "shown"), [("_nothing", "42"), ("_return_value", "None")])
+def test_a_task_of_django_shows_its_return_value_and_succeeds_also_if_it_cannot(moved, shown):
+    done = python(RENAME, "django_tasks", moved, TASK)
+    assert (done.returncode, done.stdout.strip()) == (0, shown), done.stderr
