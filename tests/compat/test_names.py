@@ -164,8 +164,16 @@ def breakages(old, new):
     )
     old_module.exports = ["it"]
     for found in griffe.find_breaking_changes(old_module, new_module):
-        if found.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE:
+        if found.kind is not griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE and not is_moved_base(found):
             yield f"{found.obj.path}: {found.kind.value}: {getattr(found.old_value, 'name', '')}"
+
+
+def is_moved_base(found):
+    """griffe takes a base class of ours for removed if its internal module has moved."""
+    if found.kind is not griffe.BreakageKind.CLASS_REMOVED_BASE:
+        return False
+    (base,) = found.old_value
+    return base.canonical_path.startswith(("relay.", "sinks.")) and str(base) in map(str, found.obj.bases)
 
 
 def test_the_local_sink_is_still_a_sink():
