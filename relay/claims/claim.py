@@ -201,7 +201,6 @@ class Claim:
     rows: list[Row]
     """The rows to send."""
     messages: list[Message]
-    """The `Message` of each row."""
     claimed_us: int
     """The database's time of the claim, in microseconds since 1970."""
     size: int = 0

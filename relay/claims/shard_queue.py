@@ -52,7 +52,6 @@ class ShardQueue(Queue):
         super().__init__(database, settings, worker, shared)
         self._overtaking = Overtaking(settings, self._chooser, self._watermarks)
         self._shards_per_claim = settings.shards
-        """The number of shards that the next claim takes."""
         self._busy_shards: set[int] = set()
         """The shards that other workers had at the last choice by priority. They are left free for the next."""
         self._asked_at = 0.0

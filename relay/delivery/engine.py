@@ -176,12 +176,10 @@ class Engine(ABC):
 
     @property
     def database_error(self) -> str | None:
-        """The database's last error; None after a success."""
         return self._calls.database_error
 
     @property
     def schema_fits(self) -> bool:
-        """False while the schema is the cause of `database_error`."""
         return self._calls.schema_fits
 
     def until_due(self) -> float | None:

@@ -42,7 +42,6 @@ class Recovery:
         return Purpose(self._searches.take(), self._circuit.reason is not None)
 
     def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
-        """Claim the messages that a search finds."""
         started = time.monotonic()
         try:
             found = find(self._queue.database, self._queue.shared.settings.name, search, limit)

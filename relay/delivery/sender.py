@@ -28,8 +28,6 @@ from sinks.contract.concurrency import Concurrent
 
 
 class SendResult(NamedTuple):
-    """The outcomes of one batch."""
-
     outcomes: Sequence[Outcome]
     certain: bool = True
     """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""

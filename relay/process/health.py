@@ -42,7 +42,7 @@ class Health:
 
     def live(self) -> HealthResult:
         """Fail if a restart would help: a thread is stuck or has ended unexpectedly, or too many jobs are stuck."""
-        stuck = stuck_threads(self._after) + WATCHER.stuck(self._after)
+        stuck = stuck_threads(self._after) + WATCHER.stuck_places(self._after)
         whole = all(thread.is_alive() for thread in self.threads) and self._supervisor.healthy()
         ended = not whole and not self._context.shutdown.is_set()
         for child in self._running_children():

@@ -28,9 +28,6 @@ UNREADABLE: Final = "relay.unreadable"
 NO_HANDLER: Final = "no handler for this kind"
 """The reason of the `Defer` for a kind without a handler. That is no outage, and the message waits in the outbox."""
 
-LEASE_SHARE: Final = 0.9
-"""The fraction of a broker's lease that a consumer relies on. The rest is the time to stop the jobs of a lost lease."""
-
 Names = Annotated[
     tuple[Annotated[str, Field(min_length=1)], ...],
     BeforeValidator(lambda names: [names] if isinstance(names, str) else names),
@@ -96,6 +93,8 @@ class BrokerLease:
     """A broker's promise that only this consumer has some records, such as a partition's. Once lost, it stays lost."""
 
     __slots__ = ("is_ending", "keys_since", "until")
+    SHARE: Final = 0.9
+    """The fraction of the broker's time that a source relies on. The rest is for stopping the jobs of a lost lease."""
 
     def __init__(self, until: float, keys_since: float = -math.inf) -> None:
         self.until = until

@@ -21,7 +21,7 @@ from typing import Any, Final
 from confluent_kafka import Consumer, ConsumerGroupState, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
 
-from sinks.contract.sources import LEASE_SHARE
+from sinks.contract.sources import BrokerLease
 from sinks.kafka.errors import error_of, library_log
 
 SHORTEST_SESSION_S: Final = 6.0
@@ -137,4 +137,4 @@ class Membership:
 
     def _prove(self, sent_at: float) -> None:
         self._proved_at = max(self._proved_at, sent_at)
-        self._on_proof(self._proved_at + LEASE_SHARE * self._lease_s)
+        self._on_proof(self._proved_at + BrokerLease.SHARE * self._lease_s)

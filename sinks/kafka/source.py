@@ -19,16 +19,7 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, To
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
 from sinks.basics.patterns import matches, overlap
-from sinks.contract.sources import (
-    LEASE_SHARE,
-    BrokerLease,
-    CannotRewind,
-    Measurement,
-    Owner,
-    Record,
-    Source,
-    Subscription,
-)
+from sinks.contract.sources import BrokerLease, CannotRewind, Measurement, Owner, Record, Source, Subscription
 from sinks.kafka.client import POLL_INTERVAL_S
 from sinks.kafka.errors import as_outage, denied, describe, error_of, log
 from sinks.kafka.groups import Partition
@@ -310,7 +301,7 @@ class KafkaSource(Source):
     def _new_lease(self) -> BrokerLease:
         """Return a lease whose first records are withheld until a commit has confirmed it."""
         now = time.monotonic()
-        return BrokerLease(now + LEASE_SHARE * self._lease_s, now)
+        return BrokerLease(now + BrokerLease.SHARE * self._lease_s, now)
 
     def _checked(self, partition: Partition, offset: int) -> Progress:
         """Return the progress of a partition whose next record has this offset, and report a jump that lost records."""

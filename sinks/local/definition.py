@@ -69,7 +69,6 @@ class JobDefinition:
     def __init__(self, function: Callable[..., Any], kind: str, limits: Limits) -> None:
         self.function = function
         self.kind = kind
-        """The kind of the job's messages."""
         self.limits = limits
         self.signature = signature(function)
         self.plan = Plan(function, self.signature)

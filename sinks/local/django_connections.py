@@ -76,7 +76,7 @@ class _OrmThread:
     def __init__(self) -> None:
         self._users = 0
         self._queued: set[bool] = set()
-        """The values of `may_close` that wait for the thread. Quick jobs must not pile up work behind a slow query."""
+        """The reviews that wait for the thread, by `may_close`. One of each is enough, however many jobs ask."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def around(self, work: Awaitable[T]) -> T:

@@ -46,7 +46,7 @@ class Failures(NamedTuple):
     wait: Wait
     options: LocalOptions
     handlers: HandlerMap[Handler] | None = None
-    """None where the application is not imported."""
+    """None in a relay whose jobs run in child processes, because it does not import the application."""
 
     def conclude(self, error: BaseException, message: Message, stop_outcome: base.Outcome | None = None) -> Ending:
         """Call the hooks, and return the ending of a run that has raised `error`. This clears the error's frames.

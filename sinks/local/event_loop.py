@@ -21,7 +21,7 @@ Wait = Callable[[Coroutine[Any, Any, BaseException | None]], BaseException | Non
 
 
 class SharedLoop(EventLoop):
-    """The event loop of async handlers, with what stops them."""
+    """The event loop of async handlers. It records their programs, and notices when one of them blocks it."""
 
     def __init__(self) -> None:
         super().__init__("async handlers", _log_loop_restart)

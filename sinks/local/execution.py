@@ -28,7 +28,6 @@ class Execution(Running):
     """Calls a handler in a thread, a task or a child process. It interrupts it at most once, to let it clean up."""
 
     packages: Collection[str] = ()
-    """The application's packages."""
     must_stop: bool = False
     """True once the handler is to be interrupted, even if it has not started yet."""
     stop_outcome: Outcome | None = None

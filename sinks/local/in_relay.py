@@ -56,12 +56,12 @@ class InRelay(Run):
     def _is_on_loop(self) -> bool:
         return self._execution is not None and self._execution.task is not None
 
-    def stuck(self, after: float) -> tuple[str, int] | None:
+    def stuck_place(self, after: float) -> tuple[str, int] | None:
         block = shared_loop().watch.block if self._is_on_loop() else None
         is_blocked = block is not None and time.monotonic() > block.since + after
         if is_blocked and (self in self._runner.stuck_jobs or not _will_time_out(block)):
             return "async handlers", 0
-        return super().stuck(after)
+        return super().stuck_place(after)
 
     def end_queries(self) -> bool:
         return self._execution is not None and self._execution.end_queries()

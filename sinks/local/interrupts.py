@@ -30,7 +30,6 @@ class Interrupter:
 
     Args:
         error: builds the exception. It returns None after the job's interrupt. Without it, only queries are cancelled.
-        packages: the application's packages.
     """
 
     def __init__(

@@ -24,19 +24,19 @@ QUIET_S: Final = 60.0
 
 
 class Block(NamedTuple):
-    """A time in which the loop does not turn."""
+    """A period in which one task or callback keeps the loop from running the others."""
 
     since: float
-    """Its start, as a `time.monotonic()`."""
+    """The start of the block, as a `time.monotonic()`."""
     lost_s: float
-    """The seconds that it has taken since the last look."""
+    """The seconds that the block has cost the other jobs since the last `look`."""
     task: asyncio.Task[Any] | None
     culprit: Running | None
-    """The job that has started that task. It may have ended."""
+    """The job that started the blocking task. That job may have ended since."""
 
 
 class LoopWatch:
-    """The latest block of one loop."""
+    """Queues a callback on the loop at each check. If that has not run by the next check, the loop is blocked."""
 
     thread: TracedThread
 
@@ -60,7 +60,7 @@ class LoopWatch:
             self.block = None
         elif is_same and self.block is not None:
             self.block = self.block._replace(lost_s=lost_s)
-        else:  # It has begun between two checks, and will end between two.
+        else:  # Add one tick, because the block's end will fall between two checks.
             self.block = Block(now - lost_s, lost_s + TICK_S, task, _job_of(task))
         self._looked_at, self._task = now, task
         if self.block is not None and now - self.block.since >= LONG_S and (is_same or task is not None):

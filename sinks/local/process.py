@@ -206,7 +206,6 @@ class ChildProcess:
 
 
 def exit_timeout_s(options: LocalOptions) -> float:
-    """Return the seconds that a child has for its exit."""
     return EXIT_TIMEOUT_S + (options.cleanup_timeout if options.on_stop else 0.0)
 
 

@@ -29,7 +29,7 @@ class Helper(NamedTuple):
     """The work that a thread does for an async job."""
 
     since: float
-    """Its start, as a `time.monotonic()`."""
+    """The `time.monotonic()` at which the work began."""
     interrupter: Interrupter
     """Cancels the thread's queries. It raises no exception in the thread."""
     is_cleanup: bool
@@ -37,8 +37,6 @@ class Helper(NamedTuple):
 
 
 class Programs:
-    """The programs of one job."""
-
     __slots__ = ("_signalled", "_starts", "is_ending", "threads")
 
     def __init__(self) -> None:

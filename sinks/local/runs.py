@@ -52,7 +52,6 @@ class Runner:
     stuck_jobs: dict[Run, None] = field(default_factory=dict)
     """The runs of stuck jobs, oldest first."""
     packages: frozenset[str] = field(init=False)
-    """The application's packages."""
 
     def __post_init__(self) -> None:
         self.packages = packages_of(self.options)
@@ -112,7 +111,7 @@ class Run(Watched):
     def is_cleaning_up(self) -> bool:
         return self._stopped_at <= time.monotonic() < self._cleanup_deadline()
 
-    def stuck(self, after: float) -> tuple[str, int] | None:
+    def stuck_place(self, after: float) -> tuple[str, int] | None:
         runner = self._runner
         return (f"jobs of sink {runner.sink}", runner.options.concurrency) if self in runner.stuck_jobs else None
 

@@ -24,14 +24,14 @@ LONGEST_TEXT: Final = 2000
 """The most characters of an exception's text, with its notes, that a traceback has."""
 LONGEST_LINE: Final = 200
 _DETAILS: Final = ((60, LONGEST_TEXT), (24, 1000), (8, 300), (2, 100))
-"""The most frames and the longest text of each exception. A traceback takes the first pair with which it fits."""
+"""Ever smaller limits on each exception's frames and text. A traceback uses the first pair with which it fits."""
 
 _STACK: Final = "_relay_stack"
 _ROOT: Final = Path(__file__).parents[2]
 _OURS: Final = (f"{_ROOT}/sinks/", f"{_ROOT}/relay/", str(importlib.__file__), pkgutil.__file__, "<frozen ")
 _STANDARD_LIBRARY: Final = f"{sysconfig.get_path('stdlib')}/"
 _CALLERS: Final = frozenset({"asgiref", "django", "django_tasks", "ddtrace", "opentelemetry", "sentry_sdk", "wrapt"})
-"""The packages that are known to stand between us and a job."""
+"""The packages that wrap a job's function, so that their frames come before the application's."""
 
 
 class _Frame(NamedTuple):
@@ -130,7 +130,7 @@ def _own(frames: list[_Frame]) -> list[_Frame]:
 
 
 def _format_frames(frames: list[_Frame], most: int) -> str:
-    """Return the lines of at most so many frames. The first and the last ones come first, and the application's."""
+    """Return the lines of at most so many frames. It prefers the first, the last and the application's frames."""
     own = set(_own(frames)) if len(frames) > most else ()
     last = len(frames) - 1
     ranked = sorted(range(len(frames)), key=lambda at: (at < last and frames[at] not in own, min(at, last - at)))

@@ -175,7 +175,6 @@ def this_thread() -> TracedThread:
 
 
 def stack_from(frame: FrameType | None) -> list[FrameType]:
-    """Return a frame and its callers."""
     stack = []
     while frame is not None:
         stack.append(frame)

@@ -20,16 +20,7 @@ from typing import Any, Final
 from uuid import uuid4
 
 from sinks.base import SinkUnavailable
-from sinks.contract.sources import (
-    LEASE_SHARE,
-    BrokerLease,
-    CannotRewind,
-    Measurement,
-    Owner,
-    Record,
-    Source,
-    Subscription,
-)
+from sinks.contract.sources import BrokerLease, CannotRewind, Measurement, Owner, Record, Source, Subscription
 from sinks.redis.cluster import slot_of
 from sinks.redis.connection import Argument, pairs, request
 from sinks.redis.lag import FUNCTIONS, StreamLag
@@ -171,7 +162,7 @@ class StreamSource(Source):
         if self._ordered and not self._plain("SET", self._turn, self._token, "NX", "PX", self._lease_ms):
             self._check_at = started + CHECK_INTERVAL_S / 4
             return None
-        self._lease = BrokerLease(started + LEASE_SHARE * self._lease_s, time.monotonic())
+        self._lease = BrokerLease(started + BrokerLease.SHARE * self._lease_s, time.monotonic())
         self._abandoned_after, self._renew_at = b"0-0", started + self._lease_s / 3
         return self._lease
 
@@ -201,7 +192,7 @@ class StreamSource(Source):
                 if taken:
                     self._forget()
                     raise SinkUnavailable("another consumer has taken entries that this one had", unknown=False)
-        lease.renew(started + LEASE_SHARE * self._lease_s)
+        lease.renew(started + BrokerLease.SHARE * self._lease_s)
         self._renew_at = started + self._lease_s / 3
 
     def _tell_broker(self) -> None:

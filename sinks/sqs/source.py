@@ -22,16 +22,7 @@ from typing import Any, Final
 from botocore.config import Config
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
-from sinks.contract.sources import (
-    LEASE_SHARE,
-    BrokerLease,
-    CannotRewind,
-    Measurement,
-    Owner,
-    Record,
-    Source,
-    Subscription,
-)
+from sinks.contract.sources import BrokerLease, CannotRewind, Measurement, Owner, Record, Source, Subscription
 from sinks.shared.aws.errors import AwsError, aws_errors
 from sinks.shared.aws.options import client_options, region_of
 from sinks.shared.aws.sink import MAX_ENTRIES
@@ -58,7 +49,7 @@ _IDENTITY: Final = ("profile_name", "aws_access_key_id")
 
 
 @dataclass(slots=True, eq=False)
-class _Response:
+class _Hidden:
     """The messages of one response that are still in flight."""
 
     lease: BrokerLease
@@ -85,7 +76,7 @@ class SqsSource(Source):
         self._threads: ThreadPoolExecutor | None = None
         self._calls: dict[Future[Any], Callable[[Any], None]] = {}
         """The running requests, each with its callback. That gets the response, or None after a failure."""
-        self._responses: dict[BrokerLease, _Response] = {}
+        self._received: dict[BrokerLease, _Hidden] = {}
         self._fetched: list[Record] = []
         self._ended: list[Record] = []
         self._cooling: deque[tuple[float, Record]] = deque()
@@ -136,16 +127,16 @@ class SqsSource(Source):
             time.sleep(max(self._cooling[-1][0] - time.monotonic(), 0) if self._cooling else 0)
             self._tell_broker(is_last=True)
             self._finish_calls()
-            for held in self._responses.values():
-                if held.handles and not held.lease.is_lost():
-                    self._change_visibility(dict.fromkeys(held.handles, 0), lambda _: None)
-                held.lease.lose()
+            for batch in self._received.values():
+                if batch.handles and not batch.lease.is_lost():
+                    self._change_visibility(dict.fromkeys(batch.handles, 0), lambda _: None)
+                batch.lease.lose()
             self._finish_calls()
             self._threads.shutdown(wait=False, cancel_futures=True)
         if self._client is not None:
             self._client.close()
         self._client = self._threads = self._problem = None
-        self._calls, self._responses, self._fetched, self._ended, self._released = {}, {}, [], [], []
+        self._calls, self._received, self._fetched, self._ended, self._released = {}, {}, [], [], []
         self._asked = self._receives = self._deletes = 0
         self._cooling.clear()
 
@@ -247,9 +238,9 @@ class SqsSource(Source):
             note_received(messages, self._owner.observer)
             if response and messages:
                 # The lease counts from the request, because SQS may have hidden the messages at once.
-                lease = BrokerLease(started + LEASE_SHARE * self._lease_s, response["at"] - HANDOVER_S)
+                lease = BrokerLease(started + BrokerLease.SHARE * self._lease_s, response["at"] - HANDOVER_S)
                 handles = {message["ReceiptHandle"] for message in messages}
-                self._responses[lease] = _Response(lease, handles, started + self._lease_s / 3)
+                self._received[lease] = _Hidden(lease, handles, started + self._lease_s / 3)
                 self._fetched += [self._record_of(message, lease) for message in messages]
                 self._message_bytes = 1 + sum(len(message["Body"]) for message in messages) // len(messages)
 
@@ -275,21 +266,21 @@ class SqsSource(Source):
 
     def _renew(self) -> None:
         now = time.monotonic()
-        for held in [one for one in self._responses.values() if now >= one.renew_at or not one.handles]:
-            if not held.handles or held.lease.is_lost():
-                del self._responses[held.lease]
+        for batch in [one for one in self._received.values() if now >= one.renew_at or not one.handles]:
+            if not batch.handles or batch.lease.is_lost():
+                del self._received[batch.lease]
             else:
-                held.renew_at = now + self._lease_s / 4
-                seconds = dict.fromkeys(held.handles, self._lease_s)
-                self._change_visibility(seconds, partial(self._renewed, held, list(seconds), now))
+                batch.renew_at = now + self._lease_s / 4
+                seconds = dict.fromkeys(batch.handles, self._lease_s)
+                self._change_visibility(seconds, partial(self._renewed, batch, list(seconds), now))
 
-    def _renewed(self, held: _Response, handles: list[str], started: float, response: Mapping[str, Any] | None) -> None:
+    def _renewed(self, batch: _Hidden, handles: list[str], started: float, response: Mapping[str, Any] | None) -> None:
         renewed = {handles[int(one["Id"])] for one in (response or {}).get("Successful", ())}
         # An entry also fails if its message was deleted meanwhile, and that one needs no lease.
-        if held.handles <= renewed:
-            held.lease.renew(max(held.lease.until, started + LEASE_SHARE * self._lease_s))
+        if batch.handles <= renewed:
+            batch.lease.renew(max(batch.lease.until, started + BrokerLease.SHARE * self._lease_s))
         else:
-            held.renew_at = min(held.renew_at, time.monotonic() + RENEW_AGAIN_S)
+            batch.renew_at = min(batch.renew_at, time.monotonic() + RENEW_AGAIN_S)
 
     def _tell_broker(self, *, is_last: bool = False) -> None:
         while self._cooling and self._cooling[0][0] <= time.monotonic():
@@ -316,8 +307,8 @@ class SqsSource(Source):
 
     def _forget(self, records: Sequence[Record]) -> None:
         for record in records:
-            if held := self._responses.get(record.lease):
-                held.handles.discard(record.position)
+            if batch := self._received.get(record.lease):
+                batch.handles.discard(record.position)
 
     def _change_visibility(self, seconds_by_handle: Mapping[str, int], on_end: Callable[[Any], None]) -> None:
         entries = [

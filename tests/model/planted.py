@@ -211,7 +211,7 @@ PLANTS: Mapping[str, Plant] = {
     ),
     "no check sees waiting jobs": Plant(
         [
-            ("relay/process/health.py", " + WATCHER.stuck(self._after)", ""),
+            ("relay/process/health.py", " + WATCHER.stuck_places(self._after)", ""),
             ("relay/admin/status.py", "sink.oldest_due_seconds > max_age", "False"),
         ],
         frozenset({"no alarm"}),

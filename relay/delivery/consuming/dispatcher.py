@@ -78,7 +78,6 @@ class Dispatcher:
         self._free_keys: dict[str | None, BrokerLease] = {}
         """The keys that the database has just found free, each with the lease for which that answer holds."""
         self._takeover: Takeover | None = None
-        """The takeover that is under way."""
         self._take_over_at = 0.0
 
     def forget(self) -> None:

@@ -112,7 +112,6 @@ class FetchedJobs:
         return list(takewhile(lambda job: not job.is_set_aside, reversed(self.of_key[key])))[::-1]
 
     def remove(self, jobs: Iterable[FetchedJob]) -> None:
-        """Forget taken jobs."""
         for job in jobs:
             self.messages -= 1
             self.size -= len(job.record.message.data)

@@ -66,7 +66,6 @@ class StoredRows:
         return {**self._names, "blocks": self._settings.after_dead == "block", **columns}
 
     def find_params(self, jobs: Sequence[FetchedJob]) -> dict[str, Any]:
-        """Return the parameters of the statement `find`."""
         messages = [job.message for job in jobs]
         keys = [one.key if one.key is None or is_storable(one.key) else None for one in messages]
         return {**self._names, "keys": keys, "digests": [_digest_of(one) for one in messages]}

@@ -21,10 +21,9 @@ _CODES: Final = {code for number in (signal.SIGTERM, signal.SIGINT) for code in 
 
 
 class StopSignal:
-    """The latest stop signal. It has no lock, because a signal handler sets it."""
+    """The `time.monotonic()` of the latest stop signal. There is no lock, because a signal handler sets it."""
 
     received_at = -math.inf
-    """Its `time.monotonic()`."""
 
     def note(self) -> None:
         self.received_at = time.monotonic()

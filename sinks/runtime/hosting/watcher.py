@@ -47,9 +47,9 @@ class Watched(ABC):
         """Return whether an interrupt has reached the job, and it still has time to end."""
 
     @abstractmethod
-    def stuck(self, after: float) -> tuple[str, int] | None:
-        """If the job does not end although its time to clean up is over, return the name of the place that it blocks,
-        and the number of such jobs that this place can bear. Otherwise return None.
+    def stuck_place(self, after: float) -> tuple[str, int] | None:
+        """For a stuck job, return the name of what it blocks, such as its sink's threads or the event loop, and the
+        number of stuck jobs that this can bear. Return None for any other job.
 
         Args:
             after: the seconds for which an event loop may be blocked.
@@ -104,9 +104,9 @@ class Watcher:
         """Return whether the grace period is over, and a job still cleans up."""
         return self._phase is Phase.CLEANUP and any(run.is_cleaning_up() for run in self._all())
 
-    def stuck(self, after: float) -> list[str]:
-        """Return the names of the places that have too many stuck jobs. See `Watched.stuck`."""
-        counts = Counter(filter(None, (run.stuck(after) for run in self._all())))
+    def stuck_places(self, after: float) -> list[str]:
+        """Return the names of the places that have too many stuck jobs. See `Watched.stuck_place`."""
+        counts = Counter(filter(None, (run.stuck_place(after) for run in self._all())))
         return sorted(name for (name, bearable), count in counts.items() if count > bearable)
 
     def kill(self) -> None:

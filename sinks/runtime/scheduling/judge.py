@@ -39,7 +39,7 @@ class _FailureTimes(NamedTuple):
     """When a message has failed, in `time.monotonic()`."""
 
     first: float | None
-    """The start of its current series of uncounted retries."""
+    """The start of the message's current series of retries that count no attempt; None if there is none."""
     last: float
 
 
