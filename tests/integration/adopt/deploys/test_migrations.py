@@ -70,7 +70,7 @@ def test_the_share_and_the_rollback_are_right_or_the_check_says_what_to_do(app, 
     if name == "add_not_null":
         app.sql("alter table jobs alter tenant drop default")
     assert len(app.shop.messages()) == app.jobs
-    assert app.relay.json("verify", "jobs")["waiting"] == app.jobs
+    assert app.relay.json("verify", "jobs", "--max-age", "1h")["waiting"] == app.jobs
     assert app.roll_back()["refused"] == {}
     app.assert_all_are_back()
     if name in ("add_default", "add_not_null"):
