@@ -1,7 +1,9 @@
 """A database and brokers that a release has filled with a message in every state that it knows."""
 
+import json
+import subprocess
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
@@ -33,6 +35,8 @@ class Filled:
     queue: str
     written: dict[str, str]
     """The sink of each message, by the name that its payload begins with."""
+    job_ids: dict[str, str] = field(default_factory=dict)
+    """The id that `enqueue` has returned for each job of `schema42.py`, by the job's state."""
 
     def write(self, kind, name, **columns):
         """`columns`: SQL expressions."""
@@ -84,6 +88,8 @@ def fill(release, postgres, kafka, elasticmq, folder, migrated_by=None):
                 _states_of_schema_40(filled)
             if release.schema >= 41:
                 _states_of_schema_41(filled)
+            if release.schema >= 42:
+                _states_of_schema_42(filled)
             with deployment.refusing_settles(), ExitStack() as inserts:
                 _in_doubt(filled, kafka, elasticmq)
                 if release.schema >= 39:
@@ -134,6 +140,9 @@ def _add_later_features(deployment, sinks, redis_url):
             sections["adopt"][table] = sections["adopt"]["notes"] | keys
             sections["cutover"][table] = {"head_start": "30s"}
             deployment.sql(WHOLE_SECONDS.format(table))
+    if release.schema >= 42:
+        sinks["tasks"] = {"type": "local", "jobs": ["schema42"]}
+        sinks["slow"] = sinks["tasks"] | {"history": "7d", "store_error_text": True}
     return sections
 
 
@@ -212,6 +221,20 @@ def _states_of_schema_41(filled):
     wait_until(lambda: deployment.count("outbox", is_claimed), what="the claim of a consumer's long job")
     wait_until(lambda: not filled.redis.xpending("events", "shop")["pending"], what="its acknowledgement")
     wait_until(lambda: not deployment.count("outbox", "sink = 'events'"), what="its settle")
+
+
+def _states_of_schema_42(filled):
+    deployment = filled.deployment
+    deployment.must(deployment.release, "schedules", "pause", "written", "--reason", "for the upgrade")
+    argv = [deployment.release.python, "-P", "-m", "schema42"]
+    filled.job_ids = json.loads(subprocess.check_output(argv, env=deployment.environment, timeout=100))
+    filled.written |= {f"job: {state}": "slow" for state in filled.job_ids}
+
+    def have_their_states():
+        read = "select state from relay.job_state(%s)"
+        return all(deployment.sql(read, job_id) == [(state,)] for state, job_id in filled.job_ids.items())
+
+    wait_until(have_their_states, what="a job in each state")
 
 
 @contextmanager

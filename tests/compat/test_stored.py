@@ -9,10 +9,11 @@ from functools import partial
 import pytest
 import requests
 
+from relay import job_state
 from tests.compat.deployment import Deployment, copies, in_stream
 from tests.compat.filled import IN_DOUBT, JID, fill
 from tests.compat.releases import PREVIOUS, TREE, with_migration
-from tests.servers.base import LOCALHOST, wait_until
+from tests.servers.base import LOCALHOST, autocommit, wait_until
 from tests.servers.postgres import new_database
 
 pytestmark = pytest.mark.timeout(900)
@@ -85,6 +86,14 @@ COMMANDS = {
         "cutover recover notes --renamed nothing",
         "cutover rollback chores --yes --json",
     ],
+    42: [
+        "messages show --dedupe-key retrying --payload --json",
+        "schedules pause due --reason none --json",
+        "schedules run written --json",
+        "schedules resume written --json",
+        "schedules resume no-such-schedule",
+        "apply --unless-replaced --json",
+    ],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
@@ -128,7 +137,12 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     filled, deployment = just_filled, just_filled.deployment
     assert {sink for (sink,) in deployment.sql("select sink from relay.claims")} >= set(IN_DOUBT)
     deployment.must(TREE, "migrate")
+    (deployment.folder / "relay.toml").rename(deployment.folder / "replaced.toml")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
+    if release.schema >= 42:
+        assert_jobs_have_their_states_and_attempts(filled)
+        assert deployment.sql("select name, reason from relay.schedule_pauses") == [("written", "for the upgrade")]
+        deployment.must(TREE, "schedules", "resume", "written")
     if release.schema >= 40:
         positions = dict(deployment.sql("select name, next_tick from relay.schedules"))
         assert_failures_are_listed_and_hold_their_key(deployment)
@@ -138,18 +152,7 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
         assert deployment.count("delayed_jobs") == 1
         conditions = deployment.sql(CONDITIONS)
         deployment.sql("update relay.head_starts set claim_condition = null")
-    (deployment.folder / "healed").touch()
-    steps = [
-        "apply", "resume paused", "dead requeue --all --yes", "messages now --state later --state retrying --yes",
-        "keys release stuck --sink keys",
-    ]  # fmt: skip
-    if release.schema >= 20:
-        steps += ["release-hold --all"]
-        deployment.sql("update todo set run_at = now()")
-    if release.schema >= 40:
-        steps += ["keys release failing --sink billing"]
-    for step in steps:
-        deployment.must(TREE, *step.split())
+    free_what_waits(deployment)
     with deployment.relay(TREE):
         if release.schema >= 20:
             wait_until(lambda: not deployment.sql("select from todo"), what="the last native job being moved")
@@ -170,7 +173,7 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     payloads["jobs"] = [json.dumps(json.loads(job)["args"]) for job in filled.redis.lrange("queue:default", 0, -1)]
     payloads["once"] = [record.value for record in kafka.read(filled.topic)]
     payloads["fifo"] = [message["Body"] for message in elasticmq.take(filled.queue)]
-    for sink in ("file", "keys", "paused", "nowhere", "billing"):
+    for sink in ("file", "keys", "paused", "nowhere", "billing", "slow"):
         payloads[sink] = [copy["data"] for copy in deployment.in_file(sink)]
     found = {(sink, name): count for sink in payloads for name, count in copies(payloads[sink]).items()}
     assert found == {(sink, name): 1 for name, sink in filled.written.items()}
@@ -191,6 +194,11 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
         sent = {one["relay.schedule"]: datetime.fromisoformat(one["relay.tick"]) for one in ticks}
         assert sent == dict.fromkeys(positions, positions["due"])
         assert deployment.sql("select next_tick from relay.schedules") == [(positions["written"],)] * 2
+    if release.schema >= 42:
+        assert states_of_jobs(filled) == {name: {"slow": "done"} for name in filled.job_ids}
+        # The tree knows the release's file only if both compute the same digest.
+        restart = deployment.must(TREE, "--config", "replaced.toml", "apply", "--unless-replaced", "--json")
+        assert json.loads(restart.stdout)["replaced"]
 
 
 @pytest.mark.long
@@ -202,12 +210,44 @@ def test_what_a_release_stores_in_the_new_schema_is_delivered_once(
         test_each_message_is_delivered_once(release, filled, kafka, elasticmq)
 
 
+def free_what_waits(deployment):
+    (deployment.folder / "healed").touch()
+    steps = [
+        "apply", "resume paused", "dead requeue --all --yes", "messages now --state later --state retrying --yes",
+        "keys release stuck --sink keys",
+    ]  # fmt: skip
+    if deployment.release.schema >= 20:
+        steps += ["release-hold --all"]
+        deployment.sql("update todo set run_at = now()")
+    if deployment.release.schema >= 40:
+        steps += ["keys release failing --sink billing"]
+    for step in steps:
+        deployment.must(TREE, *step.split())
+
+
 def assert_failures_are_listed_and_hold_their_key(deployment):
     stored = ["events.later", *["events.long"] * (deployment.release.schema >= 41), "events.made"]
     for command, kinds in (("dead", ["events.bad"]), ("messages", stored)):
         listed = deployment.must(TREE, command, "list", "--sink", "billing", "--json").stdout
         assert sorted(re.findall(r'"kind": ?"(.*?)"', listed)) == kinds
     assert deployment.sql("select relay.is_key_waiting('billing', 'failing')") == [(True,)]
+
+
+def states_of_jobs(filled):
+    with autocommit(filled.deployment.url) as conn:
+        return {name: job_state(conn, job_id).sinks for name, job_id in filled.job_ids.items()}
+
+
+def assert_jobs_have_their_states_and_attempts(filled):
+    assert states_of_jobs(filled) == {state: {"slow": state} for state in filled.job_ids}
+    for command, state, numbers in (("dead", "dead", [1, 2]), ("messages", "retrying", [1])):
+        for options in ([], ["--payload"]):
+            shown = filled.deployment.must(TREE, command, "show", filled.job_ids[state], "--json", *options)
+            attempts = json.loads(shown.stdout)["failed_attempts"]
+            assert [one["attempt"] for one in attempts] == numbers
+            for one in attempts:
+                assert "in bill" in one["traceback"]
+                assert ("ValueError: no such customer" in one["traceback"]) == bool(options)
 
 
 def fields(value, path=""):
