@@ -157,11 +157,15 @@ def test_a_role_that_claims_with_grants_of_its_own_keeps_claiming(release, relea
     assert released.sql(may_call) == [(True,)]
 
 
+@with_migration
 def test_a_role_that_settles_with_grants_of_its_own_keeps_settling(release, released):
     if release.schema < 40:
         pytest.skip("it may lack the function that stores failures")
     role = f"settler_{released.url.rpartition('_')[2]}"
-    released.sql(f"create role {role}; grant execute on function relay.remember, relay.store_failure to {role}")
+    functions = "relay.remember, relay.store_failure"
+    if release.schema >= 42:
+        functions += ", relay.add_attempt, relay.store_job_failure"
+    released.sql(f"create role {role}; grant execute on function {functions} to {role}")
     released.must(TREE, "migrate")
     for function in ("add_attempt", "store_job_failure"):
         may_call = f"select has_function_privilege('{role}', 'relay.{function}'::regproc, 'execute')"
