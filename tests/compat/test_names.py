@@ -54,8 +54,13 @@ CHANGED_BY_20 = [
 """Differences from the release of schema 2 that are accepted."""
 CHANGED_BY_25 = [r"\.batch_messages = 1000$"]
 """Kafka sinks take larger batches. tests/unit/kafka/test_options.py checks that other sinks do not."""
-SAME_MEANING = [r"\.a(publish|enqueue|cancel|reschedule)(_many)?: Parameter default was changed: require_transaction$"]
-"""None means True, except on Django's connection, which these functions refused."""
+SAME_MEANING = [
+    # None means True, except on Django's connection, which these functions refused.
+    r"\.a(publish|enqueue|cancel|reschedule)(_many)?: Parameter default was changed: require_transaction$",
+    # It is inherited from Celery, which griffe does not load.
+    r"\.Celery\.producer_or_acquire: Public object was removed: ",
+]
+"""Differences that no program notices."""
 
 TOML = re.compile(r"^ *```toml\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 ACCEPTED_BY_2 = {
