@@ -232,14 +232,18 @@ select distinct on (key_hash, t.key)
 
 -- name: lock_stuck_keys
 -- Lock those of these keys that are stuck, unless they are blocked or on hold. A later statement must read their parked
--- messages: until the row is locked, other transactions may add some.
-select sink, key_hash, key_digest
-  from relay.stuck_keys
- where sink = %(sink)s and retry_at is not null and hold is null
-   and key_hash = any(array(select relay.hash_of(k, null) from unnest(%(keys)s::text[]) k))
-   and key = any(%(keys)s::text[])
- order by key_hash, key_digest
-   for update
+-- messages: until the row is locked, other transactions may add some. Keys are locked in the order of their hashes.
+-- Statistics count no dead rows, so the planner would take a scan of a whole index for cheap. Each key therefore gets a lookup of
+-- its own, and "is true" rules out the index stuck_keys_due.
+select k.*
+  from unnest(array(select distinct relay.hash_of(k, null) from unnest(%(keys)s::text[]) k order by 1)) as wanted (key_hash)
+ cross join lateral (
+       select k.sink, k.key_hash, k.key_digest
+         from relay.stuck_keys k
+        where k.sink = %(sink)s and k.key_hash = wanted.key_hash
+          and (k.key = any(%(keys)s::text[]) and k.retry_at is not null and k.hold is null) is true
+        order by k.key_digest
+          for update) k
 
 -- name: lock_due_keys
 -- Like lock_stuck_keys, for the keys whose backoff is over. Run by maintenance, not by a settle.
@@ -250,17 +254,23 @@ select sink, key_hash, key_digest
  limit %(keys)s
    for update skip locked
 
+-- name: locked_keys
+-- The rows of the keys that one of the two statements above has locked, each by a lookup of its own.
+select k.*, locked.nth
+  from unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) with ordinality as locked (sink, key_hash, key_digest, nth)
+ cross join lateral (select k.ctid as place, k.sink, k.key_hash, k.key from relay.stuck_keys k
+                      where k.sink = locked.sink and k.key_hash = locked.key_hash and k.key_digest = locked.key_digest
+                     offset 0) k
+
 -- name: lock_waiting
 -- Lock the parked messages with the lowest ids of each locked key. This is a statement of its own because an update would skip
 -- a row that is being changed. Such a row is returned without a ctid, and nothing behind it may be unparked. Waiting for it
 -- could take long: an open transaction may be cancelling it. The ctid is compared again because older minor versions of
 -- PostgreSQL follow an updated row to its new place without that check.
-select locked.nth, waiting.id,
+select k.nth, waiting.id,
        (select case when o.ctid = waiting.place then o.ctid end
           from relay.outbox o where o.ctid = waiting.place for update skip locked)
-  from unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) with ordinality
-       as locked (sink, key_hash, key_digest, nth)
-  join relay.stuck_keys k on k.sink = locked.sink and k.key_hash = locked.key_hash and k.key_digest = locked.key_digest
+  from ({settle/locked_keys}) k
  cross join lateral (
        select o.ctid as place, o.id
          from relay.outbox o
@@ -270,10 +280,9 @@ select locked.nth, waiting.id,
 
 -- name: postpone_keys
 -- Retry soon those locked keys whose next message another transaction has locked.
-update relay.stuck_keys k
+update relay.stuck_keys
    set retry_at = clock_timestamp() + interval '1 second'
-  from unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) as locked (sink, key_hash, key_digest)
- where k.sink = locked.sink and k.key_hash = locked.key_hash and k.key_digest = locked.key_digest
+ where ctid = any(array(select k.place from ({settle/locked_keys}) k))
 
 -- name: unpark_waiting
 -- Unpark these messages of locked keys, and delete the keys that have no parked message left. Probes of a destination get its
@@ -285,15 +294,14 @@ with next as (
          returned_xid = pg_current_xact_id()::text::bigint
    where ctid = any(array(select unnest(%(ctids)s::tid[])))
   returning id, sink, key
-), last as (
-  select sink, key, relay.hash_of(key, null) as key_hash, max(id) as id from next group by sink, key
+), keys as materialized (
+  select k.place, last.id as last_id
+    from ({settle/locked_keys}) k
+    left join (select sink, key, max(id) as id from next group by sink, key) last on last.sink = k.sink and last.key = k.key
 ), moved as (
   update relay.stuck_keys k
-     set upto = last.id, retry_at = clock_timestamp() + interval '10 minutes', destination = null, hold = null
-    from last
-   where k.sink = last.sink and k.key_hash = last.key_hash and k.key = last.key
+     set upto = keys.last_id, retry_at = clock_timestamp() + interval '10 minutes', destination = null, hold = null
+    from keys
+   where k.ctid = keys.place and keys.last_id is not null
 )
-delete from relay.stuck_keys k
- using unnest(%(sinks)s::text[], %(hashes)s::bigint[], %(digests)s::bytea[]) as locked (sink, key_hash, key_digest)
- where k.sink = locked.sink and k.key_hash = locked.key_hash and k.key_digest = locked.key_digest
-   and not exists (select from last where last.sink = k.sink and last.key_hash = k.key_hash and last.key = k.key)
+delete from relay.stuck_keys where ctid = any(array(select place from keys where last_id is null))

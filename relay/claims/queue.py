@@ -181,6 +181,11 @@ class Queue(ABC):
         self._sizer.took(len(answer.rows), claim.size)
         return claim
 
+    def scan_starts(self) -> dict[str, Any]:
+        """Return the statement parameters with which a search skips the messages that are gone. Connects first."""
+        self._watermarks.follow(self._database)
+        return {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
+
     @abstractmethod
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
         """Claim the messages that a search found, as far as they are free. In an ordered sink, the claim has as many

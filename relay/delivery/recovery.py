@@ -42,10 +42,10 @@ class Recovery:
         return Purpose(self._searches.take(), self._circuit.reason is not None)
 
     def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
-        started = time.monotonic()
+        queue, started = self._queue, time.monotonic()
         try:
-            found = find(self._queue.database, self._queue.shared.settings.name, search, limit)
-            claim = self._queue.claim_found(found, token) if found else None
+            found = find(queue.database, queue.shared.settings.name, search, limit, queue.scan_starts())
+            claim = queue.claim_found(found, token) if found else None
         finally:
             self._searches.claimed(time.monotonic() - started)
         if claim is None:

@@ -105,7 +105,8 @@ def walk(database: Database, settings: Settings) -> None:
         while reap(database):
             pass
     with patch.object(searches, "SAMPLED", BATCH), patch.object(parking, "SAMPLED", BATCH):
-        assert all(searches.find(database, name, searches.SAMPLE, BATCH) for name in ("rows", "keys"))
+        for name, claims in {"rows": rows, "keys": shards}.items():
+            assert searches.find(database, name, searches.SAMPLE, BATCH, claims.scan_starts())
         note_destinations(database, settings, rows, shards)
     run(settings.database.url, SUSPECT)
     shards.release(taken(shards), unknown=False, reason=None)

@@ -7,6 +7,7 @@ import pytest
 from tests.compat.test_planted_breaks import BREAKS
 from tests.e2e.test_planted_bugs import CHANGES, TESTS
 from tests.harness.patched import ROOT
+from tests.model.planted import PLANTS
 from tests.tiers import ENGINE
 
 
@@ -17,6 +18,12 @@ def test_a_planted_bug_fits(name: str) -> None:
     file, test = TESTS[name]
     assert file.startswith(ENGINE), "`make test-engine` would miss it"
     assert f"\ndef {test}(" in (ROOT / "tests" / file).read_text()
+
+
+@pytest.mark.parametrize("name", PLANTS)
+def test_a_planted_bug_of_the_model_checker_fits(name: str) -> None:
+    for file, old, _, *times in PLANTS[name].changes:
+        assert (ROOT / file).read_text().count(old) == (times[0] if times else 1)
 
 
 @pytest.mark.parametrize("name", BREAKS)

@@ -2,6 +2,7 @@
 
 import json
 import math
+from collections import Counter
 from contextlib import ExitStack, closing
 from unittest.mock import Mock
 
@@ -10,6 +11,7 @@ import pytest
 
 from relay.admin.apply import apply
 from relay.claims import queue, start_hint, watermarks
+from relay.claims.outages import searches
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.delivery.active import ClaimOrigin
@@ -26,6 +28,7 @@ from sinks.base import DELIVERED, Retry
 from sinks.testing import message
 from tests.harness.buffers import metered, quiet_server  # noqa: F401
 from tests.harness.walk import run
+from tests.servers.postgres import DEFAULT_VERSION, OLDEST_VERSION
 
 SINKS = {
     "rows": {"type": "memory"},
@@ -42,6 +45,7 @@ insert into relay.outbox (sink, kind, key, payload, run_at, expires_at)
 select s.name, 'old', 'old ' || n, to_json(repeat('x', 1000)), clock_timestamp() + interval '10 ms', now()
   from generate_series(1, {rows}) n, relay.sinks s;
 update relay.outbox set run_at = null, due_at = run_at;
+update relay.outbox set run_at = 'infinity' where sink = 'keys';
 delete from relay.outbox;
 insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at)
 select 'keys', hashtextextended(n::text, 7), repeat('x', 500) || n, 0, now()
@@ -55,6 +59,18 @@ select 'a relay', -n, 'rows', gen_random_uuid(), repeat('x', 500), 1, now(), now
 delete from relay.running_jobs;
 do $$ begin for n in 1 .. {rows} loop update relay.paces set taken = taken + 1; commit; end loop; end $$
 """
+# Vacuum counts only live rows. So the planner takes a table for tiny, and a scan of a whole index for cheap.
+STATISTICS = """
+insert into relay.outbox (sink, kind, key, payload) select 'keys', 'live', n, '1' from generate_series(1, 3 * {live}) n;
+update relay.outbox set run_at = (array[null, now(), 'infinity']::timestamptz[])[id % 3 + 1];
+insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at) select 'keys', n, n, 0, now() from generate_series(1, {live}) n;
+insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
+select gen_random_uuid(), 'rows', '', now(), now(), '{{}}' from generate_series(1, {live});
+vacuum analyze relay.outbox, relay.stuck_keys, relay.claims, relay.paces, relay.running_jobs;
+delete from relay.outbox;
+delete from relay.stuck_keys;
+delete from relay.claims
+"""
 WORK = """
 insert into relay.outbox (sink, kind, key, payload, run_at)
 select s.name, 'new', gen_random_uuid(), '1', case when n = 2 then clock_timestamp() + interval '1 ms' end
@@ -64,10 +80,11 @@ FREQUENT = {
     *("claims/claim_rows", "claims/claim_shards", "claims/sink_bounds", "claims/watermarks", "turns/state"),
     *("process/poll", "maintenance/next_due", "maintenance/promote", "settle/lock_due_keys", "floors/raise"),
     *("stats/sinks", "stats/counts", "stats/oldest", "rate_limits/state", "rate_limits/take"),
-    *("rate_limits/begin_read", "rate_limits/end_read", "running/report"),
+    *("settle/lock_stuck_keys", "settle/lock_waiting", "settle/unpark_waiting"),
+    *("rate_limits/begin_read", "rate_limits/end_read", "running/report", "searches/find"),
 }
-ROWS_A_PAGE = {"stats/counts": 10, "turns/find_groups": 40}
-"""The statements that still read a page for so many dead rows: of stuck keys, and of groups without a message."""
+ROWS_A_PAGE = {"stats/counts": 3, "turns/find_groups": 40}
+"""The statements that still read a page for so many dead rows: of stuck keys and their messages, and of groups without a message."""
 
 
 def long_job():
@@ -107,7 +124,8 @@ class Relay:
             self.jobs.report(self.database)
             assert self.limiter.allowance(1).messages
             assert self.limiter.take(1, None)
-            for one in self.queues:
+            for name, one in zip(SINKS, self.queues, strict=True):
+                searches.find(self.database, name, searches.SAMPLE, 10, one.scan_starts())
                 while claim := one.claim(1):
                     one.settle(claim, one.decide(claim, [outcomes[one].pop() if outcomes[one] else DELIVERED]))
 
@@ -116,13 +134,19 @@ class Relay:
             return conn.execute("select from relay.outbox limit 1").rowcount
 
     def pages(self):
-        for _ in range(4):  # The bounds catch up.
-            self.work()
-        with metered(TABLES) as meter:
-            self.work()
-        return meter.most
+        """The most pages of each statement, whether the statistics know of no live rows or of a few."""
+        most = Counter()
+        for live in (0, 3):
+            run(self.url, *STATISTICS.format(live=live).split(";\n"))
+            for _ in range(4):  # The bounds catch up.
+                self.work()
+            with metered(TABLES) as meter:
+                self.work()
+            most |= meter.most
+        return most
 
 
+@pytest.mark.parametrize("postgres", [OLDEST_VERSION, DEFAULT_VERSION], indirect=True)
 @pytest.mark.usefixtures("quiet_server")
 def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_database_url, redis_url, monkeypatch):
     # No timer hides a search, and none adds a full one.
