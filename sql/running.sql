@@ -9,9 +9,11 @@ with jobs as materialized (
                        %(keys)s::text[], %(attempts)s::integer[], %(seconds)s::float8[])
                 as j (number, sink, id, message_id, kind, key, attempt, seconds)
 ), own as materialized (
-  select r.ctid as place, r.number, r.id, r.valid_until, r.cancelled_at
-    from relay.running_jobs r
-   where r.relay = %(relay)s and r.number = any(%(reported)s::bigint[])
+  select r.*
+    from unnest(%(reported)s::bigint[]) as reported (number)
+   cross join lateral (select r.ctid as place, r.number, r.id, r.valid_until, r.cancelled_at from relay.running_jobs r
+                        where r.relay = %(relay)s and r.number = reported.number
+                       offset 0) r
 ), cancelled as materialized (
   select r.sink, r.message_id, r.cancelled_at from relay.running_jobs r where r.cancelled_at is not null and r.id is null
 ), ended as (

@@ -63,7 +63,8 @@ do $$ begin for n in 1 .. {rows} loop update relay.paces set taken = taken + 1; 
 STATISTICS = """
 insert into relay.outbox (sink, kind, key, payload) select 'keys', 'live', n, '1' from generate_series(1, 3 * {live}) n;
 update relay.outbox set run_at = (array[null, now(), 'infinity']::timestamptz[])[id % 3 + 1];
-insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at) select 'keys', n, n, 0, now() from generate_series(1, {live}) n;
+insert into relay.stuck_keys (sink, key_hash, key, upto, retry_at)
+select 'keys', n, n, 0, now() from generate_series(1, {live}) n;
 insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
 select gen_random_uuid(), 'rows', '', now(), now(), '{{}}' from generate_series(1, {live});
 vacuum analyze relay.outbox, relay.stuck_keys, relay.claims, relay.paces, relay.running_jobs;
@@ -84,7 +85,7 @@ FREQUENT = {
     *("rate_limits/begin_read", "rate_limits/end_read", "running/report", "searches/find"),
 }
 ROWS_A_PAGE = {"stats/counts": 3, "turns/find_groups": 40}
-"""The statements that still read a page for so many dead rows: of stuck keys and their messages, and of groups without a message."""
+"""The statements that still read a page for so many dead rows: of stuck keys, and of groups without a message."""
 
 
 def long_job():
@@ -146,7 +147,7 @@ class Relay:
         return most
 
 
-@pytest.mark.parametrize("postgres", [OLDEST_VERSION, DEFAULT_VERSION], indirect=True)
+@pytest.mark.parametrize("postgres", [DEFAULT_VERSION, OLDEST_VERSION], indirect=True)
 @pytest.mark.usefixtures("quiet_server")
 def test_no_frequent_statement_reads_more_with_ten_times_the_dead_rows(relay_database_url, redis_url, monkeypatch):
     # No timer hides a search, and none adds a full one.
