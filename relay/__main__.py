@@ -44,7 +44,9 @@ def main() -> None:
         command = next((word for word in sys.argv[1:] if not word.startswith("-")), None)
         extra = command if command in OWN_EXTRAS else "relay"
         sys.exit(f"{OWN_ENVIRONMENT}\nError: not installed: {', '.join(missing)}; run: {install_command(extra)}")
-    atexit.register(gc.freeze)  # Otherwise each command would scan all imported objects before it exits.
+    # Imports create many objects and no garbage. Scanning them, also at exit, slows a short command down.
+    gc.set_threshold(100_000)
+    atexit.register(gc.freeze)
     _import_own_sinks()
     from relay.cli import main as run
 

@@ -60,8 +60,8 @@ from sinks.runtime.hosting.watcher import WATCHER, Phase
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 FULL_COLLECTION_INTERVAL_S = 60.0
-"""Seconds between full garbage collections. Python's own trigger counts objects, so it may keep the broker clients and
-the exceptions of an outage for hours."""
+"""Seconds between full garbage collections. With our threshold Python would wait for hours, and keep the broker clients
+and the exceptions of every outage until then."""
 INTERRUPT_WAIT_S = 0.7
 """Seconds for an interrupt to reach a job, and for the settle after its end."""
 ECHO_S = 1.0
@@ -72,8 +72,13 @@ LEAVE_WAIT_S = 1.0
 
 
 def tune_garbage_collector() -> None:
-    """Exempt the imported modules from collections. A full one stops all threads, for as long as it scans."""
+    """Make the garbage collector scan a batch about once, not a dozen times.
+
+    A message in flight is about ten container objects, and none of them is garbage. With the default thresholds,
+    scanning them takes a sixth of a relay's CPU time.
+    """
     gc.freeze()
+    gc.set_threshold(100_000)
 
 
 def _wait(wait: Callable[[float | None], object], deadline: float) -> None:

@@ -43,6 +43,7 @@ ATTRIBUTES = (
     (json_text, "_encode"),
     (json_text, "_has_default"),
     (Events, "relay_logger"),
+    (MAIN_THREAD, "_has_application"),
     (MAIN_THREAD, "is_lent"),
     (STOP_SIGNAL, "received_at"),
     (WATCHER, "longest_cleanup_s"),

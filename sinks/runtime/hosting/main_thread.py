@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import signal
 import threading
@@ -16,6 +17,10 @@ from sinks.basics.events import RELAY_HANDLER
 
 T = TypeVar("T")
 
+APPLICATION_THRESHOLD: Final = 2000
+"""The garbage collector's threshold once an application is imported: Python 3.13's default. The relay's own is far
+higher, which suits its many small objects. An application's garbage may be few and large ones."""
+
 
 class MainThread:
     """Lends the main thread to the application. Outside `serving`, the application's code runs in the caller's."""
@@ -23,6 +28,7 @@ class MainThread:
     def __init__(self) -> None:
         self._wake: Callable[[], None] | None = None
         self._signals: Collection[int] = ()
+        self._has_application = False
         self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._lock = threading.Lock()
         self.is_lent = False
@@ -60,6 +66,9 @@ class MainThread:
         """Run the calls that wait. Only the main thread may call this."""
         while self._pending:
             function, result = self._pending.popleft()
+            if not self._has_application:  # Only once, because the application may set its own.
+                self._has_application = True
+                gc.set_threshold(APPLICATION_THRESHOLD)
             try:
                 result.set_result(self._run(function))
             except BaseException as error:  # noqa: BLE001 - passed on through the future
