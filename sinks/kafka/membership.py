@@ -120,10 +120,21 @@ class Membership:
 
     def _close(self) -> None:
         with suppress(KafkaException):
+            self._serve_callbacks()
+        with suppress(KafkaException):
             self.consumer.close()
         if self._listing is not None:
             wait([self._listing])
         self._admin = None
+
+    def _serve_callbacks(self) -> None:
+        """Run the callback of a rebalance that has begun since the last poll.
+
+        `close` would run it too, and then a second one for its own revocation. librdkafka can end the membership
+        between the two. The second then waits for an answer for ever, and holds the GIL, which freezes the process.
+        """
+        while (item := self.consumer.poll(0)) is not None and item.error():
+            pass
 
     def _on_commit(self, error: Any, partitions: list[TopicPartition]) -> None:
         if self._has_left:
