@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Collection, Iterator, Mapping
-from functools import cached_property, partial
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from celery.app import control
@@ -40,29 +40,11 @@ class _Waiting(NamedTuple):
     payload: str | None
 
 
-class Inspect(control.Inspect):
-    """The class of `app.control.inspect()`."""
-
-    def scheduled(self, *args: Any, **options: Any) -> Any:
-        replies = super().scheduled(*args, **options)
-        if self.destination or self.pattern:
-            return replies
-        if not (scheduled := [_as_scheduled(task) for task in _waiting(self.app, only_scheduled=True)]):
-            return replies
-        if self.callback:
-            self.callback({NODE: scheduled})
-        return {**(replies or {}), NODE: scheduled}
-
-
 class Control(control.Control):
-    """The class of `app.control`, which `AsyncResult.revoke` and the command `celery control` call too."""
-
-    @cached_property
-    def inspect(self) -> Any:
-        return self.app.subclass_with_self(Inspect, reverse="control.inspect")
+    """The class of `app.control`, which `AsyncResult.revoke`, `celery control` and `celery inspect` call too."""
 
     def broadcast(self, command: str, arguments: Any = None, *more: Any, **options: Any) -> Any:
-        """Send a command to the workers. One that revokes tasks first cancels those that wait in the outbox."""
+        """Send a command to the workers. The outbox takes part in those that revoke tasks or list scheduled ones."""
         if command == "revoke" and arguments and self.app._uses_outbox():
             ids = [str(one) for one in maybe_list(arguments.get("task_id")) or []]
             if 0 < len(ids) == self._revoke(ids) and not (arguments.get("terminate") or options.get("reply")):
@@ -71,7 +53,11 @@ class Control(control.Control):
             stamps = arguments["headers"]
             stamps = stamps if isinstance(stamps, Mapping) else dict(one.split("=", 1) for one in stamps)
             self._revoke([task.headers["id"] for task in _waiting(self.app) if _has_stamp(task, stamps)])
-        return super().broadcast(command, arguments, *more, **options)
+        replies = super().broadcast(command, arguments, *more, **options)
+        is_for_all = not (any(more) or options.get("destination") or options.get("pattern"))
+        if command == "scheduled" and options.get("reply") and is_for_all:
+            return [*(replies or ()), *self._scheduled(options.get("callback"))]
+        return replies
 
     def purge(self, connection: Any = None) -> int:
         """Discard the waiting tasks, in the outbox and in the broker, and return their number."""
@@ -80,6 +66,14 @@ class Control(control.Control):
         return discarded + int(super().purge(connection) or 0)
 
     discard_all = purge
+
+    def _scheduled(self, callback: Any) -> list[dict[str, Any]]:
+        """Return the outbox's reply to the command `scheduled`, if it has such tasks."""
+        if not (tasks := [_as_scheduled(task) for task in _waiting(self.app, only_scheduled=True)]):
+            return []
+        if callback:
+            callback({NODE: tasks})
+        return [{NODE: tasks}]
 
     def _purge_outbox(self, queues: Collection[str]) -> int:
         app = self.app
