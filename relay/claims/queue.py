@@ -25,7 +25,7 @@ from relay.claims.large_messages import read
 from relay.claims.outages.circuit import Circuit
 from relay.claims.outages.destinations import Destinations
 from relay.claims.outages.parking import unpark_surplus, write_destinations
-from relay.claims.outages.searches import Found
+from relay.claims.outages.searches import SAMPLED, Found, Search
 from relay.claims.outcomes import sanitize
 from relay.claims.priority.chooser import PriorityChooser
 from relay.claims.priority.shares import PRIORITIES, Share
@@ -181,10 +181,13 @@ class Queue(ABC):
         self._sizer.took(len(answer.rows), claim.size)
         return claim
 
-    def scan_starts(self) -> dict[str, Any]:
-        """Return the statement parameters with which a search skips the messages that are gone. Connects first."""
+    def find(self, search: Search, limit: int) -> list[Found]:
+        """Return up to `limit` ready messages for a search, the newest first. They may be claimed."""
         self._watermarks.follow(self._database)
-        return {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
+        starts = {**self._bounds.params(), "watermarks": list(self._watermarks.snapshot.after)}
+        wanted = {"sink": self.shared.settings.name, "newest": search.newest, "random": search.random}
+        rows = self._database.query(statement("searches/find"), starts | wanted | {"sampled": SAMPLED})
+        return sorted({found for row in rows if (found := Found(*row)).id != search.skip_id}, reverse=True)[:limit]
 
     @abstractmethod
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from relay.claims.claim import Claim
 from relay.claims.outages.pools import Pooling
-from relay.claims.outages.searches import Search, Searches, find
+from relay.claims.outages.searches import Search, Searches
 from relay.claims.queue import Queue
 from relay.claims.settlement import Settlement
 from relay.delivery.active import Purpose, Sent
@@ -44,7 +44,7 @@ class Recovery:
     def search(self, search: Search, limit: int, token: UUID) -> Claim | None:
         queue, started = self._queue, time.monotonic()
         try:
-            found = find(queue.database, queue.shared.settings.name, search, limit, queue.scan_starts())
+            found = queue.find(search, limit)
             claim = queue.claim_found(found, token) if found else None
         finally:
             self._searches.claimed(time.monotonic() - started)

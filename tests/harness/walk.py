@@ -104,9 +104,9 @@ def walk(database: Database, settings: Settings) -> None:
         expire(settings.database.url, claim.token)
         while reap(database):
             pass
-    with patch.object(searches, "SAMPLED", BATCH), patch.object(parking, "SAMPLED", BATCH):
-        for name, claims in {"rows": rows, "keys": shards}.items():
-            assert searches.find(database, name, searches.SAMPLE, BATCH, claims.scan_starts())
+    with patch("relay.claims.queue.SAMPLED", BATCH), patch.object(parking, "SAMPLED", BATCH):
+        for claims in rows, shards:
+            assert claims.find(searches.SAMPLE, BATCH)
         note_destinations(database, settings, rows, shards)
     run(settings.database.url, SUSPECT)
     shards.release(taken(shards), unknown=False, reason=None)

@@ -7,13 +7,11 @@ number of failing messages in front keeps back the ones behind them.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
-from relay.basics.statements import statement
 from relay.claims.batch_size import UNSENT
 from relay.claims.outages.circuit import PROBE_MESSAGES
-from relay.database.connection import Database
 from relay.runtime.timers import period_s
 from sinks.base import DELIVERED, Outcome, Reject
 
@@ -52,17 +50,6 @@ class Found(NamedTuple):
     ctid: bytes
     shard: int
     key_hash: int
-
-
-def find(database: Database, sink: str, search: Search, limit: int, starts: Mapping[str, Any]) -> list[Found]:
-    """Return up to `limit` ready messages of a sink, the newest first. They may be claimed.
-
-    Args:
-        starts: the result of `Queue.scan_starts`.
-    """
-    wanted = {**starts, "sink": sink, "newest": search.newest, "random": search.random, "sampled": SAMPLED}
-    found = {Found(*row) for row in database.query(statement("searches/find"), wanted)}
-    return sorted((one for one in found if one.id != search.skip_id), reverse=True)[:limit]
 
 
 class Searches:

@@ -125,8 +125,8 @@ class Relay:
             self.jobs.report(self.database)
             assert self.limiter.allowance(1).messages
             assert self.limiter.take(1, None)
-            for name, one in zip(SINKS, self.queues, strict=True):
-                searches.find(self.database, name, searches.SAMPLE, 10, one.scan_starts())
+            for one in self.queues:
+                one.find(searches.SAMPLE, 10)
                 while claim := one.claim(1):
                     one.settle(claim, one.decide(claim, [outcomes[one].pop() if outcomes[one] else DELIVERED]))
 
