@@ -273,7 +273,7 @@ class Queue(ABC):
         return decide(claim, outcomes, self._settings, self.shared.destinations)
 
     def is_one_call(self, claim: Claim, settlement: Settlement) -> bool:
-        """Return whether `settle` needs one call: all is delivered, no cut-over runs, and it is the first try."""
+        """Return whether one statement can settle: all is delivered, no cut-over runs, and it is the first try."""
         has_ledger = claim.receipts is not None and claim.receipts.ledger is not None
         return settlement.is_plain and not has_ledger and self._unconfirmed_token != claim.token
 
@@ -302,7 +302,7 @@ class Queue(ABC):
         return self._take(answer, limit, token)
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
-        self._count_for_upkeep(len(claim.rows))  # Before the settle, so that the bounds see at least this claim.
+        self._count_for_upkeep(len(claim.rows))  # Before the settle, as the bounds only advance to an open claim.
         return settle_params(claim, settlement.delivered, has_history=self._has_history) | self._regroup_params(claim)
 
     def _require_end(self, claim: Claim, settled: Settled | None) -> None:

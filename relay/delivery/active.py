@@ -16,7 +16,9 @@ from sinks.base import Cancellation, Outcome
 from sinks.contract.concurrency import Origin
 
 LONGEST_WAIT_S = 1.0
-"""A message that has not started this many seconds after its claim is given back."""
+"""The most seconds for which a claimed job waits for its start. It is then given back, so that any worker can claim it.
+A worker that has claims also sleeps no longer than this.
+"""
 
 
 class Purpose(NamedTuple):
@@ -81,6 +83,6 @@ class Sent:
     certain: bool = True
     """False if an earlier try had an unknown outcome: a copy of that request may still be under way."""
     is_overlapped: bool = False
-    """True if other sends ran beside this one, so that a later one may have opened the circuit."""
+    """True if other sends may have run beside this one, so that one of them may have opened the circuit meanwhile."""
     surplus: Collection[str] = ()
     """The destinations that work but are slow. The settle leaves their messages parked."""

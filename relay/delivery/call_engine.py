@@ -30,11 +30,12 @@ from sinks.runtime.scheduling.jobs import CANCELLED, PREFETCH_S, ScheduledJob, j
 from sinks.runtime.scheduling.scheduler import Scheduler
 
 MOST_BATCHES = 3
-"""A worker stops claiming once its claims have this many times `batch_bytes`. The last batch is kept for idle
-destinations. Stuck jobs and the two largest claims do not count, so that huge, slow messages do not stop the others.
+"""A worker stops claiming once its claims have this many times `batch_bytes`. Claims with a stuck job and the two
+largest claims do not count, so that huge, slow messages do not stop the others. The scheduler's limit is one
+`batch_bytes` lower, which leaves room for destinations that have no running call.
 """
 LEAST_AHEAD_S = 0.005
-"""Without a backlog, a worker claims ahead only the jobs for this many seconds, which is about the time of a claim."""
+"""The lower bound of `_ahead_s` without a backlog, in seconds. A claim takes about that long."""
 QUICK_TURN_S = 0.002
 """If slots become free at shorter intervals than these seconds, a worker must claim far ahead to keep them busy."""
 
@@ -58,7 +59,7 @@ class CallEngine(Engine):
         self._call_s = 0.0
         """The mean duration, in seconds, of the calls that were collected last."""
         self._split: tuple[Sequence[ScheduledJob], Sequence[ScheduledJob]] | None = None
-        """The lanes of the newest claim, and the last attempts that must be given back before these lanes start."""
+        """The lanes of the newest claim, and the jobs that `split_off_waiting` took out of them, for `_start_split`."""
         self._scheduled: list[ActiveClaim] = []
         """In an ordered sink, the claims that still own their whole shards."""
         self._suspects = Suspects(queue.in_flight)
@@ -124,7 +125,9 @@ class CallEngine(Engine):
             self._claimer.look_again()
 
     def _delete_cancelled(self, job: ScheduledJob) -> None:
-        """Delete a cancelled job's message. The operator's command leaves one with a `dedupe_key`, or a broker's."""
+        """Delete a cancelled job's message. The operator's command has usually done that, but not if the message has a
+        `dedupe_key`, or was still in a broker.
+        """
         claim, number = cast(ClaimOrigin, job.origin).active.claim, job.message.id
         shard = next(row.shard or 0 for row in claim.rows if row.id == number)
         self.queue.database.run(statement("running/delete_message"), {"sink": claim.sink, "shard": shard, "id": number})
@@ -182,7 +185,9 @@ class CallEngine(Engine):
         return sum(sizes[:-2]) < MOST_BATCHES * self._settings.batch_bytes
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
-        """Narrow the claims of long jobs to their keys. Return True if other workers' narrowing has freed keys."""
+        """Let other workers claim the other keys in the shards of this worker's long jobs. After an empty claim, return
+        True if other workers have done the same, so that a further claim may find messages.
+        """
         long_since = time.monotonic() - LONGEST_WAIT_S
         self._scheduled = [one for one in self._scheduled if one.claim.token in self.queue.in_flight]
         long = [one.claim for one in self._scheduled if one.received_at < long_since and not one.claim.waiting]
@@ -217,7 +222,8 @@ class CallEngine(Engine):
     def _ahead_after(self, claim: Claim) -> float:
         """Return the value of `_ahead_s` after this claim.
 
-        If the claim's newest message has hardly waited, there is no backlog, and another relay may have a free slot.
+        If the claim's newest message has hardly waited, there is no backlog. The worker then claims few jobs ahead,
+        because another relay may have a free slot for them.
         """
         if not self._settings.runs_jobs or self._call_s < QUICK_TURN_S * self._scheduler.slots():
             return PREFETCH_S
@@ -231,7 +237,9 @@ class CallEngine(Engine):
         self._scheduled += [active] if active.claim.ordered else []
 
     def _start_split(self, active: ActiveClaim) -> None:
-        """Give back the last attempts that would wait, and only then start the other jobs: one may crash the relay."""
+        """Settle as unsent the jobs that would wait for their last attempt, and only then start the others. One of
+        those may crash the relay, which uses up an attempt of every claimed job.
+        """
         if self._split is None:
             return
         (lanes, waiting), self._split = self._split, None
@@ -267,7 +275,7 @@ class CallEngine(Engine):
 
     @staticmethod
     def _sendable(lanes: Sequence[ScheduledJob]) -> int:
-        """Return the number of messages that may reach the broker."""
+        """Return the number of messages in these lanes that may reach the sink, and so count towards its rate."""
         return sum(1 for first in lanes if first.outcome in (None, DELIVERED) for _ in first.lane())
 
     def _callee(self) -> Concurrent:

@@ -24,12 +24,12 @@ from relay.runtime.timers import Interval, period_s
 from relay.telemetry.metrics import Metrics
 
 SLOW_CLAIM_SHARE = 0.1
-"""A claim that takes more than this fraction of the lease gets a round trip of its own. If it shared one with a settle,
-its time-out would undo the settle, and no heartbeat renews the new lease meanwhile.
+"""If a claim has taken more than this fraction of the lease, the next one does not share a round trip with a settle.
+Its time-out would undo the settle, and no heartbeat renews the new lease meanwhile.
 """
 SLOW_SKIP_S, SKIP_SHARE = 0.02, 0.2
-"""While keys are being sent, a claim may read their whole backlog only to skip it, and find nothing. If that takes
-longer than `SLOW_SKIP_S`, the worker pauses, so that such claims take at most `SKIP_SHARE` of its time.
+"""In an ordered sink, a claim skips the keys that are running. It may read their whole backlog, and find nothing. If
+that takes longer than `SLOW_SKIP_S` seconds, the worker pauses, so that such claims take `SKIP_SHARE` of its time.
 """
 
 
@@ -98,7 +98,7 @@ class Claimer:
             return
         with self._queue.database.held():
             self._queue.settle(claim, settlement)
-        with suppress(RelayError):  # A next claim would do this, but a stop or an open circuit makes none.
+        with suppress(RelayError):  # The next claim does this too, but a stop or an open circuit may prevent it.
             self._abandon_unconfirmed()
 
     def begin(self, claim: Claim, purpose: Purpose, asked_at: float) -> ActiveClaim:
@@ -146,7 +146,7 @@ class Claimer:
         asked_at = time.monotonic()
         self._abandon_unconfirmed()
         token = self._unconfirmed = self._sender.sink.new_token()
-        # A claim's bounds are valid only for the connection that they were checked on.
+        # Keep one connection of the pool. The watermarks and bounds at which a claim starts may not hold on another.
         with self._queue.database.held():
             if purpose.search is None:
                 return self._received(self._queue.claim(limit, token), purpose, asked_at)

@@ -1,4 +1,4 @@
-"""Sorts the jobs that have ended into settles. Only the jobs of a probe wait for each other."""
+"""Sorts the jobs that have ended into settles. Only those of a probe, a search or a key's uploads wait for others."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class EndedJobs(NamedTuple):
 
     jobs: Sequence[ScheduledJob]
     active: ActiveClaim | None = None
-    """Their claim, if the jobs are judged together, as those of a probe are. With None, each call is judged alone."""
+    """Their claim, if `Recovery` must see the jobs as one send, as in a probe. With None, each call is one send."""
     error: BaseException | None = None
     """The unexpected exception of their call."""
 
@@ -71,7 +71,7 @@ class SettleGroups:
         return group
 
     def of(self, collected: Sequence[ScheduledJob], stuck: Collection[ScheduledJob] = ()) -> list[EndedJobs]:
-        """Return the settles that the end of these jobs makes due. A group does not wait for its stuck jobs."""
+        """Return the jobs that can be settled now, with one item for each settle. No group waits for its stuck jobs."""
         settles = [EndedJobs([job for job in collected if job not in self._groups] if self._groups else collected)]
         for job in collected if self._groups else ():
             if (group := self._groups.pop(job, None)) is not None:
@@ -107,7 +107,9 @@ def ids_by_claim(jobs: Iterable[ScheduledJob]) -> dict[ActiveClaim, set[int]]:
 
 
 def pool_refused(ended: EndedJobs, recovery: Recovery) -> None:
-    """Tell `recovery` what each call or probe was refused. The outcomes of refused jobs then say where to park them."""
+    """Report the outcomes of each call or probe to `recovery`, which may put a deferred job into a pool of parked
+    messages (`relay/claims/outages/pools.py`). The job's `outcome` is then replaced by one that names the pool.
+    """
     if ended.error or (
         recovery.is_untroubled and ended.active is None and all(job.outcome is DELIVERED for job in ended.jobs)
     ):
@@ -128,7 +130,8 @@ def pool_refused(ended: EndedJobs, recovery: Recovery) -> None:
 
 
 def sent_of(ended: EndedJobs, ids: dict[ActiveClaim, set[int]]) -> Sent:
-    """Return the result of ended jobs as a `Sent`. They move to a new claim, unless they are all the rest of their own.
+    """Return the result of ended jobs as a `Sent`. A settle ends one whole claim, so the jobs move to a new claim,
+    unless they are exactly what is left of one.
 
     Args:
         ids: the message ids of the jobs, by claim.

@@ -82,7 +82,7 @@ class Engine(ABC):
 
     @abstractmethod
     def _room(self) -> int:
-        """Return the most messages that a settle may claim in its own round trip to the database."""
+        """Return the most messages that the next claim may take. A settle asks too, because it may make that claim."""
 
     def _claim(self, room: int) -> ActiveClaim | float | None:
         """Claim up to `room` messages, and count the claim. The result is that of `Claimer.claim`."""

@@ -57,8 +57,9 @@ class Settler:
         )
 
     def write(self, claim: Claim, write: Callable[[], None]) -> bool:
-        """Call `write` until the database takes it, and claim nothing meanwhile."""
+        """Call `write` until the database takes it. That blocks the worker, so it claims nothing during an outage."""
         is_written = self._calls.retry(write, lost=LostClaim)
+        # If the messages come from several claims, the engine next settles each alone, which reports the lost ones.
         if not is_written and len(claim.sources) < 2:
             self._lost(claim, "it was gone at the settle")
         return is_written

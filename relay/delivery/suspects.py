@@ -1,4 +1,4 @@
-"""A *suspect* is a message that was claimed by two relays when they died. This module decides when a suspect may run.
+"""A *suspect* is a message whose relay has died twice while it was claimed. This module decides when a suspect may run.
 
 A suspect runs beside no other suspect, so that a further death shows which one is the cause. It does run beside long
 jobs, because waiting for them would stop the sink. Around its start, the worker briefly claims nothing.
@@ -62,7 +62,7 @@ class Suspects:
         return left_s if left_s > 0 and len(self._in_flight) > 1 else current
 
     def postponement(self) -> Retry:
-        """Return the outcome of a suspect that was not admitted. A crash would count against it if it stayed."""
+        """Return the outcome of a suspect that was not admitted. It must not stay claimed: the other one may crash."""
         now = time.monotonic()
         self._postponed_until = max(self._postponed_until, now) + SPACING_S
         return Retry(POSTPONED, self._postponed_until - now, counted=False)

@@ -82,6 +82,7 @@ class Origin:
     own_max_attempts: Mapping[int, int] = field(default_factory=dict, kw_only=True)
     """The `max_attempts` of the messages that have their own, by id."""
     unstarted: int = field(default=0, init=False)
+    """The number of its messages that wait in a scheduler."""
 
 
 @dataclass(slots=True, eq=False)

@@ -100,7 +100,9 @@ class BrokerLease:
         self.until = until
         """The `time.monotonic()` from which another consumer may have the records."""
         self.keys_since = keys_since
-        """Waiting keys that were read after this `time.monotonic()` include all failures that precede these records."""
+        """The `time.monotonic()` by which other consumers have stored their failures that precede these records. An
+        earlier read of the keys that wait in the outbox may miss some.
+        """
         self.is_ending = False
         """True once none of the records may start, because they are about to go to another consumer."""
 

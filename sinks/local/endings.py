@@ -40,7 +40,7 @@ DONE: Final = Ending(base.DELIVERED)
 
 
 class Failures(NamedTuple):
-    """What a sink does about a job's exception."""
+    """The hooks and options with which a sink turns a job's exception into an `Ending`."""
 
     hooks: Mapping[str, Callable[..., Any]]
     wait: Wait
@@ -68,7 +68,7 @@ class Failures(NamedTuple):
 
     def _conclude(self, error: BaseException, message: Message) -> Ending:
         if isinstance(error, Misfit) and not self._rejects_misfits(message.kind):
-            # A destination of their own parks these messages, while the others of their kind go on.
+            # Defer to a made-up destination, so that only payloads with this mismatch are parked, and not their kind.
             return Ending(base.Defer(str(error), f"{message.kind} (arguments {error.group:08x})"))
         request = _request_in(error)
         outcome = _requested_outcome(request or error, message.kind)

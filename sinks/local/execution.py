@@ -25,7 +25,9 @@ _NOTHING: Final = object()
 
 @dataclass(slots=True, eq=False)
 class Execution(Running):
-    """Calls a handler in a thread, a task or a child process. It interrupts it at most once, to let it clean up."""
+    """One call of a handler, in a thread, a task or a child process. It gets at most one interrupt, so that its cleanup
+    can finish.
+    """
 
     packages: Collection[str] = ()
     must_stop: bool = False
@@ -33,7 +35,7 @@ class Execution(Running):
     stop_outcome: Outcome | None = None
     """The outcome if the handler now ends with an exception."""
     programs: Programs = field(default_factory=Programs)
-    """The programs that the job has started, as far as they are known."""
+    """The subprocesses and helper threads that the job has started, as far as they are known."""
     task: asyncio.Task[Any] | None = None
     """The task of an async handler; None before and after its run."""
     interrupter: Interrupter | None = None

@@ -129,7 +129,7 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             run.cancel()
 
     def longest_send(self, batch: base.Batch) -> float:
-        return math.inf  # The watcher reports jobs that do not end.
+        return math.inf  # `/livez` learns of jobs that do not end from the watcher, and not from this limit.
 
     def close(self) -> None:
         self._is_open = False

@@ -120,7 +120,9 @@ class Dispatcher:
         return scheduled
 
     def drop_waiting(self, is_leaving: Callable[[BrokerLease], bool]) -> None:
-        """Give back the jobs of leaving leases that are not taken. The next consumer then knows that they never ran."""
+        """Release to the broker each job that is not `taken` and whose lease `is_leaving`. The next consumer then knows
+        that the job never ran.
+        """
         fetched, kept = self.jobs, list[FetchedJob]()
         fetched.end_holds()
         while fetched.has_ready:

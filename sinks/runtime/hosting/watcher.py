@@ -1,4 +1,4 @@
-"""The keeper of time limits: one thread that stops the running jobs of a process, and gives up its blocking calls."""
+"""The watcher: one thread that stops a process's jobs at a timeout or a shutdown, and enforces other time limits."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Watched(ABC):
 
     @abstractmethod
     def kill(self) -> None:
-        """Kill the processes of the job, because the relay exits."""
+        """Kill the processes of the job, because its time to clean up is over, or the relay exits."""
 
     @abstractmethod
     def is_cleaning_up(self) -> bool:
@@ -57,7 +57,7 @@ class Watched(ABC):
 
 
 class Watcher:
-    """The register of running jobs and time limits. Its thread runs from `start` until `finish`, and their end."""
+    """The register of running jobs and time limits. After `finish`, its thread runs on until none of them is left."""
 
     def __init__(self) -> None:
         self.runs: dict[Hashable, Watched] = {}

@@ -1,4 +1,6 @@
-"""The scheduler's jobs, calls and feeds. A *lane* is a chain of jobs that must run in order."""
+"""The scheduler's jobs, calls and feeds. A *lane* is a chain of jobs that must run in order. A job is *given back* if
+its feed's owner collects it without an outcome, usually because it has not started. That uses up no attempt.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ PREFETCH_S: Final = 0.25
 GATHER_S: Final = 0.003
 """The seconds for which a delivery waits to be collected with others. Calls that began together often end together."""
 BACKLOG_GATHER_S: Final = 0.05
-"""The same while enough jobs wait to keep the slots busy. A crash repeats the deliveries of that time."""
+"""The seconds of that wait while enough jobs are queued to keep the slots busy. A crash repeats these deliveries."""
 RESERVATION_S: Final = 2.0
 """A feed's reservation of a slot ends this many seconds after its owner last asked for `room`."""
 CANCELLED: Final = Reject("cancelled by an operator")
@@ -86,11 +88,12 @@ class Feed:
     first_end: float = math.inf
     """The earliest end of a call that has not been collected."""
     collect_at: float = math.inf
+    """The latest time for the next collection. It is 0 if something cannot wait, such as a failure."""
     announced: float = math.inf
-    """The time of the next collection that the owner was last told."""
+    """The `due_at` that the owner was last told. `on_due` is called only for an earlier time."""
 
     def due_at(self) -> float:
-        """Return the time of the next collection. While enough jobs wait, it can be made with the next fetch."""
+        """Return the time of the next collection. It is later while enough jobs wait, so that more share a settle."""
         gathered = self.first_end + (BACKLOG_GATHER_S if self.waiting > self.low_water else GATHER_S)
         return gathered if gathered < self.collect_at else self.collect_at
 

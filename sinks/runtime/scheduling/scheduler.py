@@ -70,6 +70,7 @@ class _Destination:
     message_bytes: int = 0
     """The mean size of the messages in its latest call."""
     full_since: float = math.inf
+    """The `time.monotonic()` since which it has been short of slots; infinite if it is not."""
     pace: _Pace = field(default_factory=_Pace)
 
 
@@ -78,8 +79,9 @@ class Scheduler:
 
     Args:
         sink: returns that instance, which its owner may replace.
-        messages: the limit on the running jobs plus one feed's waiting ones. As many again may wait in its lanes.
-        size: once the running calls have this many bytes, only idle destinations get a slot, if there are several.
+        messages: the most jobs that run, or wait for a slot in one feed. As many again may wait behind them in lanes.
+        size: a limit on the bytes of the running calls, in a sink with several destinations. Beyond it, a destination
+            gets a slot only if it has no running call.
     """
 
     def __init__(self, sink: Callable[[], Concurrent], judge: Judge, messages: int, size: float) -> None:
@@ -114,8 +116,8 @@ class Scheduler:
         """Return how many jobs to fetch now: enough for the free slots, and enough to keep the slots busy for `ahead_s`
         seconds. The waiting jobs of `slow` destinations do not count, because they cannot fill other slots.
 
-        The stock is refilled once half of it has started, or at once with `top_up`, which is for a fetch that costs no
-        round trip of its own. While all slots are in use, the feeds take turns.
+        Jobs are fetched ahead only once half of those fetched ahead have started. With `top_up` they always are, which
+        is for a fetch that costs no round trip of its own. While all slots are in use, the feeds take turns.
         """
         capacity = self._sink().capacity()
         with self._lock:
@@ -324,7 +326,7 @@ class Scheduler:
             self._startable[one] = None
 
     def _next_calls(self, now: float) -> list[ScheduledCall]:
-        """Begin calls while there are slots, each for the destination that has the fewest."""
+        """Give each free slot to the destination with the fewest running calls. Return the new calls, for `_start`."""
         calls = []
         while self._startable:
             one = min(self._startable, key=_rank) if len(self._startable) > 1 else next(iter(self._startable))
