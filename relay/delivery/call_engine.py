@@ -113,7 +113,8 @@ class CallEngine(Engine):
         if self._link is not None:
             self._link.receive(jobs)
         for job in [job for job in jobs if job.cause is CANCELLED]:
-            self._calls.retry(partial(self._delete_cancelled, job), lost=LostClaim)
+            with suppress(SchemaMismatch):  # The collected jobs must reach a settle, or their claims would never end.
+                self._calls.retry(partial(self._delete_cancelled, job), lost=LostClaim)
         self._time_calls(jobs)
         stuck = self._scheduler.stuck_jobs(self._feed)
         self._with_stuck_job = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck}

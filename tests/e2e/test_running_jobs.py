@@ -119,6 +119,22 @@ def test_a_cancelled_job_keeps_its_keys_until_it_has_ended(request, outbox, cli,
     assert (sorted(shop.numbers("begun")), shop.numbers("failed")) == ([0, 1, 2, 9], [0])
 
 
+def test_a_cancelled_job_that_ends_while_the_schema_does_not_fit_leaves_no_claim(request, outbox, cli):
+    shop = Shop(outbox, new_broker(request, "table"), cleanup_timeout="200ms", lease="4s", send_timeout="2s")
+    with outbox.relay() as relay:
+        with shop.gate("gate"):
+            shop.write({"n": 0, "gate": "gate"}, dedupe_key="report")
+            (one,) = listed(cli, 1)
+            cli("messages", "cancel", "--running", str(one["id"]), "--yes")
+            wait_until(lambda: relay.events("handler_stuck"), what="the job being stuck")
+            outbox.sql("alter table relay.outbox rename to away")
+        wait_until(lambda: not outbox.count(table="claims"), timeout=40, what="the end of the claim")
+        outbox.sql("alter table relay.away rename to outbox")
+        shop.write({"n": 1})
+        outbox.wait_until_empty()
+    assert shop.numbers("begun") == [0, 1]
+
+
 def test_a_job_from_a_broker_is_listed_stopped_and_acknowledged(request, outbox, cli):
     shop = Shop(outbox, new_broker(request, "redis"), concurrency=1)
     outbox.sql("alter function relay.store_job_failure rename to away")  # Otherwise the outbox would take the job over.
