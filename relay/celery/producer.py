@@ -33,7 +33,8 @@ def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
         if is_sending_group() or not hasattr(group.app, "outbox_options") or group.app.conf.task_always_eager:
             return apply(group, *args, **options)
         collected: list[tuple[Send, bool]] = []
-        token = _group.set(collected)
+        children = parent.request.children if (parent := group.app.current_worker_task) else []
+        earlier_children, token = len(children), _group.set(collected)
         try:
             try:
                 result = apply(group, *args, **options)
@@ -42,6 +43,7 @@ def in_one_write(apply: Callable[..., Any]) -> Callable[..., Any]:
             for (app, alone), alike in groupby(collected, lambda one: (one[0].app, one[1])):
                 transactions.write(app, [send for send, _ in alike], alone=alone)
         except BaseException:
+            del children[earlier_children:]  # Otherwise `collect()` would wait for tasks that were never sent.
             end([send for send, _ in collected], "dropped")
             raise
         return result

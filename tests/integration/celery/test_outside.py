@@ -201,3 +201,11 @@ def test_without_database_and_broker_a_group_raises_kombus_error(new_app, engine
         app.add.apply_async(outbox=False)
     with pytest.raises(OperationalError):
         celery.group(app.add.s(1), app.add.s(2), app=app).delay()
+
+    @app.task(bind=True, shared=False)
+    def parent(self):
+        with pytest.raises(OperationalError):
+            celery.group(app.add.s(1), app.add.s(2), app=app).delay()
+        return len(self.request.children)
+
+    assert parent.apply().get() == 0
