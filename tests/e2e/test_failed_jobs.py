@@ -62,6 +62,8 @@ def test_each_failed_attempt_has_its_time_and_traceback(request, outbox, way, ex
     for kind in (*dead, "waits", "recovers"):  # By SQL, so only the worker knows what the jobs declare.
         shop.write({"secret": SECRET}, kind=kind, key=kind, headers='{"customer": "7"}')
     with outbox.relay() as relay:
+        # A job that is still in the broker has no row, so the counts below do not wait for it.
+        wait_until(lambda: any(one["outcome"] == "done" for one in relay.events("job_ended")), timeout=60)
         wait_until(
             lambda: outbox.count(table="dead") == len(dead) and outbox.count("attempts = 1") == outbox.count() == 1
         )
