@@ -80,8 +80,8 @@ def test_size_and_contents(docker: Engine, relay_image: str, relay_base: str) ->
     tools = "for tool in gcc cc make pip pip3 git curl wget; do command -v $tool; done; true"
     assert docker("run", "--rm", "--network", "none", relay_image, "sh", "-c", tools) == ""
     libraries = (
-        "import botocore, confluent_kafka, nats, nkeys, pika, psycopg, redis, yaml, relay.statements; "
-        "print(relay.statements.folder())"
+        "import botocore, confluent_kafka, nats, nkeys, pika, psycopg, redis, yaml, relay.basics.statements; "
+        "print(relay.basics.statements.folder())"
     )
     folder = docker("run", "--rm", "--network", "none", "--read-only", relay_image, "python", "-c", libraries)
     assert folder.endswith("/site-packages/relay/sql")
