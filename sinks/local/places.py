@@ -123,10 +123,11 @@ def _exits(listed: list[dis.Instruction]) -> Iterator[int]:
     """Yield the calls of `__exit__(None, None, None)`, and what awaits those of `__aexit__`."""
     nones, is_exit = 0, False
     for one in listed:
+        is_none = one.opname.startswith("LOAD_") and one.argrepr == "None"  # The name depends on Python's version.
         if one.opname in ("PRECALL", "CALL"):
             is_exit = is_exit or nones >= 3
-        elif one.opname not in ("GET_AWAITABLE", "LOAD_CONST", "SEND"):
+        elif not is_none and one.opname not in ("GET_AWAITABLE", "PUSH_NULL", "SEND"):
             is_exit = False
         if is_exit:
             yield one.offset
-        nones = nones + 1 if one.opname == "LOAD_CONST" and one.argval is None else 0
+        nones = nones + 1 if is_none else 0
