@@ -214,7 +214,8 @@ def test_python_names_and_signatures_stay(release):
 def test_a_plug_in_still_passes_the_contract_suite(release, tmp_path):
     environment = install_plugins(tmp_path, release.schema)
     for python in (release.python, sys.executable):
-        argv = [python, "-m", "pytest", "-q", "contract_of_file_sink.py"]
+        # Without a folder of its own, pytest would take the time to delete what earlier runs have left.
+        argv = [python, "-m", "pytest", "-q", f"--basetemp={tmp_path / 'temporary'}", "contract_of_file_sink.py"]
         alone = environment | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
         done = subprocess.run(argv, cwd=tmp_path, env=alone, capture_output=True, text=True, check=False, timeout=100)
         assert done.returncode == 0, done.stdout
