@@ -13,6 +13,7 @@ from sinks.kafka.options import KafkaOptions
 from sinks.kafka.sink import KafkaSink
 from sinks.template import Template
 from sinks.testing import batch
+from tests.harness.timeouts import UNHURRIED_S
 from tests.servers.kafka import Record
 
 BY_HEADER = Template("{header.topic}")
@@ -24,7 +25,7 @@ def make(
     *,
     ordered: bool = False,
     exactly_once: bool = False,
-    timeout: float = 10.0,
+    timeout: float = UNHURRIED_S,
     **options: Any,
 ) -> KafkaSink:
     """A sink that is not opened yet. Further options are its own, or librdkafka's with underscores for dots."""

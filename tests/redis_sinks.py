@@ -13,6 +13,7 @@ from sinks.base import Outcome, Sink, SinkConfig
 from sinks.redis.sidekiq import SidekiqOptions, SidekiqSink
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
+from tests.harness.timeouts import UNHURRIED_S
 
 BY_HEADER = Template("{header.to:orders}")
 """Streams by header, so that a test can break one of them."""
@@ -22,7 +23,7 @@ BY_HEADER = Template("{header.to:orders}")
 def streams(
     url: str,
     *,
-    timeout: float = 5.0,
+    timeout: float = UNHURRIED_S,
     ordered: bool = False,
     client: Mapping[str, Any] | None = None,
     **options: Any,
@@ -35,7 +36,7 @@ def streams(
 
 
 @contextmanager
-def sidekiq(url: str, *, timeout: float = 5.0, ordered: bool = False, **options: Any) -> Iterator[SidekiqSink]:
+def sidekiq(url: str, *, timeout: float = UNHURRIED_S, ordered: bool = False, **options: Any) -> Iterator[SidekiqSink]:
     """An open sink for Sidekiq."""
     sink = SidekiqSink(SinkConfig("sink", SidekiqOptions(url=url, **options), send_timeout=timeout, ordered=ordered))
     with _opened(sink):

@@ -203,6 +203,7 @@ class ClaimHistory:
             session.begin()
             record = claim_log.record(token, found.close(), now_ms)
             (report,) = session.client.deliver([record], deadline, together=True)
+            claim_log.check(report)
             if report is not None:
                 raise SinkUnavailable(f"claim {token} could not be closed in time", unknown=False)
             session.commit(deadline)

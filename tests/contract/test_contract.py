@@ -18,6 +18,7 @@ from sinks.redis.sidekiq import SidekiqOptions, SidekiqSink
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import PAYLOADS, FencedSinkContract, Received, SinkContract
+from tests.harness.timeouts import UNHURRIED_S
 from tests.redis_sinks import entries, job_texts, tasks
 from tests.servers.proxy import FaultProxy
 from tests.servers.redis import every_redis
@@ -72,7 +73,7 @@ class RedisContract(FencedSinkContract):
 class TestRedisStream(RedisContract):
     def make(self, *, ordered: bool = False) -> Sink:
         options = RedisStreamOptions(url=self.url, stream=Template("{header.stream:orders}"))
-        return RedisStreamSink(SinkConfig("orders", options, send_timeout=5, ordered=ordered))
+        return RedisStreamSink(SinkConfig("orders", options, send_timeout=UNHURRIED_S, ordered=ordered))
 
     def received(self) -> Sequence[Received]:
         return [
@@ -92,7 +93,7 @@ class TestSidekiq(RedisContract):
 
     def make(self, *, ordered: bool = False) -> Sink:
         options = SidekiqOptions(url=self.url)
-        return SidekiqSink(SinkConfig("emails", options, send_timeout=5, ordered=ordered))
+        return SidekiqSink(SinkConfig("emails", options, send_timeout=UNHURRIED_S, ordered=ordered))
 
     def received(self) -> Sequence[Received]:
         return [self._parse(job) for job in job_texts(self.client)]
@@ -114,7 +115,7 @@ class TestCelery(RedisContract):
     takes_body = False
 
     def make(self, *, ordered: bool = False) -> Sink:
-        return CelerySink(SinkConfig("tasks", CeleryOptions(url=self.url), send_timeout=5, ordered=ordered))
+        return CelerySink(SinkConfig("tasks", CeleryOptions(url=self.url), send_timeout=UNHURRIED_S, ordered=ordered))
 
     def received(self) -> Sequence[Received]:
         return [

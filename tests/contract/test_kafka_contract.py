@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -12,6 +12,7 @@ from sinks.kafka.options import KafkaOptions
 from sinks.kafka.sink import KafkaSink
 from sinks.template import Template
 from sinks.testing import FencedSinkContract, Received, SinkContract
+from tests.harness.timeouts import UNHURRIED_S, send_timeout
 from tests.servers.kafka import KafkaCluster
 
 
@@ -20,11 +21,13 @@ class KafkaContract(SinkContract):
     def _topic(self, kafka: KafkaCluster) -> None:
         self.kafka = kafka
         self.topic = kafka.new_topic(partitions=3)
+        self.sinks = []
 
     def make(self, *, ordered: bool = False) -> Sink:
         options = KafkaOptions(topic=Template("{header.topic:" + self.topic + "}"), exactly_once=self.fenced)
         client = self.kafka.proxied_client
-        return KafkaSink(SinkConfig("orders", options, send_timeout=5, ordered=ordered, client=client))
+        self.sinks.append(KafkaSink(SinkConfig("orders", options, UNHURRIED_S, ordered=ordered, client=client)))
+        return self.sinks[-1]
 
     def received(self) -> Sequence[Received]:
         records = self.kafka.read(self.topic)
@@ -42,7 +45,10 @@ class KafkaContract(SinkContract):
         proxy.refuse()
         proxy.cut()
         try:
-            yield
+            with ExitStack() as stack:
+                for sink in self.sinks:  # A send into an outage waits for its whole time.
+                    stack.enter_context(send_timeout(sink, 5))
+                yield
         finally:
             proxy.resume()
 

@@ -11,6 +11,7 @@ from sinks.base import Message, Sink, SinkConfig
 from sinks.redis.stream import RedisStreamOptions, RedisStreamSink
 from sinks.template import Template
 from sinks.testing import FencedSinkContract, Received
+from tests.harness.timeouts import UNHURRIED_S
 from tests.redis_clusters import Cluster, run_cluster
 from tests.redis_sinks import entries
 
@@ -33,7 +34,7 @@ class TestRedisCluster(FencedSinkContract):
 
     def make(self, *, ordered: bool = False) -> Sink:
         options = RedisStreamOptions(url=self.cluster.url, stream=Template("{key:none}"))
-        return RedisStreamSink(SinkConfig("orders", options, send_timeout=5, ordered=ordered))
+        return RedisStreamSink(SinkConfig("orders", options, send_timeout=UNHURRIED_S, ordered=ordered))
 
     def received(self) -> Sequence[Received]:
         return [

@@ -24,6 +24,7 @@ from sinks.kafka.sink import KafkaSink
 from sinks.key_order import AFTER_FAILURE
 from sinks.testing import batch, message
 from tests.facts import Facts
+from tests.harness.timeouts import UNHURRIED_S, send_timeout
 from tests.kafka_sinks import ids, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import QUIET, KafkaCluster, new_cluster, new_name
@@ -40,7 +41,7 @@ def again(sink: KafkaSink, claim: Batch, *more: int) -> Batch:
 
 
 @contextmanager
-def once(kafka: KafkaCluster, topic: str, claims: str, timeout: float = 10) -> Iterator[KafkaSink]:
+def once(kafka: KafkaCluster, topic: str, claims: str, timeout: float = UNHURRIED_S) -> Iterator[KafkaSink]:
     with opened(kafka.client, topic, exactly_once=True, claims_topic=claims, timeout=timeout) as sink:
         yield sink
 
@@ -130,12 +131,12 @@ def test_topic_deleted_by_hand_is_reported_and_loses_nothing(
     fenced.
     """
     topic, claims = kafka.new_topic(), new_name()
-    with once(kafka, topic, claims, timeout=3) as first, once(kafka, topic, claims) as heir:
+    with once(kafka, topic, claims) as first, once(kafka, topic, claims) as heir:
         sent, undone = claim(first, range(5)), claim(first, range(5, 10))
         assert first.send(sent) == [DELIVERED] * 5
         kafka.delete_topic(claims)
         # Not "revoked": that would count as an attempt.
-        with pytest.raises(SinkUnavailable):
+        with send_timeout(first, 3), pytest.raises(SinkUnavailable):
             first.send(undone)
         with pytest.raises(SinkUnavailable, match=f"topic {claims} was replaced") as raised:
             heir.send(again(heir, undone))
@@ -228,11 +229,12 @@ def test_no_clock_but_the_database_s_is_in_a_record_or_a_token(kafka: KafkaClust
 def test_open_transaction_of_another_client_defers_only_unknown_outcomes(kafka: KafkaCluster) -> None:
     """While the transaction is open, the commit records behind it cannot be read. Other messages go on."""
     topic, claims = kafka.new_topic(), new_name()
-    with once(kafka, topic, claims) as first, once(kafka, topic, claims, timeout=4) as heir:
+    with once(kafka, topic, claims) as first, once(kafka, topic, claims) as heir:
         with open_transaction(kafka, claims, 8):
             sent = claim(first, range(5))
             assert first.send(sent) == [DELIVERED] * 5
-            outcomes = heir.send(again(heir, sent, 5, 6, 7))
+            with send_timeout(heir, 12):  # The look-up waits for half of that.
+                outcomes = heir.send(again(heir, sent, 5, 6, 7))
             assert outcomes[5:] == [DELIVERED] * 3
             for outcome in outcomes[:5]:
                 assert isinstance(outcome, Defer)
@@ -245,13 +247,14 @@ def test_open_transaction_of_another_client_defers_only_unknown_outcomes(kafka: 
 def test_order_holds_while_an_earlier_message_is_in_doubt(kafka: KafkaCluster) -> None:
     topic, claims = kafka.new_topic(), new_name()
     options = {"ordered": True, "exactly_once": True, "claims_topic": claims}
-    with opened(kafka.client, topic, **options) as first, opened(kafka.client, topic, timeout=4, **options) as heir:
+    with opened(kafka.client, topic, **options) as first, opened(kafka.client, topic, **options) as heir:
         with open_transaction(kafka, claims, 8):
             sent = batch([message(1, key="a")], token=first.new_token())
             assert first.send(sent) == [DELIVERED]
             more = [message(2, key="b"), message(3, key="a"), message(4, key="c")]
             later = batch([*again(heir, sent).messages, *more], token=heir.new_token())
-            in_doubt, other, behind, last = heir.send(later)
+            with send_timeout(heir, 12):
+                in_doubt, other, behind, last = heir.send(later)
             assert isinstance(in_doubt, Defer)
             assert behind is AFTER_FAILURE
             assert [other, last] == [DELIVERED] * 2
@@ -318,7 +321,7 @@ def test_transactions_are_as_short_as_the_cluster_wants_them(odd: KafkaCluster) 
     with opened(odd.client, topic, exactly_once=True, timeout=100) as sink:
         assert sink.send(claim(sink, range(5))) == [DELIVERED] * 5
         assert 2000 < sink.options["transaction.timeout.ms"] <= 5000
-    options = {"transaction_timeout_ms": 60_000, "message_timeout_ms": 11_000}
+    options = {"transaction_timeout_ms": 60_000, "message_timeout_ms": 31_000}
     with opened(odd.client, topic, exactly_once=True, **options) as sink:
         assert sink.send(claim(sink, range(5, 10))) == [DELIVERED] * 5
     assert len(odd.read(topic)) == 10

@@ -55,7 +55,7 @@ def test_killed_sender_leaves_no_second_copy_and_no_gap(kafka: KafkaCluster) -> 
         topic = kafka.new_topic(partitions=3)
         number, token = killed_while_sending(kafka, topic)
         last = batch([message(number + at, message_id=UUID(int=number + at)) for at in range(10)], token=token)
-        with opened(kafka.client, topic, exactly_once=True, timeout=20) as heir:
+        with opened(kafka.client, topic, exactly_once=True) as heir:
             assert heir.send(again(last)) == [DELIVERED] * 10
         assert sorted(UUID(one).int for one in ids(kafka.read(topic))) == list(range(number + 10))
 
@@ -121,8 +121,8 @@ def test_sender_that_stalls_before_its_commit_is_fenced(kafka: KafkaCluster, mon
     topic = kafka.new_topic(partitions=3)
     stalled = Stalled(monkeypatch)
     with (
-        opened(kafka.client, topic, exactly_once=True, timeout=20) as heir,
-        opened(kafka.client, topic, exactly_once=True, timeout=20) as zombie,
+        opened(kafka.client, topic, exactly_once=True) as heir,
+        opened(kafka.client, topic, exactly_once=True) as zombie,
         ThreadPoolExecutor(1, thread_name_prefix="zombie") as pool,
     ):
         first = claim(zombie, range(100))
@@ -157,7 +157,7 @@ def test_commit_whose_answer_was_lost_is_known_to_the_next_owner(
                 sink.send(one)
         assert raised.value.unknown
         assert sink.send(one) == [DELIVERED] * 5
-    with opened(kafka.client, topic, exactly_once=True, timeout=20) as heir:
+    with opened(kafka.client, topic, exactly_once=True) as heir:
         later = again(one)
         assert heir.send(batch([*later.messages, message(9)], token=heir.new_token())) == [DELIVERED] * 6
     assert len(kafka.read(topic)) == 6
@@ -167,8 +167,8 @@ def test_token_that_was_made_without_a_session_may_have_been_closed(kafka: Kafka
     """Without a session, a sender is not fenced when its claim is closed. So it reads the commit record first."""
     topic = kafka.new_topic()
     with (
-        opened(kafka.client, topic, exactly_once=True, timeout=20) as heir,
-        opened(kafka.client, topic, exactly_once=True, timeout=20) as zombie,
+        opened(kafka.client, topic, exactly_once=True) as heir,
+        opened(kafka.client, topic, exactly_once=True) as zombie,
     ):
         before = claim(zombie, range(5))
         zombie.close()
@@ -185,8 +185,8 @@ def test_token_that_was_made_without_a_session_may_have_been_closed(kafka: Kafka
 def test_sender_that_stalls_between_two_commits_is_fenced(kafka: KafkaCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     topic = kafka.new_topic()
     with (
-        opened(kafka.client, topic, exactly_once=True, timeout=20) as heir,
-        opened(kafka.client, topic, exactly_once=True, timeout=20) as zombie,
+        opened(kafka.client, topic, exactly_once=True) as heir,
+        opened(kafka.client, topic, exactly_once=True) as zombie,
         ThreadPoolExecutor(1, thread_name_prefix="zombie") as pool,
     ):
         first = claim(zombie, range(6))

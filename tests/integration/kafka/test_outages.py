@@ -16,7 +16,7 @@ from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
 from tests.facts import Facts
 from tests.harness.clock import ENDLESS_S
-from tests.harness.timeouts import send_timeout
+from tests.harness.timeouts import UNHURRIED_S, send_timeout
 from tests.kafka_sinks import assert_in_order, deliver_all, make, opened
 from tests.servers.base import wait_until
 from tests.servers.kafka import KafkaCluster, new_cluster, new_name
@@ -39,7 +39,7 @@ def _running(single: KafkaCluster) -> None:
 
 def unhurried(sink: KafkaSink) -> AbstractContextManager[object]:
     """Seconds for sends that must succeed: a broker that has just started is slow at its first transaction."""
-    return send_timeout(sink, 30)
+    return send_timeout(sink, UNHURRIED_S)
 
 
 @pytest.mark.one_case

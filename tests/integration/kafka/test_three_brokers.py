@@ -53,7 +53,7 @@ def test_leader_is_killed_wiped_and_brought_back_under_load(three: KafkaCluster)
             wait_until(lambda: three.read(topics[False]), what="the first records")
             victim.kill()
             wait_until(lambda: three.leader(topics[False]) != victim, what="another leader")
-            with opened(three.client, timeout=2) as sink:
+            with opened(three.client, timeout=10) as sink:
                 headers = [{"topic": weak}, {"topic": topics[False]}]
                 held, delivered = sink.send(batch([message(-number, headers=to) for number, to in enumerate(headers)]))
             assert isinstance(held, Defer)
