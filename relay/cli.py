@@ -79,6 +79,7 @@ SECTIONS: Final = {
     },
     "Move from another queue": {
         "adopt": LazyCommand("adopt:adopt", "Inspect another library's job table before adopting it."),
+        "compare": LazyCommand("compare:compare", "Compare what the relay would send with what Kafka has now."),
         "cutover": LazyCommand("cutover:cutover", "Move an adopted queue to its sink in steps, or roll back."),
         "verify": LazyCommand("verify:verify", "Compare the jobs that a cut-over moved with the broker."),
     },

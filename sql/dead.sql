@@ -59,7 +59,7 @@ select convert_to(payload::text, getdatabaseencoding()), body from relay.dead wh
 -- Move dead messages back under their ids, which keeps their place in the order. The trigger sets the shard, as the number of
 -- shards may have changed. If a live message has the dedupe_key, the insert is skipped and the message stays dead. With `again`,
 -- a message gets a new message_id and loses its claim tokens, so every broker treats it as new. An expiry that has passed is
--- dropped: the operator wants the message sent.
+-- dropped, and so is an adoption's refusal: the operator wants the message sent.
 with batch as (
   select * from relay.dead where id = any(%(ids)s) order by id for update
 ), moved as (
@@ -67,7 +67,8 @@ with batch as (
                             deaths, prior_tokens, last_error, past_errors, created_at, expires_at, copies, priority,
                             failed_attempts, error_texts)
   overriding system value
-  select id, sink, kind, key, payload, body, headers, case when %(again)s then {dead/next_message_id} else message_id end,
+  select id, sink, kind, key, payload, body, case when headers ? 'relay.refused' then headers - 'relay.refused' else headers end,
+         case when %(again)s then {dead/next_message_id} else message_id end,
          clock_timestamp(), max_attempts, dedupe_key, deaths, case when not %(again)s then prior_tokens end, error,
          past_errors || format('%%s, after %%s attempts: %%s',
                                to_char(died_at at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'), attempts, error),

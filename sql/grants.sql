@@ -47,6 +47,7 @@ begin
     grant execute on function relay.find_job, relay.cancel_job, relay.reschedule_job, relay.has_scheduled_jobs, relay.is_unattended
        to relay_writer;
     grant execute on function relay.job_state, relay.cancel_kind, relay.reschedule_kind to relay_writer;
+    grant execute on function relay.note_source_tables, relay.wake_adoption to relay_writer;
     -- Not for relay_consumer: storing a failure writes a message to any sink.
     grant execute on function relay.store_failure, relay.is_key_waiting to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;
@@ -78,7 +79,7 @@ begin
                               relay.reschedule, relay.hold_of, relay.publish_with_priority, relay.enqueue_with_priority,
                               relay.cancel_task
        to relay_worker;
-    grant execute on function relay.run_schedule to relay_worker;
+    grant execute on function relay.run_schedule, relay.note_source_tables to relay_worker;
     grant execute on function relay.store_failure, relay.store_job_failure, relay.is_key_waiting, relay.add_attempt to relay_worker;
     grant execute on function relay.job_state, relay.cancel_kind, relay.reschedule_kind, relay.is_job_id, relay.job_ids
        to relay_worker;
@@ -105,7 +106,7 @@ begin
                     positions, failures)
          on relay.history_batches to %1$I;
       grant select (name, cron, timezone, kind, next_tick, last_tick, error) on relay.schedules to %1$I;
-      grant select on relay.schedule_pauses to %1$I;
+      grant select on relay.schedule_pauses, relay.source_tables, relay.triggered_tables to %1$I;
       grant execute on function relay.like_of to %1$I;
     $viewer$, v_role);
   end loop;

@@ -180,6 +180,28 @@ begin
 end
 $lock$
 
+-- name: refuse_debezium
+-- A publication of all tables would take in ours. A connector that does not list its tables then gets our rows, and its event
+-- router fails on them. The database does not show whether it lists them, so the user must say so.
+do $debezium$
+declare
+  v_publication constant name := (select min(p.pubname) from pg_publication p where p.puballtables and p.pubinsert);
+begin
+  if v_publication is not null and current_setting('relay.beside_debezium', true) is distinct from 'on'
+     and exists (select from pg_replication_slots s left join pg_stat_activity a on a.pid = s.active_pid
+                  where s.database = current_database()
+                    and concat(v_publication, ' ', s.slot_name, ' ', a.application_name) ~* 'debezium|dbz') then
+    raise exception using message = format(
+      'Debezium seems to read the publication %I, which would take in the tables of the schema relay. That stops a connector '
+      'without table.include.list, so nothing was changed. Set that option to your own tables. Then run: relay migrate '
+      '--beside-debezium, or before your own migration: set relay.beside_debezium = on', v_publication);
+  end if;
+end
+$debezium$
+
+-- name: allow_debezium
+set local relay.beside_debezium = on
+
 -- name: lock_outbox
 -- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
 lock table relay.outbox in access exclusive mode

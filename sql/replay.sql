@@ -46,6 +46,20 @@ select b.batch, b.bytes,
          limit %(batches)s) b
  order by b.batch
 
+-- name: examples
+-- One message without its payload for each kind and destination of a replay.
+select distinct on (m.kind, m.destination) m.kind, m.key, coalesce(m.headers, '{}')::text, m.message_id
+  from relay.history_batches h
+ cross join lateral unnest(h.kinds, h.keys, h.headers, h.message_ids, h.destinations) m (kind, key, headers, message_id, destination)
+ where h.sink = %(source)s and h.batch >= %(batch)s
+   and h.delivered_at >= coalesce(%(since)s::timestamptz, '-infinity') and h.delivered_at < coalesce(%(until)s::timestamptz, 'infinity')
+   and (%(kind_like)s::text is null or m.kind like %(kind_like)s) and (%(key)s::text is null or m.key = %(key)s)
+ limit 1000
+
+-- name: is_kafka
+-- True if a running relay delivers the sink to Kafka.
+select exists (select from relay.live_relays r where r.sinks -> %(target)s ->> 'destination' like 'kafka %%')
+
 -- name: advance
 -- The first statement of each step. If it updates no row, another process has advanced or ended the replay: write nothing.
 update relay.replays

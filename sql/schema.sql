@@ -131,6 +131,13 @@ begin
           v_columns ->> (v_names ->> 'aggregateid'), v_payload, v_body,
           (select jsonb_object_agg(h.key, h.value) from jsonb_each(v_headers) h where h.value <> 'null'),
           coalesce(v_message_id, gen_random_uuid()));
+  -- Once in a session. At SERIALIZABLE, two writers that note the table could conflict, so that is left to the relays.
+  if current_setting('relay.noted_' || tg_relid, true) is distinct from 'on'
+     and current_setting('transaction_isolation') <> 'serializable' then
+    if has_function_privilege('relay.note_source_tables()', 'execute') then
+      perform set_config('relay.noted_' || tg_relid, 'on', false) where relay.note_source_tables();
+    end if;
+  end if;
   if tg_when = 'INSTEAD OF' then
     return new;
   end if;
@@ -1828,6 +1835,34 @@ $_$;
 
 COMMENT ON FUNCTION relay.newly_claimed(sink text, known uuid[]) IS 'Messages in claims of a sink at this moment, without those of claims that the caller knows.';
 
+CREATE FUNCTION relay.note_source_tables() RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET jit TO 'off'
+    SET lock_timeout TO '50ms'
+    AS $$
+declare
+  v_new relay.triggered_tables[];
+begin
+  v_new := array(select t from relay.triggered_tables t
+                  where not exists (select from relay.source_tables s
+                                     where s.name = t.name and s.adoption = '' and s.relid = t.relid));
+  if v_new <> '{}' then
+    if not pg_try_advisory_xact_lock(hashtextextended('relay.note_source_tables', 1)) then
+      return false;
+    end if;
+    insert into relay.source_tables (name, relid) select t.name, t.relid from unnest(v_new) t
+        on conflict (name, adoption) do update set relid = excluded.relid;
+  end if;
+  return true;
+exception
+  when serialization_failure or lock_not_available then
+    return false;
+end
+$$;
+
+COMMENT ON FUNCTION relay.note_source_tables() IS 'Adds the tables of relay.triggered_tables to relay.source_tables. False if another transaction is in the way.';
+
 CREATE FUNCTION relay.notify(sinks text) RETURNS void
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -2642,7 +2677,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 42$$;
+    AS $$select 43$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -3086,6 +3121,33 @@ begin
   return null;
 end
 $$;
+
+CREATE FUNCTION relay.wake_adoption() RETURNS trigger
+    LANGUAGE plpgsql SECURITY DEFINER
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if tg_level <> 'STATEMENT' then
+    raise exception using errcode = 'trigger_protocol_violated',
+      message = format('trigger %I on %s: expected "for each statement"', tg_name, tg_relid::regclass);
+  end if;
+  -- A transaction that has notified cannot be prepared.
+  if (case current_setting('relay.notify', true)
+        when 'on' then true
+        when 'off' then false
+        else current_setting('max_prepared_transactions') = '0'
+      end) then
+    if current_setting('relay.has_notified', true) = 'on' then
+      perform pg_notify('relay', 'adopt:' || tg_table_name);  -- A transaction pays only once.
+    else
+      perform relay.notify('adopt:' || tg_table_name);
+    end if;
+  end if;
+  return null;
+end
+$$;
+
+COMMENT ON FUNCTION relay.wake_adoption() IS 'Trigger for an adopted table: tells the relays of new rows at the commit.';
 
 CREATE FUNCTION relay.withdraw(places tid[]) RETURNS void
     LANGUAGE plpgsql
@@ -4250,6 +4312,83 @@ ALTER TABLE relay.shadow_jobs ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     CACHE 1
 );
 
+CREATE TABLE relay.source_tables (
+    name text NOT NULL,
+    adoption text DEFAULT ''::text NOT NULL,
+    relid oid,
+    sink text,
+    is_permanent boolean DEFAULT true NOT NULL
+);
+
+COMMENT ON TABLE relay.source_tables IS 'Tables that have fed the relay. Each is watched until relay adopt forget.';
+
+COMMENT ON COLUMN relay.source_tables.name IS 'The schema and the table. For a trigger, both are quoted where SQL needs it.';
+
+COMMENT ON COLUMN relay.source_tables.adoption IS 'Empty if the table feeds the relay by the trigger relay.accept_debezium.';
+
+COMMENT ON COLUMN relay.source_tables.relid IS 'For a trigger: the table that last had this name, which may have been renamed.';
+
+COMMENT ON COLUMN relay.source_tables.is_permanent IS 'False for a queue of jobs, which may be removed after its cut-over.';
+
+CREATE VIEW relay.triggered_tables AS
+ WITH triggers AS (
+         SELECT g.tgrelid,
+            g.tgname,
+            g.tgparentid,
+            ((g.tgenabled = ANY (ARRAY['O'::"char", 'A'::"char"])) AND (((g.tgtype)::integer & 4) > 0)) AS fires
+           FROM (pg_depend d
+             CROSS JOIN LATERAL ( SELECT t.oid,
+                    t.tgrelid,
+                    t.tgparentid,
+                    t.tgname,
+                    t.tgfoid,
+                    t.tgtype,
+                    t.tgenabled,
+                    t.tgisinternal,
+                    t.tgconstrrelid,
+                    t.tgconstrindid,
+                    t.tgconstraint,
+                    t.tgdeferrable,
+                    t.tginitdeferred,
+                    t.tgnargs,
+                    t.tgattr,
+                    t.tgargs,
+                    t.tgqual,
+                    t.tgoldtable,
+                    t.tgnewtable
+                   FROM pg_trigger t
+                  WHERE (t.oid = d.objid)
+                 OFFSET 0) g)
+          WHERE ((d.refclassid = ('pg_proc'::regclass)::oid) AND (d.refobjid = ('relay.accept_debezium()'::regprocedure)::oid) AND (d.classid = ('pg_trigger'::regclass)::oid))
+        ), found(relid, fires) AS (
+         SELECT g.tgrelid,
+            (g.fires AND (NOT (EXISTS ( SELECT
+                   FROM triggers p
+                  WHERE ((p.tgparentid <> (0)::oid) AND (p.tgname = g.tgname) AND (NOT p.fires) AND ((pg_partition_root((p.tgrelid)::regclass))::oid = (pg_partition_root((g.tgrelid)::regclass))::oid)))))) AS "?column?"
+           FROM triggers g
+          WHERE (g.tgparentid = (0)::oid)
+        UNION ALL
+         SELECT ( SELECT r.ev_class
+                   FROM pg_rewrite r
+                  WHERE (r.oid = d.objid)) AS ev_class,
+            (EXISTS ( SELECT
+                   FROM triggers g
+                  WHERE ((g.tgrelid = d.refobjid) AND g.fires))) AS "exists"
+           FROM pg_depend d
+          WHERE ((d.refclassid = ('pg_class'::regclass)::oid) AND (d.refobjid = ('relay.debezium_outbox'::regclass)::oid) AND (d.classid = ('pg_rewrite'::regclass)::oid))
+        )
+ SELECT f.relid,
+    c.name,
+    bool_or(f.fires) AS fires
+   FROM (found f
+     CROSS JOIN LATERAL ( SELECT format('%s.%I'::text, (k.relnamespace)::regnamespace, k.relname) AS name
+           FROM pg_class k
+          WHERE ((k.oid = f.relid) AND (k.relnamespace <> ('relay'::regnamespace)::oid) AND (k.relpersistence <> 't'::"char"))
+         OFFSET 0) c)
+  GROUP BY f.relid, c.name;
+
+COMMENT ON VIEW relay.triggered_tables IS 'The tables and views that have the trigger relay.accept_debezium, or lead to it.';
+
 CREATE TABLE relay.withdrawn (
     nth bigint NOT NULL,
     sink text NOT NULL,
@@ -4397,6 +4536,9 @@ ALTER TABLE ONLY relay.shadow_jobs
 ALTER TABLE ONLY relay.sinks
     ADD CONSTRAINT sinks_pkey PRIMARY KEY (name);
 
+ALTER TABLE ONLY relay.source_tables
+    ADD CONSTRAINT source_tables_pkey PRIMARY KEY (name, adoption);
+
 ALTER TABLE ONLY relay.stuck_keys
     ADD CONSTRAINT stuck_keys_pkey PRIMARY KEY (sink, key_hash, key_digest);
 
@@ -4447,11 +4589,7 @@ END), sink, run_at) WHERE ((run_at IS NOT NULL) IS TRUE);
 
 COMMENT ON INDEX relay.outbox_by_state IS 'Schedules, retries and parking: counts the waiting messages of a sink, and finds its due ones.';
 
-CREATE UNIQUE INDEX outbox_dedupe ON relay.outbox USING btree (sink, dedupe_key, (
-CASE
-    WHEN (on_duplicate IS NULL) THEN (0)::bigint
-    ELSE id
-END)) WHERE (dedupe_key IS NOT NULL);
+CREATE UNIQUE INDEX outbox_dedupe ON relay.outbox USING btree (sink, dedupe_key, int84mul(id, num_nonnulls(on_duplicate))) WHERE (dedupe_key IS NOT NULL);
 
 COMMENT ON INDEX relay.outbox_dedupe IS 'Deduplication and debounce: refuses duplicates, and finds a dedupe_key to cancel or reschedule.';
 

@@ -147,7 +147,7 @@ select format('routes of kind "%s" leave buckets out: %s; these messages go to n
  order by kind
 
 -- name: skipped_jobs
--- Skipped jobs that no worker will run: relays take all other jobs, and `native_workers` is "stop".
+-- Skipped jobs that no worker will run: relays take all other jobs, and no native workers remain.
 select format('adoption "%s" leaves jobs in its table: %s', a.name,
               string_agg(distinct format('%s of %s (%s)', s.one ->> 'jobs', s.one ->> 'kind', s.one ->> 'reason'), ', ')),
        format('relay adopt inventory %s', a.name)
@@ -155,7 +155,7 @@ select format('adoption "%s" leaves jobs in its table: %s', a.name,
  cross join lateral jsonb_each(r.adoptions) as a (name, said)
  cross join lateral jsonb_array_elements(
          case when jsonb_typeof(a.said -> 'staying') = 'array' then a.said -> 'staying' end) as s (one)
- where a.said ->> 'share' = '100' and a.said ->> 'native_workers' = 'stop'
+ where a.said ->> 'share' = '100' and a.said ->> 'native_workers' in ('stop', 'none')
  group by a.name
  order by a.name
 

@@ -54,6 +54,8 @@ class Adoptions:
         self._database = database
         self._wait = wait
         self._sinks = settings.sinks
+        self._with_trigger: set[str] = set()
+        """The adoptions that a notification has ever named."""
         self._movers = {
             name: Mover(
                 adoption,
@@ -62,6 +64,7 @@ class Adoptions:
                 moved=moved,
                 share=100 if adoption.cutover is None else 0,
                 sink=settings.sinks.get(adoption.sink or ""),
+                routed_to=() if adoption.sink else settings.sinks.values(),
             )
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only
@@ -75,8 +78,23 @@ class Adoptions:
         if self._movers:
             yield "skipped jobs", self._count_skipped
 
+    def notified(self, tables: Collection[str], *, may_miss_some: bool) -> None:
+        """Wake the movers of the tables with these names, which have new rows.
+
+        Args:
+            may_miss_some: writers leave notifications out, so every table with the trigger may have new rows.
+        """
+        for name, mover in self._movers.items():
+            if mover.adoption.at.table[1] in tables or (may_miss_some and name in self._with_trigger):
+                self._with_trigger.add(name)
+                mover.notified.set()
+
+    def wake_all(self) -> None:
+        for mover in self._movers.values():
+            mover.notified.set()
+
     def _count_skipped(self) -> None:
-        """Periodically count each adoption's skipped jobs into its mover's `skip_list.counted`, and sample cut-overs.
+        """Periodically count each adoption's skipped jobs and its backlog, and sample cut-overs.
 
         This has its own thread, because a count can take longer than a head start lasts. Its connection is open only
         during a count.
@@ -88,6 +106,12 @@ class Adoptions:
                 sink = self._sinks.get(mover.adoption.sink or "")
                 # If the table cannot be read, the mover logs the reason.
                 with suppress(RelayError), closing(self._database("skipped jobs", brief=True)) as database:
+                    # A table that is known to be empty is counted less often, to keep an idle relay cheap.
+                    last = mover.backlog.last
+                    is_quiet = mover.idle and not (mover.is_held_up or mover.trouble) and last and not last.rows
+                    if mover.share and (is_due or not is_quiet):
+                        with suppress(RelayError):
+                            mover.backlog.count(database, mover.share, mover.skip_list.current_ids())
                     if is_due:
                         mover.skip_list.counted = read_skipped(database, mover.adoption, sink)
                     if mover.in_cutover:

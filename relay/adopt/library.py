@@ -50,6 +50,7 @@ Optional statements:
 `wake`: notifies the library's workers of the jobs with these `ids`, which have returned to the main table.
 `unfinished`: counts the jobs with these `ids` that still wait after `finish`. If there are any, the batch is undone.
 `message_ids`: returns the id and the own message id of each job with these `ids`, both as text. Null: it has none.
+`created_at`: like `message_ids`, with the time that becomes each message's `created_at`. Null: the time of the move.
 `version`: returns the version of the library's schema, as one text.
 `workers`: returns the library's own live workers, with the columns of `Worker`.
 
@@ -284,6 +285,10 @@ class Library:
 
     def left_out(self) -> list[str]:
         """Return the ids of the jobs that the statements leave out since `leave_out_failing_rows`."""
+        return []
+
+    def keys_left_out(self) -> list[str]:
+        """Return the keys of those jobs, as far as they can be read."""
         return []
 
     def privileges(self) -> Mapping[tuple[str, str], str]:

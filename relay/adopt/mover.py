@@ -8,21 +8,24 @@ only one moves jobs at a time.
 from __future__ import annotations
 
 import random
+import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final
 
 import psycopg
 
 from relay.adopt import table_checks
+from relay.adopt.backlog import BacklogWatch
 from relay.adopt.cutover.delays import Delays
 from relay.adopt.cutover.head_start import RENEW_INTERVAL_S, HeadStart, method_of
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.cutover.shadow import copy
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
-from relay.adopt.skipped import MAX_SKIPPED, SkipList
+from relay.adopt.skipped import MAX_SKIPPED, OUTBOX_RETRY_AFTER_S, RETRY_AFTER_S, SkipList
 from relay.adopt.throttle import Throttle, record_native_use
 from relay.adopt.transfer import Batch, FinishRefused, MoveMode, SkippedJob, move
 from relay.basics.statements import statement
@@ -31,6 +34,7 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
+from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
 from relay.runtime.timers import Interval
@@ -52,6 +56,13 @@ TABLE_CHECK_INTERVAL_S: Final = 5.0
 """Seconds between checks of the library's tables. A new column, such as `cron`, would not make a statement fail."""
 
 
+class _Overtaking(Exception):
+    """A batch has skipped jobs whose keys must wait for them, so its other jobs must not move."""
+
+    def __init__(self, skipped: list[SkippedJob]) -> None:
+        self.skipped = skipped
+
+
 class Mover:
     """Moves the jobs of one adoption to the outbox, in one thread.
 
@@ -61,6 +72,7 @@ class Mover:
         moved: called after each batch that wrote messages, to wake the sinks' workers.
         share: the percentage of jobs to move if no cut-over has been started.
         sink: the sink whose limits the jobs are checked against; None: no such check.
+        routed_to: without `sink`, the sinks that the routes may choose.
     """
 
     def __init__(
@@ -72,6 +84,7 @@ class Mover:
         moved: Callable[[], None] = lambda: None,
         share: int = 100,
         sink: SinkSettings | None = None,
+        routed_to: Collection[SinkSettings] = (),
     ) -> None:
         self.adoption = adoption
         self.trouble: str | None = None
@@ -80,6 +93,8 @@ class Mover:
         """The number of jobs that this mover has moved."""
         self.idle = False
         """True if the last poll found nothing to move."""
+        self.is_held_up = False
+        """True if the last round was not allowed to move jobs, as when the sink is paused."""
         self.has_delayed_jobs = False
         """True if the last round left jobs with a head start for one of the next."""
         self.failed = False
@@ -89,6 +104,15 @@ class Mover:
 
         The next round skips that job.
         """
+        self.notified = threading.Event()
+        """Any thread may set this, to end the pause of an idle mover."""
+        has_keys = isinstance(adoption.at, Table) and adoption.at.options.key is not None
+        ordered = [one for one in ([sink] if sink else routed_to) if one.ordered and has_keys]
+        # Skipping a job for workers that stop would let the later jobs of its key pass it for good.
+        self._is_outbox = adoption.native_workers == "none" or (adoption.native_workers == "stop" and bool(ordered))
+        self._blocks_keys = any(one.after_dead == "block" for one in ordered)
+        self.backlog = BacklogWatch(adoption)
+        self._is_noted = False
         self._database = database
         self._wait = wait
         self._moved = moved
@@ -117,9 +141,27 @@ class Mover:
         """True if a cut-over was running at the last round."""
         return self._mode.may_return
 
+    @property
+    def share(self) -> int:
+        """The percentage of the jobs that relays took at the last round."""
+        return self._mode.share
+
     def run(self) -> None:
-        while not self._wait(self.round()):
-            pass
+        was_notified = False
+        while True:
+            self.notified.clear()
+            pause = self.round()
+            if self.idle and not self.trouble:
+                # Any role can notify, so a notification in vain makes the next one wait.
+                least = MIN_PAUSE_S if was_notified else 0.0
+                if self._wait(least):
+                    break
+                expect_progress_within(pause)
+                was_notified, pause = self.notified.wait(max(pause - least, 0.0)), 0.0
+            else:
+                was_notified = False
+            if self._wait(pause):
+                break
         self._database.close()
 
     def round(self) -> float:
@@ -130,11 +172,18 @@ class Mover:
         started, self.undone = time.monotonic(), False
         try:
             waiting, batch = self._batches()
+            self._note_table()
             self._scan_sessions()
             if batch is not None and self._mode.share and self._mode.may_return:
                 self._head_start.renew([*self.skip_list.ids(), *self.adoption.at.left_out()])
         except FinishRefused as error:
             return self._undo(error)
+        except _Overtaking as error:
+            self.undone, self.idle = True, False
+            if self.skip_list.add(error.skipped, OUTBOX_RETRY_AFTER_S):
+                return 0.0
+            self._set_trouble(self._too_many())
+            return MAX_IDLE_PAUSE_S
         except RelayError as error:
             if isinstance(error, DatabaseTooSlow):
                 # A row that is small on disk can be huge as text.
@@ -146,12 +195,14 @@ class Mover:
         self._backoff.reset()
         if batch is None:
             self._set_trouble(waiting)
+            self.is_held_up = True
             self._pause = min(self._pause * 2, MAX_FULL_PAUSE_S)
             return self._pause
+        self.is_held_up = False
         self.moved += batch.moved
         self._last = batch
         self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)
-        new = self.skip_list.add(batch.skipped)
+        new = self.skip_list.add(batch.skipped, OUTBOX_RETRY_AFTER_S if self._mode.is_outbox else RETRY_AFTER_S)
         self._set_trouble(self._too_many() if batch.skipped and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
         if self.idle and self.has_delayed_jobs:
@@ -176,6 +227,7 @@ class Mover:
             "native_workers": self.adoption.native_workers,
             "staying": self.skip_list.counts(),
             "waits": self.trouble,
+            **self.backlog.shown(),
         }
 
     def _undo(self, error: FinishRefused) -> float:
@@ -236,7 +288,8 @@ class Mover:
             asked = {"sink": self.adoption.sink, "adoption": self.adoption.name, "most": self.adoption.ahead}
             row = conn.execute(statement("adopt/transfer/waiting"), asked).fetchone()
             waiting, paused, share, may_return, shadow = row or (None, None, None, False, False)
-            self._mode = MoveMode(self._share if share is None else share, may_return, shadow)
+            share = self._share if share is None else share
+            self._mode = MoveMode(share, may_return, shadow, self._is_outbox and share == 100)
             if waiting is None:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
             self._throttle.detect(conn, self._mode.share)
@@ -271,16 +324,29 @@ class Mover:
         ended = self._delays.end_for_move(conn, room)
         self.has_delayed_jobs = ended.more
         limit = min(room, ended.jobs + self._throttle.limit(room, self._last))
-        attempt = partial(move, conn, self.adoption, limit, self.skip_list.ids(), self._mode, self._limits)
+        skipped, blocks_keys = self.skip_list.ids(), self._blocks_keys and self._mode.is_outbox
+        keys = [*self.skip_list.keys(), *self.adoption.at.keys_left_out()] if blocks_keys else []
+        attempt = partial(move, conn, self.adoption, limit, skipped, self._mode, self._limits, blocked_keys=keys)
         batch = attempt(spare=3 * limit, rehearse=self._rehearse) if self._was_full else Batch()
         if not (batch.moved or batch.skipped):
             batch = attempt(rehearse=self._rehearse)
+        if blocks_keys and any(one.key is not None for one in batch.skipped):
+            raise _Overtaking(batch.skipped)
         hidden = batch.moved if method_of(self.adoption) == "condition" else batch.reserved + ended.jobs
         batch.reserved = min(batch.moved, hidden)
         if batch.moved or ended.jobs:
             self._throttle.note_move(conn)
         self._was_full, self._rehearse = batch.moved == limit, False
         return batch
+
+    def _note_table(self) -> None:
+        """Record once that the table feeds the relay, so that it is missed if no relay has its adoption any more."""
+        if self._mode.share and not self._is_noted:
+            adoption = self.adoption
+            row = {"table": ".".join(adoption.at.table), "adoption": adoption.name, "sink": adoption.sink}
+            is_permanent = adoption.native_workers == "none"
+            self._database.run(statement("source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
+            self._is_noted = True
 
     def _scan_sessions(self) -> None:
         if self._mode.may_return and self._session_scan.fire():

@@ -10,6 +10,7 @@ from itertools import product
 from typing import Any, Final
 
 import psycopg
+from psycopg.sql import SQL, Identifier
 
 from relay.adopt import plan_sinks, table_checks
 from relay.adopt.cutover import claim_condition, head_start
@@ -22,6 +23,7 @@ from relay.adopt.own_table.catalog import read_definition
 from relay.adopt.own_table.contents import draft_contents, draft_id
 from relay.adopt.own_table.discovery import is_queue
 from relay.adopt.own_table.draft import Draft
+from relay.adopt.own_table.outbox import draft_outbox, first_warning, is_outbox
 from relay.adopt.own_table.sample import Sample
 from relay.adopt.own_table.waiting_rows import draft_waiting
 from relay.adopt.skipped import Skipped
@@ -43,7 +45,7 @@ Relation = tuple[str, str]
 KEY_ORDER: Final[tuple[str, ...]] = (
     *("id", "message_id", "kind", "kind_is", "body", "otherwise", "headers", "queue", "key", "priority", "run_at"),
     *("created_at", "time_zone", "attempts", "max_attempts", "state", "waiting", "running", "failed", "empty"),
-    *("locked_until", "where", "order", "done", "notify", "left_behind"),
+    *("locked_until", "where", "order", "done", "notify", "left_behind", "native_workers"),
 )
 """The order in which the draft for a table of your own lists its keys."""
 
@@ -85,6 +87,8 @@ class Plan:
     """Those of `grants` that install the trigger for the head start."""
     claim_condition: str | None = None
     """The SQL condition to add to the workers' claim; None unless `head_start_by` chooses it."""
+    warning: str | None = None
+    """What the user must know before reading on."""
 
 
 class Planner:
@@ -186,11 +190,13 @@ class Planner:
             draft = Draft(table[1], definition, sample)
             for part in (draft_id, draft_waiting, draft_contents):
                 part(draft)
+            if has_events := is_outbox(draft):
+                draft_outbox(draft)
         place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
         keys = {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys}
         name = self._free_name("-".join(place.values()))
         self._names.add(name)
-        sink = plan_sinks.for_own_table(table[1], keys, self._sink_type, self._existing)
+        sink = plan_sinks.for_own_table(keys, self._sink_type, self._existing)
         plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
         again = "in this draft, add it to relay.toml, and run the plan again"
         try:
@@ -206,6 +212,7 @@ class Planner:
                 plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
+        plan.warning = first_warning(draft) if has_events else None
         plan.left_behind = keys.get("left_behind", [])
         self._configure(plan, sink, escaped(place), escaped(keys))
         return plan
@@ -238,7 +245,8 @@ class Planner:
         """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
         library: Library = adoption.at
         table = ".".join(library.table)
-        commands = list(_commands(adoption.name))
+        is_compared = adoption.native_workers == "none" and library.place.sink_type == "kafka"
+        commands = list(_commands(adoption.name, is_compared=is_compared))
         plan = Plan(adoption.name, adoption.library, library.title, table, "", [], list(library.changes), commands)
         warnings: list[str] = []
         try:
@@ -251,6 +259,9 @@ class Planner:
             plan.waiting = sum(count.due + count.scheduled for count in inventory.counts)
             plan.queues = sorted({count.queue for count in inventory.counts if count.queue is not None})
         withheld = self._add_grants(plan, adoption)
+        if adoption.native_workers == "none":
+            wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
+            plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
         plan.questions = [f"{one[0].upper()}{one[1:]}." for one in (*library.cautions(), *warnings, *withheld)]
         return plan
 
@@ -334,7 +345,12 @@ def _belongs(table: Relation, library: Library) -> bool:
     return table in library.relations().values() or has_own_schema or is_named
 
 
-def _commands(name: str) -> Iterator[str]:
+def _commands(name: str, *, is_compared: bool) -> Iterator[str]:
     yield from ("relay migrate", "relay apply", f"relay cutover start {name}", "relay run")
-    yield from (f"relay cutover set {name} 10", f"relay cutover status {name}", f"relay cutover set {name} 100")
+    if is_compared:
+        # A producer that reads the WAL, or keeps its own position, would also send the relays' share.
+        yield from (f"relay compare {name}", "# Stop the present producer.")
+    else:
+        yield from (f"relay cutover set {name} 10", f"relay cutover status {name}")
+    yield f"relay cutover set {name} 100"
     yield from (f"relay verify {name}", f"relay cutover finish {name}")

@@ -9,7 +9,6 @@ from typing import Any, Final, NamedTuple
 
 from relay.adopt.inventory import Inventory
 from relay.adopt.library import Library
-from relay.adopt.own_table.vocabulary import OUTBOX
 from relay.adopt.toml_text import section
 from relay.config.registry import PlugInError, load_sink
 from relay.config.settings import SinkKeys, SinkSettings
@@ -53,7 +52,7 @@ class Choice(NamedTuple):
     """What the plan says about it."""
 
 
-def for_own_table(table: str, keys: Mapping[str, Any], wanted: str | None, existing: Sources) -> dict[str, Any]:
+def for_own_table(keys: Mapping[str, Any], wanted: str | None, existing: Sources) -> dict[str, Any]:
     """Return the keys of a sink for a table of your own, whose drafted `keys` are given.
 
     Args:
@@ -61,7 +60,7 @@ def for_own_table(table: str, keys: Mapping[str, Any], wanted: str | None, exist
             and a stream for jobs that are bytes.
     """
     unfit = JSON_SINKS if keys.get("otherwise") == "raw" else ()
-    likely = "kafka" if OUTBOX.search(table.lower()) else "redis-stream" if unfit else "sidekiq"
+    likely = "kafka" if keys.get("native_workers") == "none" else "redis-stream" if unfit else "sidekiq"
     configured = [str(one.get("type")) for _, one in _sinks(existing) if one.get("type") not in unfit]
     chosen = wanted or (likely if likely in configured or not configured else configured[0])
     is_ordered = "key" in keys and chosen in ("kafka", "redis-stream", "local")

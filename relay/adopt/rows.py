@@ -35,6 +35,8 @@ class RowFacts(NamedTuple):
     """
     message_id: str | None = None
     """The job's own message id, if its library has the statement `message_ids`."""
+    created_at: str | None = None
+    """The time at which the job was written, if that was asked for and its library has the statement `created_at`."""
 
     @property
     def reason(self) -> str | None:
@@ -46,7 +48,9 @@ UNREAD: Final = RowFacts("", None)
 """The facts used for a job whose row cannot be found by its id."""
 
 
-def read_facts(conn: psycopg.Connection[Any], adoption: AdoptionSettings, ids: Sequence[str]) -> dict[str, RowFacts]:
+def read_facts(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, ids: Sequence[str], *, with_created_at: bool = False
+) -> dict[str, RowFacts]:
     """Read the timestamps and `stay_if` columns of the jobs with these `ids`. Ids without a row are left out.
 
     Call `table_checks.problems` first, which reads the table's columns.
@@ -60,11 +64,17 @@ def read_facts(conn: psycopg.Connection[Any], adoption: AdoptionSettings, ids: S
     times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
     facts = SQL(statement("adopt/rows/row_facts")).format(times=_each(times), stay_if=_each(adoption.stay_if))
     rows = conn.execute(read_statement(library, facts), {**library.values(), "ids": ids, "save": True})
-    own: dict[str, str | None] = {}
-    if library.has("message_ids"):
-        own = dict(conn.execute(library.statement("message_ids"), {**library.values(), "ids": ids}).fetchall())
+
+    def by_id(name: str) -> dict[str, str | None]:
+        if not library.has(name):
+            return {}
+        return dict(conn.execute(library.statement(name), {**library.values(), "ids": ids}).fetchall())
+
+    own, written = by_id("message_ids"), by_id("created_at") if with_created_at else {}
     return {
-        job_id: RowFacts(found[0], adoption.stay_if[int(found[1]) - 1] if found[1] else None, own.get(job_id))
+        job_id: RowFacts(
+            found[0], adoption.stay_if[int(found[1]) - 1] if found[1] else None, own.get(job_id), written.get(job_id)
+        )
         for job_id, found in rows
         if found is not None
     }

@@ -37,6 +37,8 @@ MAX_SKIPPED: Final = 10_000
 """The maximum number of jobs in a `SkipList`. Their ids are a parameter of every `take`."""
 RETRY_AFTER_S: Final = 600.0
 """Seconds until a skipped job is tried again. The job, or the routes, may have changed by then."""
+OUTBOX_RETRY_AFTER_S: Final = 30.0
+"""The same for a row of an outbox. Its key may wait for it, and must go on soon after an operator has mended it."""
 MAX_REPORTED: Final = 20
 
 
@@ -144,13 +146,21 @@ class SkipList:
             del self._jobs[next(iter(self._jobs))]
         return list(self._jobs)
 
-    def add(self, left: Sequence[SkippedJob]) -> int:
+    def current_ids(self) -> list[str]:
+        """Return the ids that `ids` has last returned. Any thread may call this."""
+        return list(self._jobs)
+
+    def keys(self) -> list[str]:
+        """Return the keys of the jobs that `ids` has last returned."""
+        return [one.key for one, _ in self._jobs.values() if one.key is not None]
+
+    def add(self, left: Sequence[SkippedJob], retry_after_s: float = RETRY_AFTER_S) -> int:
         """Add and `report` the skipped jobs `left` while the list has room, and return how many were added."""
         before = len(self._jobs)
         for one in left:
             if one.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
                 continue
-            self._jobs[one.id] = one, time.monotonic() + RETRY_AFTER_S
+            self._jobs[one.id] = one._replace(remains=None), time.monotonic() + retry_after_s
             self.report([one])
         return len(self._jobs) - before
 

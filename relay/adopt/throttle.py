@@ -41,6 +41,7 @@ class Throttle:
         """The current limit in jobs per second, not counting jobs with a head start; None: no limit."""
         self._name = adoption.name
         self._shared_rate = adoption.shared_rate or None
+        self._has_workers = adoption.native_workers != "none"
         self._small_batch = _small_batch(adoption)
         self._names = {"schema": schema, "table": table, "native": f"{schema}.{table}"}
         self._relations: list[int] = []
@@ -56,7 +57,7 @@ class Throttle:
         They are assumed to run at a `share` of 1 to 99 percent. At 100, the table's statistics decide, which needs
         PostgreSQL 15. Call this before a batch, in its transaction.
         """
-        if share < 100 or conn.info.server_version < FIRST_VERSION_WITH_STATS_FLUSH:
+        if share < 100 or not self._has_workers or conn.info.server_version < FIRST_VERSION_WITH_STATS_FLUSH:
             self._relations = []
             self._poll.restart(0)
         elif self._poll.is_due():

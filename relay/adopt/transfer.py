@@ -1,6 +1,7 @@
 """One transaction of an adoption: jobs are locked, translated, written to the outbox, and finished in their table.
 
-A job that cannot become a message is skipped, and does not hold up the others.
+A job that cannot become a message is skipped, and does not hold up the others. An outbox has no native workers that
+could run it. There it moves all the same, and becomes a dead message. Only a row that cannot be copied whole stays.
 """
 
 from __future__ import annotations
@@ -17,11 +18,12 @@ from psycopg.adapt import Buffer, Loader
 from psycopg.rows import dict_row
 from psycopg.sql import SQL, Composed
 
-from relay.adopt.jobs import Content, Job, Untranslatable
+from relay.adopt.jobs import Content, Job, Untranslatable, raw
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
 from relay.adopt.rows import UNREAD, RowFacts, message_id, read_facts, save_statement
 from relay.basics.statements import statement
+from relay.claims.claim import REFUSED
 from relay.config.adoptions import AdoptionSettings
 from relay.database.bisection import bisect_batch
 from relay.errors import ActionRequired
@@ -50,6 +52,8 @@ class MoveMode(NamedTuple):
     """True during an unfinished cut-over: moves are recorded for `relay verify`, and job rows saved for a rollback."""
     shadow: bool = False
     """True if the messages are shadow copies, and the jobs stay in their table."""
+    is_outbox: bool = False
+    """True if no native worker would run a skipped job."""
 
 
 MOVE_ALL: Final = MoveMode()
@@ -61,6 +65,8 @@ class Move(NamedTuple):
     job: Job
     content: Content
     message_id: UUID
+    created_at: str | None = None
+    """The message's `created_at` as text. None is the time of the move."""
 
 
 class _Unrouted(Exception):
@@ -76,6 +82,9 @@ class SkippedJob(NamedTuple):
     id: str
     kind: str
     reason: str
+    key: str | None = None
+    remains: Job | None = None
+    """If only a missing body or invalid headers keep the row from being a `Job`, all that it has."""
 
 
 @dataclass
@@ -113,6 +122,7 @@ def move(
     spare: int = 1000,
     *,
     rehearse: bool = False,
+    blocked_keys: Sequence[str] = (),
 ) -> Batch:
     """Move up to `limit` jobs to the outbox, and finish them in the native table, in the open transaction of `conn`.
 
@@ -122,6 +132,7 @@ def move(
         limits: the sink's limits; a job that exceeds them is skipped. None: no such check.
         spare: the number of extra jobs to read, in case others have locked those at the head of the queue.
         rehearse: first find the jobs that the database refuses to finish, and skip them. This is expensive.
+        blocked_keys: the keys whose jobs are left out. Only a table of your own takes them.
 
     Raises:
         psycopg.Error, FinishRefused: the caller must roll the transaction back.
@@ -129,12 +140,12 @@ def move(
     """
     library: Library = adoption.at
     asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": mode.share}
-    jobs = list(take(conn, adoption, asked))
-    facts = read_facts(conn, adoption, [job.id for job in jobs if isinstance(job, Job)])
-    planned = [
-        job if isinstance(job, SkippedJob) else _plan(conn, adoption, job, facts.get(job.id, UNREAD), limits)
-        for job in jobs
-    ]
+    jobs = list(take(conn, adoption, {**asked, "blocked_keys": list(blocked_keys)}))
+    readable = list(filter(None, (job if isinstance(job, Job) else job.remains for job in jobs)))
+    # In a cut-over of jobs, the gates and the ramp measure the time since the move.
+    is_dated = mode.is_outbox or not mode.may_return
+    facts = read_facts(conn, adoption, [job.id for job in readable], with_created_at=is_dated)
+    planned = [plan_move(conn, adoption, job, facts.get(job.id, UNREAD), mode, limits) for job in jobs]
     batch = Batch(skipped=[one for one in planned if isinstance(one, SkippedJob)])
     moves = [one for one in planned if isinstance(one, Move)]
     if rehearse and moves:
@@ -142,9 +153,7 @@ def move(
         batch.skipped += refused.values()
         moves = [one for one in moves if one.job.id not in refused]
     left = dict(write(conn, adoption, moves, mode))
-    batch.skipped += [
-        SkippedJob(one.job.id, one.job.kind, left[one.message_id]) for one in moves if one.message_id in left
-    ]
+    batch.skipped += [_skipped(one.job, left[one.message_id]) for one in moves if one.message_id in left]
     done = [one.job for one in moves if one.message_id not in left]
     if done:
         # Not in a savepoint: a rollback recognizes the finished rows by the id of this transaction.
@@ -154,17 +163,42 @@ def move(
     return batch
 
 
-def _plan(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, job: Job, facts: RowFacts, limits: SinkLimits | None
+def plan_move(
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    found: Job | SkippedJob,
+    facts: RowFacts,
+    mode: MoveMode,
+    limits: SinkLimits | None,
 ) -> Move | SkippedJob:
+    """Return the message that a job becomes, or the reason why the job stays. Nothing is written."""
+    if isinstance(found, Job):
+        job, content = found, content_of(adoption, found)
+    elif mode.is_outbox and found.remains:
+        job, content = found.remains, found
+    else:
+        return found
     if facts.reason:
-        return SkippedJob(job.id, job.kind, facts.reason)
-    content = content_of(adoption, job)
+        return _skipped(job, facts.reason)
     if isinstance(content, SkippedJob):
-        return content
-    if limits is not None and (reason := limits.refusal(content, message_headers(adoption, job, content))):
-        return SkippedJob(job.id, job.kind, reason)
-    return Move(job, content, message_id(conn.info.dbname, adoption.at, job, facts))
+        if not mode.is_outbox:
+            return content._replace(key=job.key)
+        job, content = job._replace(run_at=None), _refused(adoption, job, content.reason)
+    elif limits and not mode.is_outbox and (reason := limits.refusal(content, message_headers(adoption, job, content))):
+        return _skipped(job, reason)
+    return Move(job, content, message_id(conn.info.dbname, adoption.at, job, facts), facts.created_at)
+
+
+def _refused(adoption: AdoptionSettings, job: Job, reason: str) -> Content:
+    """Return a message that keeps the job's body unchanged, and that no sink gets."""
+    content = raw(job)
+    if isinstance(content, Untranslatable):
+        content = Content(job.kind, None, body=job.body, key=job.key)
+    return content._replace(kind=job.kind[:MAX_KIND_LENGTH] or adoption.name, headers={REFUSED: reason})
+
+
+def _skipped(job: Job, reason: str) -> SkippedJob:
+    return SkippedJob(job.id, job.kind, reason, job.key)
 
 
 def take(
@@ -175,11 +209,11 @@ def take(
     A job with a missing or oversized body, or invalid headers, is yielded as a `SkippedJob`.
 
     Args:
-        asked: the statement's parameters `limit`, `spare`, `staying` and `share`.
+        asked: the statement's parameters `limit`, `spare`, `staying` and `share`, and optionally `blocked_keys`.
     """
     # Statements of released plug-ins may name `lead`: the number of first jobs to leave out.
     configured = {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
-    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **configured})
+    return read_jobs(conn, adoption, adoption.at.statement("take"), {"blocked_keys": [], **asked, **configured})
 
 
 def read_jobs(
@@ -202,7 +236,9 @@ def read_jobs(
         if body is not None:
             yield job_of(row, body)
         elif problem := size_problem(adoption, size):
-            yield SkippedJob(row["id"], row["kind"] or "", problem)
+            empty = job_of(row, b"") if size is None else None
+            remains = empty.remains if isinstance(empty, SkippedJob) else empty
+            yield SkippedJob(row["id"], row["kind"] or "", problem, row["key"], remains)
 
 
 def size_problem(adoption: AdoptionSettings, size: int | None) -> str | None:
@@ -253,10 +289,11 @@ def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
         headers = {} if row["headers"] in (None, "", "null") else json.loads(row["headers"])
     except (ValueError, RecursionError):
         headers = None
-    kind = row["kind"] or ""
-    if not isinstance(headers, dict):
-        return SkippedJob(row["id"], kind, "its headers are not a JSON object")
-    return Job(**{**row, "kind": kind, "body": data, "headers": headers, "attempts": row["attempts"] or 0})
+    job = Job(**{**row, "kind": row["kind"] or "", "body": data, "headers": headers, "attempts": row["attempts"] or 0})
+    if isinstance(headers, dict):
+        return job
+    remains = job._replace(headers={"native_headers": row["headers"]})
+    return SkippedJob(job.id, job.kind, "its headers are not a JSON object", job.key, remains)
 
 
 def _unfinishable(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> list[SkippedJob]:
@@ -265,7 +302,7 @@ def _unfinishable(conn: psycopg.Connection[Any], library: Library, jobs: list[Jo
             _finish(conn, library, part)
 
     refused = bisect_batch(jobs, rehearse, lambda error: isinstance(error, FinishRefused)).refused
-    return [SkippedJob(job.id, job.kind, f"the database refuses to finish it: {error}") for job, error in refused]
+    return [_skipped(job, f"the database refuses to finish it: {error}") for job, error in refused]
 
 
 def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> None:
@@ -341,6 +378,7 @@ def _insert(
         "attempts": [min(max(one.job.attempts, 0), MAX_ATTEMPTS) for one in moves],
         "max_attempts": [one.job.max_attempts for one in moves],
         "priority": [adoption.at.priority_of(one.job) for one in moves],
+        "created_at": [one.created_at for one in moves],
         "ids": [one.job.id for one in moves],
         "adoption": adoption.name,
         "ledger": mode.may_return,

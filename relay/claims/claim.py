@@ -19,6 +19,9 @@ from sinks.contract.sources import ForHandlers
 from sinks.receipts import Receipts
 
 NO_HEADERS: Mapping[str, Any] = {}
+REFUSED = "relay.refused"
+"""The header with the reason why an adopted row cannot be sent. Its message dies at its turn, and so keeps its place
+in the order of its key. A requeue removes the header."""
 
 SURPLUS_MARK = " (surplus: "
 """The text after a slow destination's name, in the names under which its messages are parked by priority and group."""
@@ -157,7 +160,7 @@ def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
     """Return the `Message` that a sink gets for each row.
 
     Args:
-        unsent: receives a message's id with a reason, if its headers or time cannot be decoded.
+        unsent: receives a message's id with a reason, if its headers or time cannot be decoded, or it is `REFUSED`.
     """
     messages = []
     new = tuple.__new__  # A call of `Message` takes twice as long.
@@ -169,6 +172,8 @@ def messages_of(rows: Iterable[Row], unsent: dict[int, str]) -> list[Message]:
                 headers = headers_of(binary)
             except Unreadable as error:
                 unsent[number] = str(error)
+            if REFUSED in headers:
+                unsent[number] = f"{headers[REFUSED]}; a requeue sends it as it is"
         if not EARLIEST < created_at < LATEST:
             unsent[number] = "its created_at is not between the years 1 and 9999"
         created_us, tokens = created_at + EPOCH_2000_US, tuple(tokens) if tokens else ()

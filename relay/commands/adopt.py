@@ -1,4 +1,4 @@
-"""`relay adopt list` and `relay adopt inventory`."""
+"""`relay adopt list`, `relay adopt inventory` and `relay adopt forget`."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ import click
 from relay.commands import Globals
 from relay.commands.adopt_plan import STATEMENT_TIMEOUT_S, plan
 from relay.commands.adoptions import skipped_line
-from relay.commands.connection import open_database
-from relay.commands.options import show_options
-from relay.commands.output import age, print_fields, print_json
+from relay.commands.connection import database_of, open_database
+from relay.commands.options import reason, show_options
+from relay.commands.output import age, print_fields, print_json, print_result
 from relay.config.key_paths import nearest
 from relay.errors import CheckFailed, ConfigError, UsageError
 from relay.runtime.terminal import counted, one_line, print_table
@@ -90,6 +90,20 @@ def inventory(options: Globals, name: str, payload: bool, as_json: bool, databas
     if found.problems:
         jobs = sum(problem.jobs for problem in found.problems)
         raise CheckFailed(f"{counted(jobs, 'job')} cannot be moved as they are; {found.sampled:,} were examined")
+
+
+@adopt.command()
+@click.argument("table")
+@reason()
+@click.option("--json", "as_json", is_flag=True, help="One JSON document.")
+@click.pass_obj
+def forget(options: Globals, table: str, as_json: bool) -> None:
+    """Stop watching a TABLE whose trigger or adoption you have removed on purpose."""
+    from relay.admin import source_tables
+
+    with database_of(options, "relay adopt forget") as (database, _):
+        name = source_tables.forget(database, table)
+    print_result(f"{name} is no longer expected to feed the relay", {"forgotten": name}, as_json=as_json)
 
 
 def _adoption(settings: Settings, name: str) -> AdoptionSettings:

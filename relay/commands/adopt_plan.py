@@ -61,7 +61,7 @@ def plan(
     for one in [] if as_json else plans:
         if as_sql or as_toml:
             click.echo("\n".join(one.grants) if as_sql else one.configuration)
-            for line in [one.problem] if as_sql else [one.problem, *one.existing, *one.questions]:
+            for line in [one.problem] if as_sql else [one.warning, one.problem, *one.existing, *one.questions]:
                 if line:
                     print_notice(one_line(f"{one.table}: {line}"))
         else:
@@ -91,6 +91,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     trigger = [f"-- The share also needs a trigger. Once relay.toml is complete, this prints all of it: {command}"]
     guesses = ["Answer the question of each line that is marked as a guess, and correct the line if it is wrong."]
     sections = {
+        "Before all else": [found.warning] if found.warning else [],
         "Problem": [found.problem] if found.problem else [],
         "Already configured": found.existing,
         "Add to relay.toml": found.configuration.splitlines(),

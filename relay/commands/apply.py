@@ -64,7 +64,7 @@ def apply(
     route changes. The command counts them, and prints the command that moves them.
     """
     from relay.admin import apply as work
-    from relay.admin import restore
+    from relay.admin import restore, source_tables
     from relay.admin.apply_plan import difference
     from relay.admin.connections import crowding
     from relay.admin.job_checks import describe, examine_jobs
@@ -117,6 +117,7 @@ def apply(
             unless_replaced=unless_replaced,
         )
         rerouted = sum(work.reroute(database))
+        source_tables.note_triggers(database)
         if draining:
             last = work.remove_drained(
                 database, settings, drain or 0, keep_history=keep_history, on_notice=print_notice

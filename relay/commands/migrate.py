@@ -24,14 +24,17 @@ MIGRATION_TIMEOUT_S = 24 * 3600.0
 @click.option("--sql", is_flag=True, help="Print the SQL, for psql or your own migrations. Needs no database.")
 @click.option("--after", type=click.IntRange(0), help="With --sql: only migrations after this one.", metavar="VERSION")
 @click.option("--check", is_flag=True, help="Change nothing; exit code 3 if a migration is needed.")
+@click.option("--beside-debezium", is_flag=True, help="Confirm that Debezium's table.include.list leaves ours out.")
 @click.option("--json", "as_json", is_flag=True, help="One JSON document.")
 @click.pass_obj
-def migrate(options: Globals, sql: bool, after: int | None, check: bool, as_json: bool) -> None:
+def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_debezium: bool, as_json: bool) -> None:
     """Create or upgrade the schema "relay". It is safe to run repeatedly, and from several processes at once."""
     from relay.database import schema
 
     if sql and check:
         raise UsageError("expected --sql or --check, got both")
+    if sql and beside_debezium:
+        raise UsageError("expected --sql or --beside-debezium: run this before the SQL: set relay.beside_debezium = on")
     if after is not None and not sql:
         raise UsageError("expected --sql with --after")
     files = migrations.migrations()
@@ -50,7 +53,7 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, as_json
         if check:
             _check(database)
         else:
-            for migration in schema.migrate(database, on_notice=print_notice):
+            for migration in schema.migrate(database, on_notice=print_notice, beside_debezium=beside_debezium):
                 applied.append(str(migration))
                 if not as_json:
                     click.echo(f"applied {migration}")

@@ -14,11 +14,12 @@ from relay.commands import Globals
 from relay.commands.connection import check_sink, database_of, warn_if_paused
 from relay.commands.options import moment, parsed, reason, single_option
 from relay.commands.output import confirm, print_json, print_notice
-from relay.errors import ActionRequired, UsageError
+from relay.errors import ActionRequired, ConfigError, UsageError
 from relay.runtime.terminal import counted, progress, shown, timestamp
 
 if TYPE_CHECKING:
     from relay.admin.apply_plan import RouteRow
+    from relay.config.settings import SinkSettings
     from relay.database.connection import Database
     from relay.history.replay import Replay
 
@@ -67,7 +68,7 @@ def replay(
         if abandon:
             document, text = _abandon(database, given["to_sink"] or given["sink"], dry_run)
         else:
-            document, text = _replay(database, given, rate, dry_run=dry_run, yes=yes)
+            document, text = _replay(options, database, given, rate, dry_run=dry_run, yes=yes)
     if as_json:
         print_json(document | {"dry_run": dry_run})
     else:
@@ -86,9 +87,10 @@ def _abandon(database: Database, target: str, dry_run: bool) -> tuple[dict[str, 
 
 
 def _replay(
-    database: Database, given: dict[str, Any], rate: float | None, *, dry_run: bool, yes: bool
+    options: Globals, database: Database, given: dict[str, Any], rate: float | None, *, dry_run: bool, yes: bool
 ) -> tuple[dict[str, Any], str]:
     from relay.history import replay as work
+    from relay.history.compaction import compaction_warning
     from relay.history.seeding import routes_for, seed
 
     one = _chosen(database, **given)
@@ -101,6 +103,10 @@ def _replay(
             f'Warning: the history of sink "{one.source}" begins at {timestamp(start)}, after --from: whatever was '
             "delivered earlier cannot be replayed"
         )
+    # Seeding ends with the newest message of each key, so it undoes nothing.
+    warning = compaction_warning(database, one, _settings_of(options, one.target)) if left and not one.seeds else None
+    if warning:
+        print_notice(f"Warning: {warning}")
     what = f'{counted(left, "message")} of sink "{one.source}"' + f' into sink "{one.target}"' * bool(given["to_sink"])
     what += ", and then give it the live messages too" * one.seeds
     if not dry_run and (one.id or left or one.seeds):
@@ -123,11 +129,21 @@ def _replay(
     }
     if start and is_short:
         document["history_begins_at"] = timestamp(start)
+    if warning:
+        document["warning"] = warning
     if dry_run:
         return document, f"would replay {what}"
     if one.id:
         warn_if_paused(database, one.target)
     return document, _done(one, routes)
+
+
+def _settings_of(options: Globals, sink: str) -> SinkSettings | None:
+    """Return the sink's settings, if this host has them. A replay needs only the database."""
+    try:
+        return options.usable().sinks.get(sink)
+    except ConfigError:
+        return None
 
 
 def _chosen(

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from relay.config.settings import BaseSettings
     from relay.database.connection import Database
     from relay.telemetry.source_stats import SourceStats
+    from relay.telemetry.source_tables import SourceTable
 
 TITLES: Final = (
     *("SINK", "DUE", "LATER", "RETRYING", "HELD", "KEYS", "CLAIMED", "DEAD", "OLDEST DUE", "PAUSED", "CIRCUIT"),
@@ -61,12 +62,13 @@ def status(
     max_age: float,
     max_dead: int,
 ) -> None:
-    """Show the backlog of each sink, the lag of each consumer group, and the next tick of each schedule.
+    """Show the backlog of each sink, each source table and each consumer group, and each schedule's next tick.
 
     --check finds: messages without a route or for a sink that is not configured; an open circuit; an unavailable
     destination; more dead messages than --max-dead; a message due for longer than --max-age; messages due while no
     relay runs; blocked keys; shares that leave buckets out; sinks that no relay serves; ticks that are not
-    written; cut-overs that a migration has broken, and stranded jobs; publications, row security or a restore that stop
+    written; a source table that has stopped feeding the relay, or has a row due for longer than --max-age;
+    cut-overs that a migration has broken, and stranded jobs; publications, row security or a restore that stop
     or slow delivery. The backlog of a paused sink is not a problem. With --sink, neither are messages without a route
     and the problems of other sinks.
 
@@ -89,17 +91,22 @@ def status(
         now = _read(database, sinks)
         lags = read_lags(database, settings, [sink.name for sink in now.sinks])
         found = [one for one in find_problems(database) if _concerns(one, sinks)] if check else []
+        tables = [one for one in _source_tables(database, settings) if not sinks or one.sink in (None, *sinks)]
         if check:
             # Imported here because only a check needs the adapters of job libraries.
             from relay.adopt.cutover.faults import problem_lines
 
             found += problem_lines(database, settings, sinks)
+            # Other checks may have given the cause already.
+            unexplained = [one for one in tables if not (one.problem and any(one.problem in line for line in found))]
+            found += filter(None, (one.fault(max_age) for one in unexplained))
     jobs = [one for one in examine_jobs(settings, with_project=False) if one.kind.level == "problem"]
     warnings = [{"code": one.kind.code, "text": describe(one)} for one in jobs if _concerns(one.what, sinks)]
     if as_json:
-        print_json(_document(now, lags) | ({"job_warnings": warnings} if warnings else {}))
+        more = {"job_warnings": warnings, "source_tables": [one.model_dump() | {"state": one.state} for one in tables]}
+        print_json(_document(now, lags) | {name: part for name, part in more.items() if part})
     else:
-        _print(now, lags)
+        _print(now, lags, tables)
         _print_lines(*(warning["text"] for warning in warnings))
     checked = replace(now, unrouted=0) if sinks else now
     problems = [*checked.problems(max_age=max_age, max_dead=max_dead), *found] if check else []
@@ -129,6 +136,17 @@ def _read(database: Database, sinks: Sequence[str]) -> Status:
     )
 
 
+def _source_tables(database: Database, settings: BaseSettings) -> list[SourceTable]:
+    if settings.sources.at("adopt"):
+        # Imported here because the adapters of job libraries take long to load.
+        from relay.adopt.backlog import current_source_tables
+
+        return current_source_tables(database, settings)
+    from relay.telemetry.source_tables import read_source_tables
+
+    return read_source_tables(database)
+
+
 def _concerns(problem: str, sinks: Sequence[str]) -> bool:
     """Return False for a line of `find_problems` that is only about other sinks than `sinks`, if any are given."""
     named = re.findall(r'\bsink "([^"]+)"', problem)
@@ -141,13 +159,13 @@ def _warn_if_ignored(option: str, *, needs: str, given: bool) -> None:
         print_notice(f"Warning: --{option.replace('_', '-')} without --{needs} is deprecated: it has no effect")
 
 
-def _print(now: Status, lags: Mapping[str, SourceStats]) -> None:
+def _print(now: Status, lags: Mapping[str, SourceStats], tables: Sequence[SourceTable]) -> None:
     if sys.stdout.isatty():
         print_table(*_narrow_table(now.sinks))
         _print_lines(*_reason_lines(now.sinks))
     else:
         print_table(TITLES, [_cells(sink) for sink in now.sinks])
-    _print_lines(*_lag_lines(lags))
+    _print_lines(*_lag_lines(lags), *map(_table_line, tables))
     for one in now.unavailable:
         _print_lines(
             f'{one.sink}: destination "{one.name}" is unavailable for {age(one.seconds)}, '
@@ -193,6 +211,12 @@ def _lag_lines(lags: Mapping[str, SourceStats]) -> Iterator[str]:
         if one.lost:
             lag += f"; the broker has deleted {counted(one.lost, 'message')} unread"
         yield one_line(f'{name}: {group} of sink "{one.source}" has {lag}')
+
+
+def _table_line(one: SourceTable) -> str:
+    backlog = "" if one.backlog is None else f", {counted(one.backlog, 'row')} due"
+    oldest = f", the oldest for {age(one.oldest_seconds)}" if one.oldest_seconds else ""
+    return f"{one.title}: {one.state}{backlog}{oldest}" + (f": {one.problem}" if one.problem else "")
 
 
 def _schedule_line(one: ScheduleStatus) -> str:

@@ -48,6 +48,7 @@ def verify(
     """
     from relay.admin.dead import resolve_time
     from relay.adopt import table_checks
+    from relay.adopt.backlog import current_source_tables
     from relay.adopt.cutover import faults, steps, stranded
     from relay.adopt.cutover import verify as work
     from relay.adopt.inventory import delivered_kind_warnings
@@ -62,6 +63,8 @@ def verify(
         state = steps.running_state(database, name)
         broken = [] if refusals else faults.of_table(database, adoption, state.share, has_shadow=state.shadow)
         warnings += [fault.text() for fault in (*stranded.find(database, name, adoption), *broken)]
+        tables = [one for one in current_source_tables(database, options.base()) if one.adoption == name]
+        warnings += filter(None, (one.fault(max_age) for one in tables if not refusals))
     if as_json:
         findings = [finding._asdict() for finding in report.findings]
         print_json({"adoption": name, "sink": sink, **report.document(), "findings": findings, "warnings": warnings})

@@ -55,10 +55,12 @@ class AdoptKeys(Frozen):
     """
     stay_if: tuple[Identifier, ...] = ()
     """Names of columns of the native table. A job with a value in one of them is skipped."""
-    native_workers: Literal["stop", "remain"] = "stop"
-    """Whether native workers stop or remain after the cut-over.
+    native_workers: Literal["stop", "remain", "none"] = "stop"
+    """Whether native workers stop or remain after the cut-over. `"none"` is for an outbox, which feeds the relay for
+    good: see docs/guides/existing-outbox.md.
 
-    If they remain, skipped jobs do not block `relay cutover finish`, and the gates `quiet` and `deployed` are off.
+    If they remain, skipped jobs do not block `relay cutover finish`. With `"remain"` and `"none"`, the gates `quiet`
+    and `deployed` are off.
     """
     shared_rate: CountOrZero = 500
     """The most jobs that each relay moves in a second while native workers run.

@@ -204,7 +204,7 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     concurrent steps.
     """
     is_upgrade = bool(files) and files[0].version > 1
-    parts: dict[str, str] = {}
+    parts = {"refuse_debezium": str(statement("migrate/refuse_debezium"))} if files and not is_upgrade else {}
     if is_upgrade:
         locks = ("lock_tables", "lock_sinks") if files[0].version <= LAST_LOCKING else ("lock_outbox",)
         parts = {name: statement(f"migrate/{name}") for name in ("end_autovacuum", *locks)}

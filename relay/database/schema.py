@@ -13,6 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, LiteralString
 
 from psycopg import Connection, Error
@@ -61,7 +62,11 @@ def check_version(database: Database) -> None:
 
 
 def migrate(
-    database: Database, *, on_notice: NoticeCallback = lambda text: None, time_limit: float = LOCK_TIME_LIMIT_S
+    database: Database,
+    *,
+    on_notice: NoticeCallback = lambda text: None,
+    time_limit: float = LOCK_TIME_LIMIT_S,
+    beside_debezium: bool = False,
 ) -> list[Migration]:
     """Apply the missing migrations, and return them. For the schema's owner, also renew the grants, correct the replica
     identities and repair invalid indexes. A newer, compatible schema is left alone.
@@ -69,10 +74,11 @@ def migrate(
     Args:
         on_notice: receives progress messages and the server's notices.
         time_limit: the time limit for getting the locks, in seconds.
+        beside_debezium: create the schema although Debezium reads a publication of all tables.
 
     Raises:
         SchemaMismatch: the database is newer than this release, and not compatible.
-        ActionRequired: the schema could run another role's code.
+        ActionRequired: the schema could run another role's code, or could stop Debezium.
         RelayError: a migration failed. Nothing was changed, or the next call continues it.
     """
     there = applied_versions(database.query)
@@ -82,7 +88,8 @@ def migrate(
         return []
     applied: list[Migration] = []
     if ours - there or _owns_schema(database.query):
-        applied = retry_for_locks(lambda: _apply_pending(database, on_notice), database, on_notice, time_limit)
+        work = partial(_apply_pending, database, on_notice, beside_debezium=beside_debezium)
+        applied = retry_for_locks(work, database, on_notice, time_limit)
     retry_for_locks(lambda: _finish(database, on_notice), database, on_notice, time_limit)
     if _owns_schema(database.query):
         if not set_identities(database, back=True):
@@ -109,12 +116,14 @@ def invalid_indexes(database: Database) -> list[str]:
     return [name for name, _ in database.query(statement("migrate/invalid_indexes"))]
 
 
-def _apply_pending(database: Database, on_notice: NoticeCallback) -> list[Migration]:
+def _apply_pending(database: Database, on_notice: NoticeCallback, *, beside_debezium: bool) -> list[Migration]:
     with _migrating(database, on_notice) as conn:
 
         def query(sql: LiteralString) -> list[tuple[Any, ...]]:
             return conn.execute(sql).fetchall()
 
+        if beside_debezium:
+            conn.execute(statement("migrate/allow_debezium"))
         todo = missing(query)
         # As bytes and without parameters: a part holds many statements, and "%" means itself.
         # A new schema has no rows, and so is made whole or not at all.

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from typing import Final
 
 from relay.admin.apply_plan import difference
 from relay.adopt import table_checks
+from relay.adopt.backlog import current_source_tables
 from relay.adopt.cutover import faults
 from relay.adopt.inventory import kind_warnings, read_kinds, read_unknown
 from relay.basics.statements import statement
@@ -21,6 +22,8 @@ from sinks.shared.names import NamingOptions, name_warnings
 
 DRY_RUN: Final = "relay apply --dry-run"
 CHECK: Final = "relay config check"
+LATE_S: Final = 60.0
+"""The seconds for which a row of a source table may be due, as in `relay status --check`."""
 SAMPLE_JOBS: Final = 1000
 """The number of an adoption's waiting jobs whose kinds are checked."""
 
@@ -54,6 +57,13 @@ def cutovers(database: Database, settings: Settings) -> Iterator[Finding]:
             database, settings.adopt[name], reading_jobs=False
         ):
             yield KINDS[fault.code].found(f'cut-over "{name}": {fault.text()}', fault.command)
+
+
+def source_tables(database: Database, settings: Settings, known: Sequence[Finding]) -> Iterator[Finding]:
+    """Yield a finding for each table that has stopped feeding the relay, unless one of `known` has the cause."""
+    for one in current_source_tables(database, settings):
+        if (fault := one.fault(LATE_S)) and not (one.problem and any(one.problem in other.what for other in known)):
+            yield KINDS["source_table_stopped"].found(fault, "relay status")
 
 
 def names(database: Database, settings: Settings) -> Iterator[Finding]:

@@ -48,6 +48,8 @@ def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits
             examination.run("the configuration", partial(configuration.applied, database, to_apply))
             examination.run("adopted tables", partial(configuration.adopted_tables, database, settings))
             examination.run("cut-overs", partial(configuration.cutovers, database, settings))
+            known = list(examination.findings)
+            examination.run("source tables", partial(configuration.source_tables, database, settings, known))
             examination.run("the names of kinds", partial(configuration.names, database, settings))
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))

@@ -10,6 +10,7 @@ from typing import Any
 
 import psycopg
 
+from relay.adopt.adoptions import Adoptions
 from relay.basics.statements import statement
 from relay.database.connection import Database
 from relay.database.failures import translated
@@ -36,6 +37,8 @@ CLAIM_CHECK_INTERVAL_S = 0.005
 """Seconds between checks whether the last wake-up led to a claim."""
 POLL_REQUEST = ",*"
 """The end of a payload by which a writer says that the budget of notifications runs out: sql/functions/notify.sql."""
+ADOPTED = "adopt:"
+"""The beginning of a payload that names an adopted table, and no sink: sql/functions/source_tables.sql."""
 POLL_FOR_S = 1.0
 """Seconds for which the listener polls after such a request. Writers under load repeat it five times a second."""
 POLL_INTERVAL_S, POLL_SHARE = 0.005, 0.1
@@ -100,7 +103,8 @@ class Listener:
         claims: as in `WakeUps`.
     """
 
-    def __init__(self, context: Context, watches: Watches, claims: Callable[[], int]) -> None:
+    def __init__(self, context: Context, watches: Watches, claims: Callable[[], int], adoptions: Adoptions) -> None:
+        self._adoptions = adoptions
         self._watches = watches
         self._context = context
         self._database = context.database("listener", listen=True)
@@ -232,9 +236,12 @@ class Listener:
         for notification in arrived:
             self._note(notification)
         payloads, self._payloads = self._payloads, set()
-        if any(payload.endswith(POLL_REQUEST) for payload in payloads):
+        if must_poll := any(payload.endswith(POLL_REQUEST) for payload in payloads):
             self._poll_until = time.monotonic() + POLL_FOR_S
-        return self._watches.named_by({payload.removesuffix(POLL_REQUEST) for payload in payloads})
+        names = {payload.removesuffix(POLL_REQUEST) for payload in payloads}
+        tables = {name for name in names if name.startswith(ADOPTED)}
+        self._adoptions.notified({name.removeprefix(ADOPTED) for name in tables}, may_miss_some=must_poll)
+        return self._watches.named_by(names - tables)
 
     def _note(self, notification: psycopg.Notify) -> None:
         self._received_since_probe += 1

@@ -126,7 +126,9 @@ class Service:
         self._signals: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         """Stop signals, and None for any other: a `get` that a signal interrupts at its time-out never times out."""
         listens = settings.database.notify
-        self._listener = Listener(self._context, self._watches, self._supervisor.claims) if listens else None
+        self._listener = (
+            Listener(self._context, self._watches, self._supervisor.claims, self._adoptions) if listens else None
+        )
         self._had_terminal = os.isatty(0)
         self._waiting = self._drained = False
         self._signalled_at = math.inf
@@ -313,6 +315,7 @@ class Service:
         self._shutdown.stop()
         self._parent.stop()
         self._wake()
+        self._adoptions.wake_all()
         is_hurried = self._end_work(at)
         # Before the claims go back, because a job that does not stop runs until the process ends.
         hooks = self._begin_hooks(is_hurried=is_hurried)

@@ -16,6 +16,7 @@ from relay.basics.statements import statement
 from relay.claims.outages.parking import Unavailable
 from relay.database.connection import Database
 from relay.telemetry.source_stats import SourceStats
+from relay.telemetry.source_tables import SourceTable
 
 ALL: Final = "*"
 """The sink name of the total over all sinks."""
@@ -169,12 +170,13 @@ class Snapshot(BaseModel):
     """When a relay last found that the database had gone back in time; 0 if none has, None if that was not read."""
     ramps: list[tuple[str, str, str]] = []
     """For the last ramp of each running cut-over: the adoption, the state, and the checks that made it step back."""
+    source_tables: list[SourceTable] = []
     tables: list[TableStats] = []
     server: ServerStats | None = None
     problems: dict[str, str] = {}
     """Parts that could not be read, with the reason: `counts`, `oldest` (estimates stand in for these),
-    `estimates`, `reports`, `losses`, `tallies`, `destinations`, `holds`, `rewinds`, `ramps`, `tables`, `wal`,
-    `server`."""
+    `estimates`, `reports`, `losses`, `tallies`, `destinations`, `holds`, `rewinds`, `ramps`, `source_tables`,
+    `tables`, `wal`, `server`."""
     seconds: float = 0.0
     """The duration of the collection."""
 

@@ -27,6 +27,7 @@ from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 from relay.runtime.log import log
 from relay.telemetry.source_stats import add_losses, from_reports
+from relay.telemetry.source_tables import SourceTable, read_source_tables
 from relay.telemetry.stats import (
     ALL,
     STALE_S,
@@ -247,6 +248,7 @@ class SnapshotBuilder:
             oldest_hold_seconds=oldest_hold_seconds,
             rewound_at=rewound_at,
             ramps=self._part("ramps", self._ramps) or [],
+            source_tables=self._part("source_tables", self._source_tables) or [],
             tables=[TableStats(*row) for row in self._rows("tables") or ()],
             server=self._part("server", self._server),
             problems=self._problems,
@@ -400,6 +402,10 @@ class SnapshotBuilder:
     def _ramps(self) -> list[tuple[str, str, str]]:
         found = self._database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
         return [(name, state, checks) for name, _, state, _, checks in found]
+
+    def _source_tables(self) -> list[SourceTable]:
+        ((_, has_any),) = self._database.query(statement("source_tables/note_triggers"))
+        return read_source_tables(self._database) if has_any else []
 
     def _server(self) -> ServerStats:
         before = self._previous.snapshot.server if self._previous else None

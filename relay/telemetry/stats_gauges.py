@@ -48,6 +48,19 @@ METRICS: Final = {
         "Part of a consumed broker's retention that the oldest message, or the pause of a Kafka group, has used up.",
         "sink",
     ),
+    "relay_source_table_state": (
+        "1 for the state of a table that feeds the relay: `feeding`, `paused` or `stopped`. `adoption` is empty if "
+        "a trigger feeds it.",
+        "table",
+        "adoption",
+        "state",
+    ),
+    "relay_source_table_backlog_rows": (
+        "Due rows of such a table that have not moved, up to 10,000.",
+        "table",
+        "adoption",
+    ),
+    "relay_source_table_oldest_seconds": ("Time for which the oldest of them has been due, or 0.", "table", "adoption"),
     "relay_sink_paused": ("1 while the sink is paused.", "sink"),
     "relay_sink_circuit_open": ("1 while a relay finds the sink unavailable.", "sink"),
     "relay_sink_circuit_open_seconds": ("Time for which the sink has been unavailable.", "sink"),
@@ -163,6 +176,11 @@ def _samples(stats: StoredStats) -> Iterator[Sample]:
         yield from _sink_samples(sink, stats.at)
     for ramp in snapshot.ramps:
         yield "relay_ramp_state", ramp, 1
+    for source in snapshot.source_tables:
+        labels = (source.name, source.adoption or "")
+        yield "relay_source_table_state", (*labels, source.state), 1
+        yield "relay_source_table_backlog_rows", labels, source.backlog
+        yield "relay_source_table_oldest_seconds", labels, source.oldest_seconds
     for table in snapshot.tables:
         yield "relay_table_live_tuples", (table.name,), table.live_rows
         yield "relay_table_dead_tuples", (table.name,), table.dead_rows

@@ -24,7 +24,8 @@ _kind: Final = partial(BuiltInKind.on_page, "kafka")
 MISSING: Final = _kind(
     "kafka_topic_missing",
     "problem",
-    "The messages for this topic wait in the outbox until it exists.",
+    "The messages for this topic wait in the outbox until it exists. In an ordered sink, so do the later messages of "
+    "their keys, whatever their topic.",
     "Create the topic, or correct the sink's topic template. Adding partitions later can break the order of keys.",
     when="A topic does not exist, and the cluster does not report that it creates topics automatically.",
     check="Compare the name in the finding with the output of `kafka-topics.sh --list`.",

@@ -4,6 +4,7 @@ that a delivery guarantee depends on.
 
 from __future__ import annotations
 
+import json
 import pkgutil
 import re
 from collections.abc import Mapping
@@ -55,6 +56,19 @@ def _only_debezium(value: Any, info: ValidationInfo) -> Any:
     return value
 
 
+def _connect_schema(text: str | None) -> str | None:
+    try:
+        is_known = text is None or json.loads(text)["type"] in ("string", "bytes", "int8", "int16", "int32", "int64")
+    except (ValueError, TypeError, KeyError):
+        is_known = False
+    if not is_known:
+        raise ValueError('the JSON text of a schema for a text, bytes or an integer, such as {"type":"int64"}')
+    return text
+
+
+ConnectSchema = Annotated[str | None, AfterValidator(_only_debezium), AfterValidator(_connect_schema)]
+
+
 class KafkaOptions(SinkOptions):
     """The keys of a Kafka sink, which also needs `bootstrap.servers` in `client`. See docs/sinks/kafka.md."""
 
@@ -69,8 +83,14 @@ class KafkaOptions(SinkOptions):
     """
     value_converter: Annotated[Converter, AfterValidator(_only_debezium)] = "string"
     """The same as `key_converter`, for the record's value."""
+    key_schema: ConnectSchema = None
+    """With the Debezium envelope, the schema of a key that is not `varchar not null`. `relay compare` prints it."""
+    value_schema: ConnectSchema = None
+    """The same for a payload column that is not a nullable `jsonb` or `bytea`."""
+    tombstone_on_empty_payload: Annotated[bool, AfterValidator(_only_debezium)] = False
+    """With the Debezium envelope, send a message with an empty body as a record without a value."""
     headers: Annotated[Mapping[str, Template], AfterValidator(_only_debezium)] = {}
-    """With the Debezium envelope, further headers of the record, by name."""
+    """With the Debezium envelope, further headers of the record, by name. One named `id` replaces the usual one."""
     topic: Template = Field(default=None, validate_default=True)
     """The template of the topic name. Default: `{kind}`, or `outbox.event.{header.aggregatetype}` with the Debezium
     envelope.
@@ -144,7 +164,10 @@ def envelope_of(config: SinkConfig[KafkaOptions]) -> CloudEvents | Debezium | No
     if options.envelope == "raw":
         return None
     if options.envelope == "debezium":
-        return Debezium(config.name, options.headers, options.key_converter, options.value_converter)
+        return Debezium(
+            config.name, options.headers, options.key_converter, options.value_converter,
+            options.key_schema, options.value_schema, options.tombstone_on_empty_payload,
+        )  # fmt: skip
     return CloudEvents(config.name, options.source, structured=options.envelope == "cloudevents-structured")
 
 

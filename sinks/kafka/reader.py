@@ -86,7 +86,9 @@ class TopicReader:
         """Yield the topic's committed records, from the timestamp `since_ms` (milliseconds since 1970) to its present
         end.
         """
-        header = ID_HEADERS[self._config.options.envelope]
+        options = self._config.options
+        # A sink that gives the header `id` another value can send the message's id under its own name.
+        header = MESSAGE_ID if MESSAGE_ID in options.headers else ID_HEADERS[options.envelope]
         with self._consumer("read_uncommitted") as consumer:
             ends = self._ends(consumer, topic)
             times = [TopicPartition(*where, max(since_ms, 0)) for where in ends]
@@ -96,6 +98,18 @@ class TopicReader:
             value, partition = record.value(), record.partition()
             message_id = dict(record.headers() or ()).get(header) or _structured_id(value)
             yield Stored(message_id, digest(value), partition, f"{partition}:{record.offset()}")
+
+    def partition_counts(self) -> dict[str, int]:
+        """Return the number of partitions of each topic that this client may describe."""
+        with self._consumer("read_uncommitted") as consumer:
+            topics = consumer.list_topics(timeout=self._timeout).topics
+        return {name: len(topic.partitions) for name, topic in topics.items() if topic.error is None}
+
+    def newest(self, topic: str, offsets: int) -> Iterator[Any]:
+        """Yield the committed records within the last `offsets` offsets of each partition of a topic."""
+        with self._consumer("read_committed") as consumer:
+            ends = self._ends(consumer, topic)
+        return self._between({where: max(end - offsets, 0) for where, end in ends.items()}, ends)
 
     def checkpoint(self) -> Callable[[], bool]:
         """Note the present end of the sink's topic. Return a function that tells whether all `consumer_groups` have

@@ -9,8 +9,9 @@ Delivery is at least once: a message without a delivery report is sent again wit
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID, uuid4
@@ -25,14 +26,18 @@ from sinks.base import (
     Reject,
     Sink,
     SinkConfig,
+    SinkUnavailable,
     Unsendable,
     never,
 )
 from sinks.contract.sources import Consumable, Owner, Source, Subscription
+from sinks.contract.takeover import Comparable, Comparison, Overwriting, SampleRow
 from sinks.doctor import NOT_CHECKED, Backlog, Examined, Finding
 from sinks.kafka.batch_state import BatchState
 from sinks.kafka.classifier import ReportClassifier
 from sinks.kafka.client import UNREPORTED, Deadline, DeliveryReport, KafkaClient, KafkaRecord, Refused
+from sinks.kafka.comparison.advice import Sending
+from sinks.kafka.comparison.report import compare
 from sinks.kafka.doctor import ClusterChecks, schema_findings
 from sinks.kafka.errors import describe, never_arrived
 from sinks.kafka.legacy_claim_log import legacy_topic
@@ -50,12 +55,27 @@ from sinks.wire import destination_of
 
 if TYPE_CHECKING:
     from sinks.kafka.schema_registry.encoder import RecordEncoder
+    from sinks.shared.envelopes.cloudevents import CloudEvents
+    from sinks.shared.envelopes.debezium import Debezium
+    from sinks.template import Template
 
 MAX_PRODUCERS_PER_SEND: Final = 4
 """The number of fatal producer errors after which a send without transactions leaves the rest to a later send."""
 
 
-class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Measured, Examined, Referring, Consumable):
+class KafkaSink(
+    Sink[KafkaOptions],
+    Readable,
+    Traceable,
+    Tracked,
+    Consumed,
+    Measured,
+    Examined,
+    Referring,
+    Consumable,
+    Comparable,
+    Overwriting,
+):
     """The sink of `type = "kafka"`: one record for each message, at least once or, with `exactly_once`, in
     transactions.
     """
@@ -140,6 +160,7 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
         state = self._state(batch)
         with naming_unreachable_listener(self.options):
             self._sender.send(state)
+        self._classifier.topics.end_send()
         # If the claim was lost, some messages are undecided. The relay ignores their outcomes.
         return state.outcomes.complete()
 
@@ -188,6 +209,29 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
             if self.fenced:
                 yield from cluster.transactions(self.config.name, self._claims)
 
+    def compare(self, rows: Sequence[SampleRow], topics: Sequence[str], *, with_values: bool) -> Comparison:
+        def record_of(message: Message, options: KafkaOptions) -> KafkaRecord:
+            envelope = envelope_of(replace(self.config, options=options))
+            record = self._record(message, options.topic, None, envelope)
+            if isinstance(record, Defer):
+                raise SinkUnavailable(record.reason, unknown=False)
+            return record
+
+        if self._encoder is not None:
+            self._encoder.begin_send()
+        with naming_unreachable_listener(self.options):
+            ours = Sending(self.config.options, str(self.options["partitioner"]), record_of)
+            return compare(self._reader(), ours, rows, topics, with_values=with_values)
+
+    def overwritten(self, destinations: Collection[str]) -> Iterator[str]:
+        self._check_credentials()
+        for topic in sorted(destinations):
+            settings = self._classifier.admin.options(topic, self.config.send_timeout)
+            if settings is None:
+                raise SinkUnavailable(f"the settings of topic {topic} cannot be read", unknown=False)
+            if "compact" in settings.get("cleanup.policy", ""):
+                yield topic
+
     def _check_credentials(self) -> None:
         """Raise `SinkUnavailable` if `oauth_cb` fails, or `aws_iam_region` finds no AWS credentials. Without this
         check, a new Kafka client would wait 10 s for a token, and hide the cause.
@@ -206,25 +250,32 @@ class KafkaSink(Sink[KafkaOptions], Readable, Traceable, Tracked, Consumed, Meas
         # The database's clock: a wrong local clock must not make Kafka refuse a record, or delete it too early.
         time_ms = batch.claimed_us // 1000 if self.config.options.timestamp == "sent" else None
         records: list[KafkaRecord | Reject | Defer] = []
-        topic, name, envelope = self.config.options.topic, self.config.name, self._envelope
+        topic, envelope = self.config.options.topic, self._envelope
         for message in batch.messages:
             try:
-                record = to_record(message, topic, name, time_ms, envelope)
-                if self._encoder is not None:
-                    encoded = _encoded(self._encoder, message, record)
-                    if isinstance(encoded, Defer):
-                        records.append(Reject("given up") if message.id in batch.withdrawn else encoded)
-                        continue
-                    is_event = self.config.options.envelope == "cloudevents" and message.payload is not None
-                    record = as_binary_event(encoded) if is_event else encoded
+                record = self._record(message, topic, time_ms, envelope)
             except Unsendable as error:
                 records.append(Reject(str(error)))
+                continue
+            if isinstance(record, Defer):
+                records.append(Reject("given up") if message.id in batch.withdrawn else record)
                 continue
             if batch.receipts is not None:
                 receipt = batch.receipts.by_id[message.id] = Receipt(record.topic, digest(record.value))
                 record = record._replace(receipt=receipt)
             records.append(record)
         return BatchState(batch, records, deadline, ordered=self.config.ordered)
+
+    def _record(
+        self, message: Message, topic: Template, time_ms: int | None, envelope: CloudEvents | Debezium | None
+    ) -> KafkaRecord | Defer:
+        """Return a message's record, or `Defer` if its schema is unavailable. Raises `Unsendable`."""
+        record = to_record(message, topic, self.config.name, time_ms, envelope)
+        if self._encoder is None:
+            return record
+        encoded = _encoded(self._encoder, message, record)
+        is_event = self.config.options.envelope == "cloudevents" and message.payload is not None
+        return as_binary_event(encoded) if is_event and not isinstance(encoded, Defer) else encoded
 
 
 def _encoded(encoder: RecordEncoder, message: Message, record: KafkaRecord) -> KafkaRecord | Defer:

@@ -11,6 +11,7 @@ requests.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
@@ -29,6 +30,10 @@ MAX_SINGLE_REQUESTS: Final = 20
 described in one admin request, which auto-creates none: a thousand missing topics must not delay other messages.
 """
 MAX_CACHED: Final = 10_000
+RECOUNT_S: Final = 0.5
+"""Seconds after which an ordered sink asks for a topic's partitions again, and so the shortest pause that makes it safe
+to add some. librdkafka alone keeps the old number for five minutes, so relays would disagree on a key's partition.
+"""
 _PRODUCERS_ONLY: Final = frozenset({"transactional.id", "transaction.timeout.ms", "enable.idempotence"})
 REPLICAS: Final = 3
 _OTHER_REPLICAS: Final = frozenset(
@@ -171,28 +176,56 @@ class TopicCache:
         self._unavailable: set[str] = set()
         self._denied: set[str] = set()
         self._limits: dict[str, int | None] = {}
+        self._partitions: dict[str, int] = {}
+        self._counted_at: dict[str, float] = {}
+        self._used_at = 0.0
 
     def defer_unavailable(self, state: BatchState, client: KafkaClient) -> bool:
         """Check the batch's topics that are not cached as writable, and defer the messages of missing or denied ones.
 
-        Return True if the producer `client` was denied a topic. The caller must then replace it, or it would request
-        that topic for ever. Raises `SinkUnavailable` if no broker responds.
+        Return True if the caller must replace its producers: `client` was denied a topic and would request it for
+        ever, or a topic has got more partitions. Raises `SinkUnavailable` if no broker responds.
         """
         topics, deadline = {record.topic for record in state.records if isinstance(record, KafkaRecord)}, state.deadline
         # New topics first: one that was unavailable a moment ago probably still is.
         asked = sorted(topics - self._available, key=self._unavailable.__contains__)
+        asked += self._due_for_recount(topics & self._available) if state.ordered else ()
+        before = {topic: self._partitions[topic] for topic in asked if topic in self._partitions}
         now = [topic for topic in asked if topic not in self._denied][:MAX_SINGLE_REQUESTS]
         later = [topic for topic in asked if topic not in now]
         errors = self._described(later, deadline) if later else {}
         # If an unavailable topic is back, the producer must refresh its metadata too.
         now += [topic for topic in later if topic not in errors and topic in self._unavailable]
-        errors |= {topic: error for topic in now if (error := client.topic(topic, deadline).error) is not None}
+        for topic in now:
+            if (found := client.topic(topic, deadline)).error is None:
+                self._note_partitions(topic, len(found.partitions))
+            else:
+                errors[topic] = found.error
+        grown = [topic for topic, count in before.items() if self._partitions[topic] > count and state.ordered]
+        for topic in grown:
+            text = "topic %s has grown from %d to %d partitions, so keys move to other partitions"
+            log.warning(text, topic, before[topic], self._partitions[topic], code="kafka_topic_grown")
         if len(self._unavailable) + len(self._available) > MAX_CACHED:
             self.forget()
         self._available.update(topic for topic in asked if topic not in errors)
         self._unavailable.difference_update(self._available)
         self._defer(state, errors)
-        return any(is_denied(errors.get(topic)) for topic in now)
+        return bool(grown) or any(is_denied(errors.get(topic)) for topic in now)
+
+    def end_send(self) -> None:
+        """Note the end of a send, from which the sink's idle time counts."""
+        self._used_at = time.monotonic()
+
+    def _due_for_recount(self, topics: Collection[str]) -> list[str]:
+        now = time.monotonic()
+        if now - self._used_at > RECOUNT_S:
+            self._counted_at.clear()  # The sink may have been paused.
+        # In a steady flow the topics share one request in `RECOUNT_S`, so that many topics cost no more than one.
+        counted_since = now - RECOUNT_S * len(self._available)
+        return [topic for topic in topics if self._counted_at.get(topic, counted_since) <= counted_since]
+
+    def _note_partitions(self, topic: str, count: int) -> None:
+        self._partitions[topic], self._counted_at[topic] = count, time.monotonic()
 
     def defer_denied(self, state: BatchState) -> None:
         """Ask Kafka about the topics of the messages without an outcome, and defer the messages whose topic denies
@@ -225,6 +258,8 @@ class TopicCache:
         self._unavailable.clear()
         self._denied.clear()
         self._limits.clear()
+        self._partitions.clear()
+        self._counted_at.clear()
 
     def limit(self, topic: str) -> int | None:
         """Return the topic's `max.message.bytes`, the most bytes of a record batch; None if it cannot be read. Either
@@ -242,6 +277,8 @@ class TopicCache:
                 errors[name] = found
             elif not found.writable:
                 errors[name] = KafkaError(KafkaError.TOPIC_AUTHORIZATION_FAILED)
+            else:
+                self._note_partitions(name, found.partitions)
         return errors
 
 

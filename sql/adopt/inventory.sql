@@ -29,6 +29,18 @@ select n.id, n.queue, n.kind, case when n.bytes <= %(bytes)s then n.body end as 
        n.attempts, n.max_attempts, n.priority, n.headers, n.size, n.age
   from numbered n
 
+-- name: backlog
+-- The fields of `Backlog`. It wraps the library's `sample`, whose bodies are not read.
+select count(*),
+       case when count(*) = 0 then 0
+            else max(coalesce(case when s.run_at > 'epoch' then extract(epoch from now() - s.run_at) end, s.age)) end::float8,
+       (array_agg(s.id))[1]
+  from (
+{sample}
+) s
+ where (s.run_at is null or s.run_at <= now()) and s.id <> all (%(left_out)s::text[])
+   and (%(share)s = 100 or relay.bucket_of(s.key, s.id, null) < %(share)s)
+
 -- name: sessions
 -- The sessions in this database that are not relays. Any of them may write jobs.
 select a.usename::text as role, a.application_name as application, count(*) as sessions

@@ -81,18 +81,18 @@ with saved as materialized (
   ) s
 ), inserted as (
   insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority,
-                            native)
+                            created_at, native)
   select %(sink)s::text, m.kind, m.key, m.payload::json, m.body, m.headers::jsonb, m.message_id, m.run_at::timestamptz,
          m.attempts,
          case when m.max_attempts > m.attempts then m.max_attempts
               when m.attempts > 0
               then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end,
-         m.priority, ((select jobs from saved) ->> m.native_id)::json
+         m.priority, coalesce(m.created_at::timestamptz, clock_timestamp()), ((select jobs from saved) ->> m.native_id)::json
     from unnest(%(kind)s::text[], %(key)s::text[], %(payload)b::text[], %(body)s::bytea[], %(headers)b::text[],
                 %(message_id)s::uuid[], %(run_at)s::text[], %(attempts)s::integer[], %(max_attempts)s::integer[],
-                %(priority)s::text[], %(ids)s::text[])
+                %(priority)s::text[], %(created_at)s::text[], %(ids)s::text[])
            with ordinality
-           as m(kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority, native_id, nth)
+           as m(kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority, created_at, native_id, nth)
    order by m.nth
   returning id, message_id, sink, headers ->> 'native_id' as native_id
 ), noted as (
@@ -107,3 +107,6 @@ select set_config('search_path', 'pg_catalog,' || quote_ident(%(schema)s) || ',p
 
 -- name: leave_schema
 select pg_catalog.set_config('search_path', 'pg_catalog,pg_temp', true)
+
+-- name: wake_trigger
+create trigger relay_wake after insert on {jobs} execute function relay.wake_adoption()

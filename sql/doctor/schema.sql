@@ -129,50 +129,8 @@ select format('role %s does not exist', name), format('create role %s nologin;',
  where to_regnamespace('relay') is not null and to_regrole(name) is null
 
 -- name: debezium_columns
--- Triggers of relay.accept_debezium with a wrong argument, or whose table lacks a column. The rules are those of that function.
-with triggers as (
-  select g.oid, g.tgname, g.tgrelid, g.tgargs,
-         array(select a.attname::text from pg_attribute a
-                where a.attrelid = g.tgrelid and a.attnum > 0 and not a.attisdropped order by a.attnum) as present
-    from pg_trigger g
-    join pg_proc p on p.oid = g.tgfoid
-   where p.pronamespace = to_regnamespace('relay') and p.proname = 'accept_debezium' and g.tgparentid = 0 and g.tgenabled <> 'D'
-), names (name, option, required) as (
-  values ('id', 'table.field.event.id', true), ('aggregateid', 'table.field.event.key', true),
-         ('type', 'table.field.event.type', false), ('payload', 'table.field.event.payload', true),
-         ('aggregatetype', 'route.by.field', false), ('tracingspancontext', 'tracing.span.context.field', false)
-), arguments as (
-  -- In tgargs each argument ends in a zero byte.
-  select t.oid, a.nth, a.text, n.name, btrim(substr(a.text, strpos(a.text, '=') + 1)) as column_name
-    from triggers t
-   cross join lateral (
-         select convert_from(decode(found[1], 'hex'), getdatabaseencoding()) as text, nth
-           from regexp_matches(encode(t.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g') with ordinality m (found, nth)) a
-    left join names n
-      on strpos(a.text, '=') > 0
-     and regexp_replace(btrim(split_part(a.text, '=', 1)), '^transforms\.[^.]+\.', '') in (n.name, n.option)
-), columns as (
-  select t.oid, n.name, coalesce(given.column_name, n.name) as column_name,
-         coalesce(given.column_name, n.name) = any(t.present) as is_present,
-         coalesce(given.column_name <> '' or n.name = 'payload' and given.column_name = '', n.required) as required
-    from triggers t cross join names n
-    left join lateral (select a.column_name from arguments a where a.oid = t.oid and a.name = n.name order by a.nth desc limit 1) given
-      on true
-), problems as (
-  select oid, format('the unknown argument %L', text) as problem from arguments where name is null
-   union all
-  select c.oid, format('no column "%s"', c.column_name)
-    from columns c
-   where not c.is_present
-     and (c.required
-          or c.name = 'type' and not exists (select from columns k where k.oid = c.oid and k.name = 'aggregatetype' and k.is_present))
-)
-select format('trigger %I on %s has %s; the columns are %s', t.tgname, t.tgrelid::regclass,
-              string_agg(p.problem, ' and ' order by p.problem), array_to_string(t.present, ', ')),
-       null
-  from triggers t join problems p using (oid)
- group by t.oid, t.tgname, t.tgrelid, t.present
- order by 1
+-- Triggers of relay.accept_debezium with a wrong argument, or whose table lacks a column.
+select w.problem, null from ({source_tables/wrong_columns}) w order by 1
 
 -- name: trigger_disabled
 -- Triggers that do not fire in an ordinary session. A bulk load often disables them, and forgets them.

@@ -103,7 +103,7 @@ return (
 
 -- Debezium's outbox tables with other column names. Each argument of the trigger is 'NAME=COLUMN', where NAME is the default
 -- name of the column or the connector's option for it. The function runs as the writer, who may have grants of its own: so it
--- calls no new function. sql/doctor/ reads the arguments by the same rules.
+-- needs no new function. sql/source_tables.sql reads the arguments by the same rules.
 create or replace function relay.accept_debezium() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$
@@ -203,6 +203,13 @@ begin
           v_columns ->> (v_names ->> 'aggregateid'), v_payload, v_body,
           (select jsonb_object_agg(h.key, h.value) from jsonb_each(v_headers) h where h.value <> 'null'),
           coalesce(v_message_id, gen_random_uuid()));
+  -- Once in a session. At SERIALIZABLE, two writers that note the table could conflict, so that is left to the relays.
+  if current_setting('relay.noted_' || tg_relid, true) is distinct from 'on'
+     and current_setting('transaction_isolation') <> 'serializable' then
+    if has_function_privilege('relay.note_source_tables()', 'execute') then
+      perform set_config('relay.noted_' || tg_relid, 'on', false) where relay.note_source_tables();
+    end if;
+  end if;
   if tg_when = 'INSTEAD OF' then
     return new;
   end if;

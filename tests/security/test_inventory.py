@@ -31,7 +31,7 @@ PUBLIC_MAY_CALL = {
 }
 PUBLIC_MAY_READ = ("listeners", "notify_budget")
 """Inserts read them. They tell whether relays listen and writers notify, which any role can see by listening too."""
-WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()"}
+WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()", "relay.wake_adoption()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",
     "relay.cancel_job(text)",
@@ -43,6 +43,8 @@ WRITERS_MAY_CALL = {
     "relay.has_scheduled_jobs()",
     "relay.is_key_waiting(text,text)",
     "relay.is_unattended()",
+    "relay.note_source_tables()",
+    "relay.wake_adoption()",
     "relay.store_failure(text,text,text,uuid,text,text,json,bytea,text,jsonb,timestamp with time zone,interval,"
     "boolean,boolean,boolean,boolean,integer)",
     "relay.reschedule_job(text,timestamp with time zone)",
@@ -57,7 +59,7 @@ WRITERS_COLUMNS = {
 VIEWERS_TABLES = {
     "migrations", "sinks", "routes", "handovers", "claims", "stuck_keys", "destinations", "holds", "paces",
     "live_relays", "figures", "figures_minutes", "cutovers", "cutover_log", "native_sessions", "audit", "actions",
-    "cutover_samples", "running_jobs", "schedule_pauses",
+    "cutover_samples", "running_jobs", "schedule_pauses", "source_tables", "triggered_tables",
 }  # fmt: skip
 
 
@@ -82,7 +84,9 @@ def test_what_runs_as_the_owner_has_a_fixed_path_and_meets_only_types_of_postgre
            and exists (select from aclexplode(coalesce(f.proacl, acldefault('f', f.proowner))) g
                         where g.grantee <> f.proowner)
     """
-    assert names(world, attachable) == set()
+    assert names(world, attachable) == {"relay.wake_adoption()"}
+    reads_rows = r"select prosrc ~* '\m(new|old|execute)\M' from pg_proc where oid = 'relay.wake_adoption'::regproc"
+    assert world.rows(reads_rows) == [(False,)]
 
 
 def test_every_name_in_a_function_means_postgresql_s_own(world: World) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from psycopg.sql import SQL
 
@@ -19,6 +19,9 @@ from relay.config.adoptions import AdoptionSettings, CutoverSettings
 from relay.database.connection import Database
 from relay.runtime.terminal import counted
 from sinks.quantities import format_duration
+
+OUTBOX_LAG_S: Final = 60.0
+"""The gate `lag` of a table without native workers, unless it is set. Such a table always has new rows."""
 
 
 class Gate(NamedTuple):
@@ -60,6 +63,8 @@ def share_gate(share: int) -> Gate:
 def native_gates(adoption: AdoptionSettings, native: list[KindCount], skipped: list[Skipped]) -> Iterator[Gate]:
     """Yield the gate `native`, and `skipped` if it fails. The arguments are as for `check_gates`."""
     remain, lag = adoption.native_workers == "remain", (adoption.cutover or CutoverSettings()).gates.lag
+    if adoption.native_workers == "none":
+        lag = lag or OUTBOX_LAG_S
     yield _native(native, lag, sum(one.due for one in skipped), workers_remain=remain)
     if skipped and not remain:
         jobs = counted(sum(one.jobs for one in skipped), "job")
@@ -97,16 +102,16 @@ def horizon_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Ga
 
 def recorded_gates(database: Database, adoption: AdoptionSettings) -> Iterator[Gate]:
     """Yield those of `verified`, `quiet` and `deployed` that are turned on, from what has been recorded so far."""
-    asked, remain = {"adoption": adoption.name}, adoption.native_workers == "remain"
+    asked, is_used_for_good = {"adoption": adoption.name}, adoption.native_workers != "stop"
     gates = (adoption.cutover or CutoverSettings()).gates
     for name, wanted, words in (
         ("verified", gates.verified, "clean runs of relay verify at this share cover"),
-        ("quiet", 0.0 if remain else gates.quiet, "nobody but relays was seen at the native table for"),
+        ("quiet", 0.0 if is_used_for_good else gates.quiet, "nobody but relays was seen at the native table for"),
     ):
         if wanted:
             seconds = max(database.query(statement(f"adopt/cutover/gates/{name}"), asked)[0][0], 0.0)
             yield Gate(name, seconds >= wanted, f"{words} {int(seconds):,} s of {format_duration(wanted)}")
-    if gates.deployed and not remain:
+    if gates.deployed and not is_used_for_good:
         old = database.query(statement("adopt/cutover/gates/old_sessions"), asked)
         names = ", ".join(name or role for role, name in old[:3])
         found = f"connections older than the last change of share: {names or 'none'}"

@@ -82,6 +82,7 @@ class Table(Library):
     def has(self, name: str) -> bool:
         given = self.options
         needed = {"message_ids": given.message_id, "wake": given.notify, "unfinished": given.changes}
+        needed["created_at"] = given.created_at
         return bool(needed.get(name, True)) and super().has(name)
 
     def finishing(self) -> Sequence[str]:
@@ -144,6 +145,9 @@ class Table(Library):
 
     def left_out(self) -> list[str]:
         return [one.name for one in self.failing or ()]
+
+    def keys_left_out(self) -> list[str]:
+        return [one.key for one in self.failing or () if one.may_wait and one.key is not None]
 
     def for_new_rows(self) -> Self:
         plain = copy(self)

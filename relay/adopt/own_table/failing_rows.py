@@ -26,6 +26,8 @@ class FailingRow(NamedTuple):
     reason: str
     may_wait: bool
     """False if the job is known to run or to have failed, so that it would not move anyway."""
+    key: str | None = None
+    """The job's key; None if it has none, or if that cannot be computed either."""
 
 
 def try_all(jobs: Composable, plain: Fragments) -> Composed:
@@ -44,13 +46,15 @@ def search(
     """
     body = _sql(
         "search", jobs=jobs, candidates=plain.candidates(), waiting=plain.waiting(), unfinished=plain.unfinished(),
-        row_name=plain.row_name(),
+        row_name=plain.row_name(), job_key=plain.values()["key"],
         tries=SQL("").join(_sql("try_one", key=Literal(key), value=value) for key, value in _values(plain)),
     )  # fmt: skip
     source = psycopg.ClientCursor(conn).mogrify(body, {**parameters, "most": MOST})
     conn.execute(_sql("run", body=Literal(source)), prepare=False)
     ((text,),) = conn.execute(statement("adopt/own_table/failing_rows/result"))
-    found = [FailingRow(name, _reason(key, state), bool(waits)) for name, key, state, waits in json.loads(text)]
+    found = [
+        FailingRow(name, _reason(part, state), bool(waits), key) for name, part, state, waits, key in json.loads(text)
+    ]
     if len(found) > MOST:
         raise ActionRequired(
             f"more than {MOST:,} jobs cannot be read, such as {found[0].name}: {found[0].reason}; correct that key"

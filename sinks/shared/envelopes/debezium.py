@@ -10,9 +10,11 @@ Source: Debezium 3.6.1, `io.debezium.transforms.outbox.EventRouterDelegate`; the
 from __future__ import annotations
 
 import base64
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import cache
 from typing import Final, Literal
 
 from sinks.base import Message
@@ -41,12 +43,17 @@ class Debezium:
     headers: Mapping[str, Template]
     key_converter: Converter = "string"
     value_converter: Converter = "string"
+    key_schema: str | None = None
+    value_schema: str | None = None
+    """Kafka Connect's schemas of the two columns, as JSON. None stands for the table of Debezium's documentation."""
+    tombstone_on_empty_payload: bool = False
 
     def wrap(self, message: Message, *, tombstone: bool = False) -> Enveloped:
         """Return the message as a Debezium record. A `tombstone` has no value, which makes a compacted topic drop its
         key."""
-        key = None if message.key is None else _convert(self.key_converter, message.key, _KEY_SCHEMA)
-        headers: list[tuple[str, str | None]] = [("id", str(message.message_id))]
+        tombstone = tombstone or (self.tombstone_on_empty_payload and not message.data)
+        key = None if message.key is None else _convert(self.key_converter, message.key, self.key_schema or _KEY_SCHEMA)
+        headers: list[tuple[str, str | None]] = [] if "id" in self.headers else [("id", str(message.message_id))]
         headers += [(name, self._render(template, message)) for name, template in self.headers.items()]
         if reference := reference_of(message):
             headers.append((REFERENCE, reference))
@@ -61,21 +68,29 @@ class Debezium:
     def _value(self, message: Message) -> bytes | None:
         converter = self.value_converter
         if not message.data:
-            return _convert(converter, None, _JSON_SCHEMA)
+            return _convert(converter, None, self.value_schema or _JSON_SCHEMA)
         if converter == "string":
             return message.data
-        if message.payload is not None:
-            return _convert(converter, message.payload.decode(), _JSON_SCHEMA)
-        return _convert(converter, base64.b64encode(message.data).decode(), _BYTES_SCHEMA)
+        schema = self.value_schema or (_BYTES_SCHEMA if message.payload is None else _JSON_SCHEMA)
+        if _type_of(schema) == "bytes":
+            return _convert(converter, base64.b64encode(message.data).decode(), schema)
+        return _convert(converter, message.data.decode(errors="replace"), schema)
+
+
+@cache
+def _type_of(schema: str) -> str:
+    return str(json.loads(schema)["type"])
 
 
 def _convert(converter: Converter, text: str | None, schema: str) -> bytes | None:
     if converter == "string":
         return None if text is None else text.encode()
-    quoted = "null" if text is None else _quoted(text)
+    is_number = _type_of(schema).startswith("int") and _INTEGER.fullmatch(text or "")
+    quoted = "null" if text is None else text if is_number else _quoted(text)
     return (quoted if converter == "json" else f'{{"schema":{schema},"payload":{quoted}}}').encode()
 
 
+_INTEGER = re.compile(r"-?(0|[1-9][0-9]*)")
 _DIFFERENT = re.compile(r"\\u00|[\U00010000-\U0010ffff]")
 _CHARACTER = re.compile(r"\\(?:u00([01][a-f])|.)|([\U00010000-\U0010ffff])")
 

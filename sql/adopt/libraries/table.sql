@@ -19,7 +19,8 @@
 
 -- name: take_keys
 -- Like `take`, for a table with keys: no job passes one of its key that a worker has, as that may fail and wait again. Either
--- the table says that it runs, or its row could not be locked. A lease that is only a head start does not count.
+-- the table says that it runs, or its row could not be locked. A lease that is only a head start does not count. Nor does
+-- a job pass a skipped one, if its key is among `blocked_keys`.
 with first as materialized (
   select {id_parts}, {key} as key
     from {jobs} t
@@ -30,7 +31,9 @@ with first as materialized (
      and {not_staying}
      and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
      and ({key} is null
-          or {key} <> all (array(select {key} from {stored} t where {running} and {key} is not null and {is_noted} is not true)))
+          or {key} <> all (%(blocked_keys)s::text[])
+             and {key} <> all (array(select {key} from {stored} t
+                                      where {running} and {key} is not null and {is_noted} is not true)))
    order by {order}
    limit %(limit)s + %(spare)s  -- others may hold the first ones
 ), locked as materialized (
@@ -76,6 +79,12 @@ select j.relay_id as id, {saved} as job
 -- name: message_ids
 select {id}, {message_id} from {jobs} t where {among_ids}
 
+-- name: created_at
+-- A scheduled job counts from its due time, or it would look late by all the time for which it was scheduled.
+select {id}, case when {created_at} between 'epoch' and now()
+                  then greatest({created_at}, case when {run_at} <= now() then {run_at} end)::text end
+  from {jobs} t where {among_ids}
+
 -- name: unfinished
 -- A job that still waits after `update` would be sent again and again.
 select count(*) from {jobs} t where {among_ids} and {waiting}
@@ -104,6 +113,16 @@ select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as ke
    and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
  order by {order}
  limit %(limit)s
+
+-- name: newest
+-- For `relay compare`: the rows that were last written or changed, whether or not they still wait.
+select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, null::timestamptz as run_at,
+       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
+  from (select t.* from {jobs} t
+         where (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
+           and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
+         order by {newest_first}
+         limit %(limit)s) t
 
 -- name: inventory
 select {kind} as kind, {queue} as queue,

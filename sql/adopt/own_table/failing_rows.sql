@@ -18,6 +18,7 @@ declare
   v_row {jobs};
   v_key text;
   v_waits boolean;
+  v_job_key text;
   v_found json[] := array[]::json[];
 begin
   for v_row in select t.* from {jobs} t where {candidates} loop
@@ -29,7 +30,13 @@ begin
 {tries}
     exception
       when others then
-        v_found := v_found || (select json_build_array({row_name}, v_key, sqlstate, v_waits) from (select v_row.*) t);
+        begin
+          select {job_key} into v_job_key from (select v_row.*) t;
+        exception
+          when others then
+            v_job_key := null;
+        end;
+        v_found := v_found || (select json_build_array({row_name}, v_key, sqlstate, v_waits, v_job_key) from (select v_row.*) t);
         exit when cardinality(v_found) > %(most)s;
     end;
   end loop;

@@ -177,6 +177,24 @@ groups:
           summary: "No relay can measure the broker that sink {{ $labels.sink }} consumes."
           runbook: relay docs operations/troubleshooting.md#relaysourcelagunknown
 
+      - alert: RelaySourceTableStopped
+        expr: max by (job, table, adoption) (last_over_time(relay_source_table_state{state="stopped"}[1m])) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The rows of table {{ $labels.table }} do not reach the relay."
+          runbook: relay docs operations/troubleshooting.md#relaysourcetablestopped
+
+      - alert: RelaySourceTableLate
+        expr: |-
+          max by (job, table, adoption) (last_over_time(relay_source_table_oldest_seconds[1m])) > 5 * 60
+          unless max by (job, table, adoption) (last_over_time(relay_source_table_state{state="paused"}[1m])) > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A row of table {{ $labels.table }} has been due for {{ $value | humanizeDuration }}."
+          runbook: relay docs operations/troubleshooting.md#relaysourcetablelate
+
   - name: relay-cutovers
     rules:
       - alert: RelayRampSteppedBack

@@ -1,0 +1,33 @@
+"""Changes of the list of source tables, which `relay/telemetry/source_tables.py` watches."""
+
+from __future__ import annotations
+
+from relay.admin import audit
+from relay.basics.statements import statement
+from relay.config.key_paths import nearest
+from relay.database.connection import Database
+from relay.errors import ActionRequired, UsageError
+
+
+def note_triggers(database: Database) -> None:
+    """Begin to watch the tables that have the trigger `relay.accept_debezium`."""
+    database.query(statement("source_tables/note_triggers"))
+
+
+def forget(database: Database, table: str) -> str:
+    """Stop watching a table for each trigger or adoption that it no longer has. Return its name with its schema.
+
+    Raises:
+        UsageError: no watched table has this name, or tables in several schemas have it.
+        ActionRequired: the table still has its trigger, or a running relay has its adoption.
+    """
+    known: list[str] = [name for (name,) in database.query(statement("source_tables/names"))]
+    given = table.replace('"', "")
+    found = [name for name in known if given in (plain := name.replace('"', ""), plain.partition(".")[2])]
+    if len(found) != 1:
+        raise UsageError(f'expected one source table ({nearest(table, found or known)}), got "{table}"')
+    if not audit.change(database, statement("source_tables/forget"), {"table": found[0]}):
+        raise ActionRequired(
+            f"{found[0]} is still in use: drop its trigger, or restart the relays without its adoption"
+        )
+    return found[0]

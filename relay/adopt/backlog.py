@@ -1,0 +1,116 @@
+"""The backlog of an adoption: the due rows of its table that relays should have moved."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from psycopg.sql import SQL
+
+from relay.adopt import table_checks
+from relay.adopt.transfer import filters
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings, usable_adoption
+from relay.config.settings import BaseSettings
+from relay.database.connection import Database
+from relay.errors import ActionRequired, ConfigError, DatabaseTooSlow, RelayError
+from relay.telemetry.source_tables import MOST_COUNTED, SourceTable, read_source_tables
+
+
+class Backlog(NamedTuple):
+    rows: int
+    """The number of due rows of the share, among the first `MOST_COUNTED` that wait."""
+    oldest_seconds: float | None
+    """The seconds for which the oldest has been due. It is 0 without a row, and None if the table has no times."""
+    first_id: str | None
+
+
+def count_backlog(database: Database, adoption: AdoptionSettings, share: int, left_out: Sequence[str] = ()) -> Backlog:
+    """Count the adoption's backlog, without the ids `left_out`. Raises `ActionRequired` if the table cannot be read."""
+    with database.transaction() as conn:
+        conn.execute(statement("adopt/inventory/begin"))
+        table_checks.check(conn, adoption, thorough=False)
+        query = SQL(statement("adopt/inventory/backlog")).format(sample=adoption.at.statement("sample"))
+        asked = {"limit": MOST_COUNTED, "copying": False, "share": share, "left_out": list(left_out)}
+        (row,) = conn.execute(query, {**adoption.at.values(), **filters(adoption), **asked})
+    return Backlog(*row)
+
+
+def has_native_workers(adoption: AdoptionSettings, share: int) -> bool:
+    """Return whether native workers are meant to run the skipped jobs, which are then no backlog of the relays."""
+    return share < 100 or adoption.native_workers == "remain"
+
+
+class BacklogWatch:
+    """A relay's latest count of one adoption's backlog, which it reports in its registration."""
+
+    def __init__(self, adoption: AdoptionSettings) -> None:
+        self.last: Backlog | None = None
+        """None if the last count failed."""
+        self._adoption = adoption
+        self._first_seen_at = 0.0
+
+    def count(self, database: Database, share: int, skipped: Sequence[str]) -> None:
+        """Count again. Raises as `Database.query` does."""
+        left_out = skipped if has_native_workers(self._adoption, share) else ()
+        try:
+            found = count_backlog(database, self._adoption, share, left_out)
+        except RelayError:
+            self.last = None
+            raise
+        if self.last is None or found.first_id != self.last.first_id:
+            self._first_seen_at = time.monotonic()
+        if found.oldest_seconds is None:
+            found = found._replace(oldest_seconds=time.monotonic() - self._first_seen_at)
+        self.last = found
+
+    def shown(self) -> dict[str, Any]:
+        """Return the fields of the adoption's report. Any thread may call this."""
+        last = self.last
+        return {"backlog": last.rows, "oldest_seconds": round(last.oldest_seconds or 0.0, 3)} if last else {}
+
+
+def current_source_tables(database: Database, settings: BaseSettings) -> list[SourceTable]:
+    """Return the source tables that the database knows, and those of this configuration.
+
+    The latter are counted now, if this role may read them. So the result does not depend on a running relay.
+    """
+    found = {(one.name, one.adoption): one for one in read_source_tables(database)}
+    for adoption in _valid_adoptions(settings):
+        name = ".".join(adoption.at.table)
+        if counted := _counted(database, adoption, found.get((name, adoption.name))):
+            found[name, adoption.name] = counted
+    return sorted(found.values(), key=lambda one: (one.name, one.adoption or ""))
+
+
+def _valid_adoptions(settings: BaseSettings) -> Iterator[AdoptionSettings]:
+    for name in settings.sources.at("adopt") or ():
+        # Relays report an adoption that is invalid.
+        with suppress(ConfigError):
+            yield usable_adoption(settings.sources.copy(), name)
+
+
+def _counted(database: Database, adoption: AdoptionSettings, known: SourceTable | None) -> SourceTable | None:
+    """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
+    asked = {"adoption": adoption.name, "sink": adoption.sink}
+    ((share, is_paused, has_relays),) = database.query(statement("source_tables/share"), asked)
+    if share is None:
+        share = 100 if adoption.cutover is None else 0
+    if not share:
+        return None
+    table = known or SourceTable.without_relay(".".join(adoption.at.table), adoption.name, adoption.sink, is_paused)
+    if table.backlog is not None and has_native_workers(adoption, share):
+        return table  # Only a relay knows which jobs it has skipped.
+    try:
+        backlog = count_backlog(database, adoption, share)
+    except (ActionRequired, DatabaseTooSlow):
+        # This role need not be one that may read the table.
+        wrong = table_checks.wrong_keys(database, adoption)
+        return table.model_copy(update={"problem": "; ".join(wrong) or table.problem})
+    # A table without times has only the age for which a relay has seen its first row.
+    oldest = table.oldest_seconds if backlog.oldest_seconds is None else backlog.oldest_seconds
+    # As for the outbox, it is no problem that no relay runs while nothing is due.
+    problem = table.problem if backlog.rows or has_relays else None
+    return table.model_copy(update={"backlog": backlog.rows, "oldest_seconds": oldest, "problem": problem})

@@ -1,0 +1,1 @@
+"""`relay compare`: our records of some rows beside those that the present producer has written for them."""

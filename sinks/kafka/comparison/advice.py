@@ -1,0 +1,142 @@
+"""Finds the setting that removes a difference, by trying the likely ones on all compared rows."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple, get_args
+
+from confluent_kafka import consistent, fnv1a, murmur2
+
+from sinks.base import Message, Unsendable
+from sinks.kafka.client import KafkaRecord
+from sinks.kafka.comparison.pairing import Pair, Seen
+from sinks.kafka.options import KafkaOptions
+from sinks.shared.envelopes.debezium import Converter
+from sinks.template import Template
+
+PARTITIONERS: Final[Mapping[str, Callable[[bytes, int], int]]] = {
+    "murmur2": murmur2,
+    "fnv1a": fnv1a,
+    "consistent": consistent,
+}
+"""librdkafka's partitioners that go by the key. They are also the usual ones of Java, Sarama and librdkafka."""
+HEADER: Final = "header:"
+_SCHEMA: Final = re.compile(rb'\{"schema":(\{[^{}]*\}),"payload":')
+
+Changes = Mapping[str, Any]
+"""New values for keys of the sink."""
+
+
+class Sending(NamedTuple):
+    """The way in which a sink would send."""
+
+    options: KafkaOptions
+    partitioner: str
+    record_of: Callable[[Message, KafkaOptions], KafkaRecord]
+
+    def seen(self, message: Message, changes: Changes | None = None) -> Seen:
+        """Return a message's record, without its partition. Raises `Unsendable`."""
+        record = self.record_of(message, self.options.model_copy(update=changes) if changes else self.options)
+        headers = [(name, one.encode() if isinstance(one, str) else one) for name, one in record.headers]
+        return Seen(record.topic, record.key, record.value, headers)
+
+
+def part_of(record: Seen, code: str) -> Any:
+    """Return the topic, the key or the value of a record, or the list of the values of the header that `code` names."""
+    if code.startswith(HEADER):
+        return [value for name, value in record.headers if name == code.removeprefix(HEADER)]
+    return getattr(record, code)
+
+
+def partition_of(partitioner: str, key: bytes | None, partitions: int) -> int | None:
+    """Return the partition of a key; None if it is left to chance."""
+    function = PARTITIONERS.get(partitioner.removesuffix("_random"))
+    is_random = key is None or (not key and partitioner == "consistent_random")
+    return None if function is None or is_random else function(key or b"", partitions)
+
+
+def their_partitioner(pairs: Sequence[Pair], partitions: Mapping[str, int], ours: str) -> str | None:
+    """Return a partitioner that explains where all their keys are, or None. `ours` is tried first."""
+    keyed = [pair.theirs for pair in pairs if pair.theirs.key]
+    for name in (ours, *(f"{one}_random" for one in PARTITIONERS)):
+        if all(partition_of(name, one.key, partitions[one.topic]) == one.partition for one in keyed):
+            return name
+    return None
+
+
+def setting_for(sending: Sending, code: str, pairs: Sequence[Pair], example: Pair) -> str | None:
+    """Return the lines of TOML with which all pairs agree in the part `code`, or None. `example` differs now."""
+    for changes in _candidates(sending.options, code, pairs, example):
+        try:
+            if all(part_of(sending.seen(one.row.message, changes), code) == part_of(one.theirs, code) for one in pairs):
+                changed = {name: value for name, value in changes.items() if value != getattr(sending.options, name)}
+                return "\n".join(f"{name} = {_toml(value)}" for name, value in changed.items())
+        except Unsendable:
+            continue
+    return None
+
+
+def _candidates(options: KafkaOptions, code: str, pairs: Sequence[Pair], example: Pair) -> Iterator[Changes]:
+    """Yield changes that may remove a difference, the smallest first."""
+    message, theirs = example.row.message, example.theirs
+    if code == "topic":
+        yield from ({"topic": one} for one in _templates(message, theirs.topic))
+    elif options.envelope != "debezium":
+        # That envelope would drop the other headers, so it fits only if their records have its header.
+        if options.schema_registry is None and all(part_of(one.theirs, f"{HEADER}id") for one in pairs):
+            debezium = options.model_copy(update={"envelope": "debezium"})
+            others = [{}, *_candidates(debezium, code, pairs, example)]
+            yield from ({"envelope": "debezium", **one} for one in others)
+    elif code.startswith(HEADER):
+        name = code.removeprefix(HEADER)
+        yield {"headers": {other: one for other, one in options.headers.items() if other != name}}
+        # A null column is a header without a value, which does not show where it comes from.
+        for pair in [one for one in pairs if any(part_of(one.theirs, code))][:1]:
+            text = b"".join(filter(None, part_of(pair.theirs, code))).decode(errors="replace")
+            yield from ({"headers": {**options.headers, name: one}} for one in _templates(pair.row.message, text, 0))
+    elif options.schema_registry is None or (code == "key" and not options.schema_registry.key_subject):
+        found = next(filter(None, (_SCHEMA.match(part_of(one.theirs, code) or b"") for one in pairs)), None)
+        schemas = (
+            [{}, {f"{code}_schema": found[1].decode(errors="replace")}] if found and _is_schema(found[1]) else [{}]
+        )
+        tombstones = [{}, {"tombstone_on_empty_payload": not options.tombstone_on_empty_payload}]
+        for tombstone in tombstones if code == "value" else [{}]:
+            for converter in (getattr(options, f"{code}_converter"), *get_args(Converter)):
+                yield from ({f"{code}_converter": converter, **schema, **tombstone} for schema in schemas)
+
+
+def _is_schema(text: bytes) -> bool:
+    try:
+        return bool(KafkaOptions(envelope="debezium", key_schema=text.decode()))
+    except ValueError:
+        return False
+
+
+def _templates(message: Message, text: str, most_literal: int = 249) -> Iterator[Template]:
+    """Yield templates that give `text` for this message, with at most `most_literal` of its characters.
+
+    The literal part is printed, so it must be 0 for a text that may be a secret.
+    """
+
+    def escaped(literal: str) -> str:
+        return literal.replace("{", "{{").replace("}", "}}")
+
+    values = {f"header.{name}": one for name, one in message.headers.items() if not re.search("[{}:]", name)}
+    values |= {"kind": message.kind, "message_id": message.message_id, "key": message.key}
+    texts = {place: str(one) for place, one in values.items() if one is not None and not isinstance(one, dict | list)}
+    for place, value in sorted(texts.items(), key=lambda item: -len(item[1])):
+        before, found, after = text.partition(value) if value else ("", "", "")
+        is_whole = found and (not before + after or place != "key")
+        if is_whole and len(before + after) <= most_literal:
+            yield Template(f"{escaped(before)}{{{place}}}{escaped(after)}")
+    if 0 < len(text) <= most_literal:
+        yield Template(escaped(text))
+
+
+def _toml(value: Any) -> str:
+    if isinstance(value, Mapping):
+        names = {name: name if re.fullmatch(r"[\w-]+", name, re.ASCII) else _toml(name) for name in value}
+        return "{ " + ", ".join(f"{names[name]} = {_toml(one)}" for name, one in value.items()) + " }"
+    return json.dumps(value if isinstance(value, bool) else str(value), ensure_ascii=False)

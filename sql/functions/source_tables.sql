@@ -1,0 +1,56 @@
+-- Tables of the application that feed the relay.
+
+-- Writers call this inside their transactions, so it must neither wait nor fail them. It takes its rows from the catalog, so
+-- no caller can choose them.
+create or replace function relay.note_source_tables() returns boolean
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp set jit = off set lock_timeout = '50ms'
+as $$
+declare
+  v_new relay.triggered_tables[];
+begin
+  v_new := array(select t from relay.triggered_tables t
+                  where not exists (select from relay.source_tables s
+                                     where s.name = t.name and s.adoption = '' and s.relid = t.relid));
+  if v_new <> '{}' then
+    if not pg_try_advisory_xact_lock(hashtextextended('relay.note_source_tables', 1)) then
+      return false;
+    end if;
+    insert into relay.source_tables (name, relid) select t.name, t.relid from unnest(v_new) t
+        on conflict (name, adoption) do update set relid = excluded.relid;
+  end if;
+  return true;
+exception
+  when serialization_failure or lock_not_available then
+    return false;
+end
+$$;
+comment on function relay.note_source_tables() is
+  'Adds the tables of relay.triggered_tables to relay.source_tables. False if another transaction is in the way.';
+
+-- Others may attach this function although it runs as the owner, because it reads no row of their table. So the roles that
+-- insert need no privilege.
+create or replace function relay.wake_adoption() returns trigger
+language plpgsql security definer set search_path = pg_catalog, pg_temp
+as $$
+begin
+  if tg_level <> 'STATEMENT' then
+    raise exception using errcode = 'trigger_protocol_violated',
+      message = format('trigger %I on %s: expected "for each statement"', tg_name, tg_relid::regclass);
+  end if;
+  -- A transaction that has notified cannot be prepared.
+  if (case current_setting('relay.notify', true)
+        when 'on' then true
+        when 'off' then false
+        else current_setting('max_prepared_transactions') = '0'
+      end) then
+    if current_setting('relay.has_notified', true) = 'on' then
+      perform pg_notify('relay', 'adopt:' || tg_table_name);  -- A transaction pays only once.
+    else
+      perform relay.notify('adopt:' || tg_table_name);
+    end if;
+  end if;
+  return null;
+end
+$$;
+comment on function relay.wake_adoption() is 'Trigger for an adopted table: tells the relays of new rows at the commit.';
