@@ -86,6 +86,7 @@ nav:
       - Large payloads: guides/large-payloads.md
       - Erase messages: guides/erase.md
       - Idempotent consumers: guides/idempotent-consumers.md
+      - Take over an outbox: guides/existing-outbox.md
       - Replace Debezium: guides/debezium.md
   - Operations:
       - Production: operations/deploy.md

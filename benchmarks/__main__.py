@@ -35,6 +35,7 @@ NAMES = (
     "verify",
     "history",
     "adopt",
+    "source_tables",
     "window",
     "hold",
     "figures",

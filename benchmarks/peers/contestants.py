@@ -21,7 +21,7 @@ from tests.servers import debezium, kafka
 from tests.servers.base import LOCALHOST, Server, free_port, run_server, wait_until
 from tests.servers.kubernetes import conda_program
 from tests.servers.node import npm_package
-from tests.servers.packages import java_program, maven_jars, run_quietly
+from tests.servers.packages import run_quietly
 from tests.servers.postgres import new_cluster
 from tests.servers.redis import RedisServer, run_redis
 
@@ -222,26 +222,9 @@ class Debezium(Contestant):
             " aggregateid text not null, type text not null, payload json)"
         )
         self._rest = f"http://{LOCALHOST}:{free_port()}"
-        worker = {
-            "bootstrap.servers": self.servers.kafka.bootstrap,
-            "listeners": self._rest,
-            "offset.storage.file.filename": self.servers.folder / "connect.offsets",
-            # The cheapest converters: they pass the payload's text on, as the relay does.
-            "key.converter": "org.apache.kafka.connect.storage.StringConverter",
-            "value.converter": "org.apache.kafka.connect.storage.StringConverter",
-            "plugin.discovery": "service_load",
-            # Connect turns both off by default. With them, it keeps the order with several requests in flight.
-            "producer.enable.idempotence": "true",
-            "producer.max.in.flight.requests.per.connection": "5",
-        }
-        file = self.servers.folder / "connect.properties"
-        file.write_text("".join(f"{key}={value}\n" for key, value in worker.items()))
-        (logger,) = maven_jars(*kafka.JARS).glob("slf4j-simple-*.jar")
-        self.run(
-            java_program(), "-Xms256M", "-Xmx2G", *JVM, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
-            "-cp", f"{maven_jars(*debezium.JARS)}/*:{logger}", "org.apache.kafka.connect.cli.ConnectStandalone", file,
-            ready=lambda: requests.get(f"{self._rest}/connectors", timeout=5).ok,
-        )  # fmt: skip
+        folder, bootstrap = self.servers.folder, self.servers.kafka.bootstrap
+        argv = debezium.worker_command(folder, bootstrap, self._rest, "-Xms256M", "-Xmx2G", *JVM, more={})
+        self.run(*argv, ready=lambda: requests.get(f"{self._rest}/connectors", timeout=5).ok)
         self._configure(self.THROUGHPUT)
 
     def tune_for_latency(self) -> None:

@@ -108,8 +108,10 @@ def scene(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scene]:
         outbox.configure(
             sinks | _consumers(stack, redis.url),
             routes=[{"kind": name, "sink": name} for name in sinks],
+            adopt={"stuck": {"library": "table", "table": "stuck", "sink": "fine", "kind_is": "a", "run_at": "at"}},
             lease=LONG_LEASE,
         )
+        outbox.sql("create table stuck (id integer primary key, payload text, at timestamptz)")
         outbox.environment |= variables
         ports = [free_port(), free_port()]
         prometheus = stack.enter_context(run_prometheus(SCALED, ports, every="1s"))
@@ -180,6 +182,12 @@ def _trouble_the_sinks(outbox: Outbox) -> list[tuple[str, dict[str, str]]]:
         ("RelayRampSteppedBack", {"adoption": "sick", "checks": "dead"}),
         ("RelayRampUnattended", {"adoption": "left"}),
     ]
+    outbox.sql("insert into stuck values (1, 'not json', now() - interval '1 hour')")
+    outbox.sql("insert into relay.source_tables (name) values ('public.dropped')")
+    tables = [
+        ("RelaySourceTableLate", {"table": "public.stuck"}),
+        ("RelaySourceTableStopped", {"table": "public.dropped"}),
+    ]
     by_sink = {
         "RelaySinkUnavailable": "down",
         "RelayDestinationUnavailable": "denied",
@@ -196,7 +204,13 @@ def _trouble_the_sinks(outbox: Outbox) -> list[tuple[str, dict[str, str]]]:
         "RelaySourceRetention": "expiring",
     }
     without = [("RelayMessagesWithoutSink", {"sink": sink}) for sink in ("unrouted", "(unknown)")]
-    return [*((name, {"sink": sink}) for name, sink in by_sink.items()), *without, *ramps, ("RelayHoldOld", {})]
+    return [
+        *((name, {"sink": sink}) for name, sink in by_sink.items()),
+        *without,
+        *ramps,
+        *tables,
+        ("RelayHoldOld", {}),
+    ]
 
 
 def _hang_and_kill_a_relay(scene: Scene) -> None:

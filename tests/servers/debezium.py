@@ -1,4 +1,7 @@
-"""Debezium 3.6 (from Maven Central) on an outbox table: what its event router and Kafka Connect's converters make."""
+"""Debezium 3.6 (from Maven Central) on an outbox table.
+
+`capturing` shows what its event router and Kafka Connect's converters make. `connect` runs it as teams do, with Kafka.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +16,11 @@ from urllib.parse import urlsplit
 from uuid import uuid4
 
 import psycopg
+import requests
 from confluent_kafka import Consumer, TopicPartition
 
-from tests.servers.base import Server, run_server, wait_until
+from tests.servers import kafka
+from tests.servers.base import LOCALHOST, Server, autocommit, free_port, run_server, wait_until
 from tests.servers.kafka import QUIET, quiet_admin
 from tests.servers.packages import java_program, maven_jars
 
@@ -25,6 +30,8 @@ JARS = (
     "org.apache.kafka:connect-runtime:4.1.0",
     "org.apache.kafka:connect-json:4.1.0",
 )
+ROUTER = {"transforms": "outbox", "transforms.outbox.type": "io.debezium.transforms.outbox.EventRouter"}
+NEW_SENDER = "select pid from pg_stat_replication where state = 'streaming' and pid <> all(%s)"
 STREAMS = "select from pg_replication_slots where slot_name = 'debezium' and active"
 
 
@@ -73,6 +80,86 @@ def _bytes(text: str | None) -> bytes | None:
     return None if text is None else bytes.fromhex(text)
 
 
+def connector_of(url: str) -> dict[str, str]:
+    """The options with which a connector streams the changes of a database."""
+    address = urlsplit(url)
+    return {
+        "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
+        "topic.prefix": "app",
+        "plugin.name": "pgoutput",
+        "snapshot.mode": "no_data",
+        "database.hostname": str(address.hostname),
+        "database.port": str(address.port),
+        "database.user": str(address.username),
+        "database.dbname": address.path.removeprefix("/"),
+    }
+
+
+@dataclass(frozen=True)
+class Connect:
+    """A standalone worker of Kafka Connect."""
+
+    rest: str
+    server: Server
+
+    def start(self, name: str, url: str, options: Mapping[str, str | None]) -> None:
+        """Start or restart a connector with the outbox event router, and wait until it streams. None unsets a key."""
+        config = connector_of(url) | ROUTER | dict(options)
+        with autocommit(url) as conn:
+            before = [pid for (pid,) in conn.execute("select pid from pg_stat_replication")]
+            self.call("PUT", f"{name}/config", {key: value for key, value in config.items() if value is not None})
+            wait_until(lambda: self.failure(name) or conn.execute(NEW_SENDER, [before]).fetchone(), timeout=180)
+        assert not self.failure(name), self.failure(name)
+
+    def failure(self, name: str) -> str:
+        """The traceback of the connector's task, if that has failed."""
+        tasks = requests.get(f"{self.rest}/connectors/{name}/status", timeout=60).json().get("tasks", ())
+        return "".join(task["trace"] for task in tasks if task["state"] == "FAILED")
+
+    def states(self, name: str) -> list[str]:
+        return [task["state"] for task in self.call("GET", f"{name}/status").json()["tasks"]]
+
+    def call(self, method: str, path: str, body: object = None) -> requests.Response:
+        answer = requests.request(method, f"{self.rest}/connectors/{path}", json=body, timeout=180)
+        assert answer.ok, answer.text
+        return answer
+
+
+def worker_command(folder: Path, bootstrap: str, rest: str, *jvm: str, more: Mapping[str, str]) -> list[str]:
+    """The command line of a standalone worker that listens at the URL `rest`. Its files are in `folder`."""
+    worker = {
+        "bootstrap.servers": bootstrap,
+        "listeners": rest,
+        "offset.storage.file.filename": folder / "connect.offsets",
+        # The cheapest converters: they pass the payload's text on, as the relay does.
+        "key.converter": "org.apache.kafka.connect.storage.StringConverter",
+        "value.converter": "org.apache.kafka.connect.storage.StringConverter",
+        "plugin.discovery": "service_load",
+        # Connect turns both off by default. With them, it keeps the order with several requests in flight.
+        "producer.enable.idempotence": "true",
+        "producer.max.in.flight.requests.per.connection": "5",
+        **more,
+    }
+    file = folder / "connect.properties"
+    file.write_text("".join(f"{key}={value}\n" for key, value in worker.items()))
+    (logger,) = maven_jars(*kafka.JARS).glob("slf4j-simple-*.jar")
+    return [
+        java_program(), *jvm, "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", f"{maven_jars(*JARS)}/*:{logger}",
+        "org.apache.kafka.connect.cli.ConnectStandalone", str(file),
+    ]  # fmt: skip
+
+
+@contextmanager
+def connect(folder: Path, bootstrap: str) -> Iterator[Connect]:
+    rest = f"http://{LOCALHOST}:{free_port()}"
+    jvm = ("-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
+    argv = worker_command(folder, bootstrap, rest, *jvm, more={"offset.flush.interval.ms": "1000"})
+    with run_server(
+        argv, ready=lambda: requests.get(f"{rest}/connectors", timeout=5).ok, name="connect", timeout=240, stop_signal=9
+    ) as server:
+        yield Connect(rest, server)
+
+
 @contextmanager
 def capturing(url: str, table: str, options: Mapping[str, Mapping[str, str]]) -> Iterator[Debezium]:
     """Run the connector on a table: it sees every row that is inserted from now on.
@@ -84,22 +171,13 @@ def capturing(url: str, table: str, options: Mapping[str, Mapping[str, str]]) ->
     Raises:
         ServerUnavailable: Java, its compiler or the jars cannot be had here.
     """
-    address = urlsplit(url)
-    connector = {
+    connector = connector_of(url) | {
         "name": "outbox",
-        "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
         "offset.storage": "org.apache.kafka.connect.storage.MemoryOffsetBackingStore",
-        "topic.prefix": "app",
-        "plugin.name": "pgoutput",
         "publication.autocreate.mode": "filtered",
-        "snapshot.mode": "no_data",
         # Four headers about the connector itself, which say nothing of the message.
         "extended.headers.enabled": "false",
         "table.include.list": table,
-        "database.hostname": str(address.hostname),
-        "database.port": str(address.port),
-        "database.user": str(address.username),
-        "database.dbname": address.path.removeprefix("/"),
     }
     argv = _java(Path(__file__).with_name("DebeziumOutbox.java"), json.dumps(connector), json.dumps(options))
 

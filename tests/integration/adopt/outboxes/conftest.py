@@ -1,0 +1,3 @@
+from tests.integration.adopt.own_table.conftest import shop
+
+__all__ = ["shop"]
