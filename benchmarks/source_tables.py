@@ -46,7 +46,9 @@ def main() -> None:
     report = Report("source_tables", check=options.check)
     for source, seconds in measure(options.rows).items():
         is_prompt = "without" not in source
-        report.add(f"{source}: median latency", statistics.median(seconds) * 1e3, "ms", at_most=100 if is_prompt else None)
+        report.add(
+            f"{source}: median latency", statistics.median(seconds) * 1e3, "ms", at_most=100 if is_prompt else None
+        )
         report.add(f"{source}: longest latency", max(seconds) * 1e3, "ms")
     report.finish()
 

@@ -132,7 +132,7 @@ def move(
         limits: the sink's limits; a job that exceeds them is skipped. None: no such check.
         spare: the number of extra jobs to read, in case others have locked those at the head of the queue.
         rehearse: first find the jobs that the database refuses to finish, and skip them. This is expensive.
-        blocked_keys: the keys whose jobs are left out. Only a table of your own takes them.
+        blocked_keys: the keys whose jobs must not pass one of `staying`. Only a table of your own takes them.
 
     Raises:
         psycopg.Error, FinishRefused: the caller must roll the transaction back.
@@ -213,7 +213,7 @@ def take(
     """
     # Statements of released plug-ins may name `lead`: the number of first jobs to leave out.
     configured = {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
-    return read_jobs(conn, adoption, adoption.at.statement("take"), {"blocked_keys": [], **asked, **configured})
+    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **configured})
 
 
 def read_jobs(

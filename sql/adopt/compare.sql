@@ -12,7 +12,7 @@ select n.nspname::text, c.relname::text,
                   and (t.typtype not in ('b', 'e') or t.typcategory = 'A'))
   from pg_class c join pg_namespace n on n.oid = c.relnamespace
  where c.relkind in ('r', 'p') and c.relpersistence <> 't' and n.nspname not in ('relay', 'pg_catalog', 'information_schema')
-   and %(name)s in (c.relname, n.nspname || '.' || c.relname)
+   and %(name)s::text in (c.relname::text, n.nspname || '.' || c.relname)
  order by 2
 
 -- name: newest_first

@@ -17,7 +17,7 @@ from relay.adopt.own_table.catalog import Definition, read_definition
 from relay.adopt.own_table.checks import Checks, wrong_types
 from relay.adopt.own_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.own_table.failing_rows import FailingRow
-from relay.adopt.own_table.fragments import LOCAL, Fragments, literal_array
+from relay.adopt.own_table.fragments import LOCAL, Fragments, literal_array, part
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
 from relay.basics.statements import statement
@@ -155,7 +155,7 @@ class Table(Library):
         return plain
 
     def values(self) -> Mapping[str, Any]:
-        return {"time_zone": self.options.time_zone}
+        return {"time_zone": self.options.time_zone, "blocked_keys": []}
 
     def identity(self) -> Mapping[str, LiteralString]:
         return {column: self.sql.id_type(column) for column in self.sql.id_columns()}
@@ -256,7 +256,21 @@ class Table(Library):
             "has_keys": SQL("true" if self.options.key else "false"),
             "failing_ids": literal_array([one.name for one in failing]),
             "failing_reasons": literal_array([one.reason for one in failing]),
+            **self._blocking(names["key"]),
         }
+
+    def _blocking(self, key: Composable) -> Mapping[str, Composable]:
+        """Return the SQL with which a failing row keeps its key and its place, although no expression is evaluated."""
+        sql, keys = self.sql, {one.name: one.key for one in self.failing or () if one.may_wait and one.key is not None}
+        is_failing: Composable = SQL("false")
+        if keys:
+            names = literal_array(list(keys))
+            is_failing = part("is_failing", sql.row_name(), failing=names)
+            key = part("key_of_failing", sql.row_name(), key=key, failing=names, keys=literal_array([*keys.values()]))
+        # If an expression gives the order, the row's place is unknown, so it blocks all jobs of its key.
+        is_computed = any(isinstance(one, Expression) for one in self.options.sorting)
+        is_unplaced = is_failing if is_computed else SQL("false")
+        return {"candidates": sql.candidates(), "is_failing": is_failing, "any_key": key, "is_unplaced": is_unplaced}
 
     def priority_direction(self) -> Literal["smaller", "larger"] | None:
         """Return the direction that `order` gives the priority; None if it does not name the priority."""

@@ -20,8 +20,16 @@
 -- name: take_keys
 -- Like `take`, for a table with keys: no job passes one of its key that a worker has, as that may fail and wait again. Either
 -- the table says that it runs, or its row could not be locked. A lease that is only a head start does not count. Nor does
--- a job pass a skipped one, if its key is among `blocked_keys`.
-with first as materialized (
+-- a job pass a skipped one, if its key is among `blocked_keys`: of those keys, only the jobs in `ahead` move.
+with ahead as materialized (
+  select a.id
+    from (select {id} as id,
+                 bool_or(not {not_staying} or {is_failing}) over (partition by {any_key} order by not {is_unplaced}, {order})
+                   as is_blocked
+            from {jobs} t
+           where {candidates} and (({waiting}) or {is_failing}) and {any_key} = any (%(blocked_keys)s::text[])) a
+   where not a.is_blocked
+), first as materialized (
   select {id_parts}, {key} as key
     from {jobs} t
    where {waiting}
@@ -31,7 +39,7 @@ with first as materialized (
      and {not_staying}
      and (%(share)s = 100 or relay.bucket_of({key}, {id}, null) < %(share)s)
      and ({key} is null
-          or {key} <> all (%(blocked_keys)s::text[])
+          or ({key} <> all (%(blocked_keys)s::text[]) or {id} in (select a.id from ahead a))
              and {key} <> all (array(select {key} from {stored} t
                                       where {running} and {key} is not null and {is_noted} is not true)))
    order by {order}

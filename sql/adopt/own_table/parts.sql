@@ -92,3 +92,9 @@ now() at time zone %(time_zone)s
 
 -- name: works
 ({candidates} and {value} <> all ({failing}::text[]))
+
+-- name: is_failing
+({value} = any ({failing}::text[]))
+
+-- name: key_of_failing
+coalesce({key}, ({keys}::text[])[array_position({failing}::text[], {value})])

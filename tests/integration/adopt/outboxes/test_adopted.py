@@ -59,10 +59,9 @@ def values(kafka, topic):
         ("kind = null", "kind"),
     ],
 )
-@pytest.mark.parametrize("keys", [{}, {"native_workers": "none"}], ids=["by_its_order", "by_its_key"])
-def test_a_row_that_cannot_be_sent_dies_and_blocks_its_key(outbox, kafka, damage, error, keys):
+def test_a_row_that_cannot_be_sent_dies_and_blocks_its_key(outbox, kafka, damage, error):
     outbox.sql(f"{TABLE}; {FIVE}; {OTHER}; update outbox set {damage} where id = 2")
-    topic = configure(outbox, kafka, "block", **keys)
+    topic = configure(outbox, kafka, "block")
     assert outbox.run_relay("run", "--drain").returncode == 0
     assert (values(kafka, topic), outbox.sql("table outbox")) == ("19", [])
     ((native_id, text),) = outbox.sql("select headers ->> 'native_id', error from relay.dead")
@@ -108,6 +107,23 @@ def test_a_row_is_left_to_native_workers_while_there_are_some(outbox, keys, shar
     for command in (("cutover", "start", "outbox"), ("cutover", "set", "outbox", str(share)), ("run", "--drain")):
         assert outbox.run_relay(*command).returncode == 0
     assert (outbox.count(table="dead"), len(outbox.sql("table outbox"))) == (dies, not dies)
+
+
+@pytest.mark.parametrize(("workers", "dies"), [("none", True), ("stop", False)])
+def test_without_order_only_a_table_without_workers_has_dead_rows(outbox, workers, dies):
+    outbox.sql(f"{TABLE}; insert into outbox (payload) values ('not json')")
+    outbox.configure(adopt={"outbox": ADOPT | {"native_workers": workers}})
+    outbox.broker.script()
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    assert (outbox.count(table="dead"), len(outbox.sql("table outbox"))) == (dies, not dies)
+
+
+def test_a_blocked_key_with_many_rows_stops_no_other(outbox):
+    outbox.sql(f"{TABLE}; {FIVE.replace('5', '3000')}; {OTHER}; update outbox set version = 'one' where id = 1")
+    outbox.configure(adopt={"outbox": ADOPT}, order="key", after_dead="block")
+    outbox.broker.script()
+    assert outbox.run_relay("run", "--drain").returncode == 0
+    assert (len(outbox.broker.deliveries()), outbox.sql("select count(*) from outbox")) == (1, [(3000,)])
 
 
 def test_a_record_has_the_time_of_its_row(outbox, kafka):

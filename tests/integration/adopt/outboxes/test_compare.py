@@ -22,7 +22,7 @@ TABLE = """
 """
 WRITE = """
     insert into outbox (topic, aggregate_id, payload)
-    select %s, 'secret-' || n %% 20, json_build_object('card', 'secret', 'number', n) from generate_series(1, %s) n
+    select %s, 'secret-' || n %% 20, json_build_object('card', 'secret', 'of', %s::text, 'number', n) from generate_series(1, %s) n
 """
 POLL = """
     with sent as (update outbox set published_at = now() where published_at is null returning *)
@@ -48,7 +48,7 @@ class Team:
         self.relay.configure(re.sub("(?m)^client = .*", lambda _: client, CONFIGURATION) + adoption)
 
     def write(self, rows=60):
-        self.sql(WRITE, self.topic, rows)
+        self.sql(WRITE, self.topic, self.topic, rows)
 
     def poll(self, change=lambda record, number: {}, partitioner="murmur2_random"):
         producer = Producer({**self.kafka.client, "partitioner": partitioner, "enable.idempotence": True})
@@ -65,6 +65,11 @@ class Team:
         return done.returncode, {one["code"]: one for one in self.result["differences"] if not one["is_accepted"]}
 
 
+def groups_of(kafka):
+    admin = kafka.admin()
+    return admin.list_consumer_groups().result(60).valid
+
+
 @pytest.fixture
 def team(relay_database_url, tmp_path, kafka):
     return Team(relay_database_url, tmp_path, kafka)
@@ -73,12 +78,12 @@ def team(relay_database_url, tmp_path, kafka):
 def test_equal_records_pass_and_nothing_is_sent_or_changed(team, kafka):
     team.write()
     team.poll()
-    rows, groups = team.sql("select xmin::text, * from outbox"), kafka.admin().list_groups(timeout=30)
+    rows, groups = team.sql("select xmin::text, * from outbox"), groups_of(kafka)
     assert team.compare() == (0, {})
     assert (team.result["compared"], team.result["topics"]) == (60, [team.topic])
     assert "the records are equal" in team.relay("compare", "outbox")
     assert (team.sql("select xmin::text, * from outbox"), team.sql("table relay.outbox")) == (rows, [])
-    assert (len(kafka.read(team.topic)), len(kafka.admin().list_groups(timeout=30))) == (60, len(groups))
+    assert (len(kafka.read(team.topic)), len(groups_of(kafka))) == (60, len(groups))
 
 
 def test_after_the_proof_the_relay_goes_on_where_the_poller_stopped(team, kafka):

@@ -114,7 +114,9 @@ def test_a_writer_with_grants_of_its_own_goes_on_and_a_relay_notes_its_table(sho
     shop.app.execute(INSERT)
     assert shop.sql("select name from relay.source_tables") == []
     with closing(Database(shop.url_of("mover"))) as database:
-        (table,) = StatsCollector(database, "a relay").collect().source_tables
+        collector = StatsCollector(database, "a relay")
+        collector.collect()
+        (table,) = collector.collect().source_tables
     assert (table.state, shop.sql("select name from relay.source_tables")) == ("feeding", [("public.outbox",)])
 
 
@@ -187,6 +189,6 @@ def test_after_its_cutover_only_a_queue_of_jobs_may_lose_its_adoption(shop, work
     shop.describe(f'kind_is = "job"\nnative_workers = "{workers}"', head_start="0s")
     shop.start(100)
     shop.mover()
-    shop.relay("cutover", "finish", "jobs", "--yes")
+    shop.relay("cutover", "finish", "jobs")
     shop.owner.configure('[sinks.main]\ntype = "memory"\n')
     assert checked(shop.relay.run)[0] == code
