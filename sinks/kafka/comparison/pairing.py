@@ -86,7 +86,7 @@ def _signatures(record: Seen, known_ids: Sequence[str] = ()) -> Iterator[Signatu
     ids = {*known_ids, *(str(one) for fields in objects for name, one in fields.items() if ID_NAME.fullmatch(name))}
     key, values = _text(list(_layers(record.key))[-1]), set(map(_text, layers))
     yield from ((0, record.topic, one, key, value) for one in ids for value in values)
-    yield from ((1, one, value) for one in ids for value in values if value != "null")
+    yield from ((1, one, value) for one in ids for value in values if len(value) >= DISTINCT_LENGTH)
     yield from ((2, one) for one in ids if len(one) >= DISTINCT_LENGTH)
     yield from ((3, record.topic, one, key) for one in ids)
     yield from ((4, record.topic, key, value) for value in values)

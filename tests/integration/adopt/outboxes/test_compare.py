@@ -22,7 +22,8 @@ TABLE = """
 """
 WRITE = """
     insert into outbox (topic, aggregate_id, payload)
-    select %s, 'secret-' || n %% 20, json_build_object('card', 'secret', 'of', %s::text, 'number', n) from generate_series(1, %s) n
+    select %s, 'secret-' || n %% 20, json_build_object('card', 'secret', 'of', %s::text, 'number', n)
+      from generate_series(1, %s) n
 """
 POLL = """
     with sent as (update outbox set published_at = now() where published_at is null returning *)
@@ -83,7 +84,7 @@ def test_equal_records_pass_and_nothing_is_sent_or_changed(team, kafka):
     assert (team.result["compared"], team.result["topics"]) == (60, [team.topic])
     assert "the records are equal" in team.relay("compare", "outbox")
     assert (team.sql("select xmin::text, * from outbox"), team.sql("table relay.outbox")) == (rows, [])
-    assert (len(kafka.read(team.topic)), len(groups_of(kafka))) == (60, len(groups))
+    assert (len(groups_of(kafka)), len(kafka.read(team.topic))) == (len(groups), 60)
 
 
 def test_after_the_proof_the_relay_goes_on_where_the_poller_stopped(team, kafka):
