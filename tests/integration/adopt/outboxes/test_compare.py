@@ -41,7 +41,7 @@ class Team:
     def sql(self, text, *values):
         with autocommit(self.relay.url) as conn:
             cursor = conn.execute(text, values or None)
-            return cursor.fetchall() if cursor.description else None
+            return None if cursor.description is None else cursor.fetchall()
 
     def configure(self, sink="", adoption=""):
         """The manual's configuration, with further lines. A table that is written inline takes no further keys."""

@@ -69,7 +69,7 @@ class Team:
     def sql(self, text, *values):
         with psycopg.connect(self.url, autocommit=True) as conn:
             cursor = conn.execute(text, values or None)
-            return cursor.fetchall() if cursor.description else None
+            return None if cursor.description is None else cursor.fetchall()
 
     def create(self, publication=ONLY_OUTBOX, **types):
         self.sql(TABLE.format(**USUAL | types) + f"create publication dbz_publication {publication}")
