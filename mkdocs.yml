@@ -88,6 +88,7 @@ nav:
       - Idempotent consumers: guides/idempotent-consumers.md
       - Take over an outbox: guides/existing-outbox.md
       - Replace Debezium: guides/debezium.md
+      - Take over from Eventuate Tram or Watermill: guides/outbox-recipes.md
   - Operations:
       - Production: operations/deploy.md
       - Kubernetes: operations/kubernetes.md

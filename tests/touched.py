@@ -27,6 +27,7 @@ PARTS_BY_PATH = {
     **dict.fromkeys(("relay/", "sinks/", "sql/"), DELIVERY),
     "examples/jobs-in-compose/": ("packages",),
     "docs/operations/deploy.md": ("packages", "frameworks"),
+    "docs/guides/outbox-recipes.md": ("cutovers",),
     "examples/": ("commands", "frameworks"),
     "docs/": ("commands",),
     **dict.fromkeys(("deploy/", "docker", "Dockerfile", ".dockerignore", "release/"), ("packages",)),
