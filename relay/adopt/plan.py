@@ -23,7 +23,7 @@ from relay.adopt.own_table.catalog import read_definition
 from relay.adopt.own_table.contents import draft_contents, draft_id
 from relay.adopt.own_table.discovery import is_queue
 from relay.adopt.own_table.draft import Draft
-from relay.adopt.own_table.outbox import draft_outbox, first_warning, is_outbox
+from relay.adopt.own_table.outbox import draft_outbox, first_warning
 from relay.adopt.own_table.sample import Sample
 from relay.adopt.own_table.waiting_rows import draft_waiting
 from relay.adopt.skipped import Skipped
@@ -173,7 +173,7 @@ class Planner:
             plan = self._plan(adoption)
             # A move would lose the value of an unknown column, so suggest skipping the jobs that have one.
             stay_if = {"stay_if": columns} if (columns := table_checks.unknown_columns(adoption)) else {}
-            self._configure(plan, suggested, keys, stay_if)
+            self._configure(plan, suggested, keys, stay_if, {})
             yield plan
 
     def _own_plan(self, table: Relation) -> Plan:
@@ -190,7 +190,7 @@ class Planner:
             draft = Draft(table[1], definition, sample)
             for part in (draft_id, draft_waiting, draft_contents):
                 part(draft)
-            if has_events := is_outbox(draft):
+            if draft.is_outbox:
                 draft_outbox(draft)
         place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
         keys = {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys}
@@ -198,12 +198,14 @@ class Planner:
         self._names.add(name)
         sink = plan_sinks.for_own_table(keys, self._sink_type, self._existing)
         plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
+        cutover: dict[str, Any] = {}
         again = "in this draft, add it to relay.toml, and run the plan again"
         try:
             adoption = _adoption(name, Table.name, Table, {**place, **keys}, sink["type"])
         except BadOption as error:
             plan.problem = f"complete the key {error.name} {again}"
         else:
+            cutover = _cutover_keys(adoption)
             if definition.has_foreign_code(" ".join(one.sql for one in adoption.at.options.expressions)):
                 plan.problem = (
                     f"casts or functions of the table's owner would run with this role: check the SQL {again}"
@@ -212,9 +214,9 @@ class Planner:
                 plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
-        plan.warning = first_warning(draft) if has_events else None
+        plan.warning = first_warning(draft) if draft.is_outbox else None
         plan.left_behind = keys.get("left_behind", [])
-        self._configure(plan, sink, escaped(place), escaped(keys))
+        self._configure(plan, sink, escaped(place), escaped(keys), cutover)
         return plan
 
     def _free_name(self, text: str) -> str:
@@ -233,20 +235,20 @@ class Planner:
 
     def _existing_plan(self, adoption: AdoptionSettings) -> Plan:
         name = adoption.name
-        plan = self._plan(adoption if adoption.cutover else adoption.model_copy(update={"cutover": CutoverSettings()}))
+        cutover = adoption.cutover or CutoverSettings.model_validate(_cutover_keys(adoption))
+        plan = self._plan(adoption.model_copy(update={"cutover": cutover}))
         plan.existing.append(f"[adopt.{name}] adopts this table already.")
         if adoption.cutover is None:
             needs = "" if adoption.sink else ", which needs a sink there"
             plan.existing.append(f"It moves all jobs at once, with no rollback, until you add the cut-over{needs}.")
-            plan.configuration = section(f"cutover.{name}", {})
+            plan.configuration = section(f"cutover.{name}", _cutover_keys(adoption))
         return plan
 
     def _plan(self, adoption: AdoptionSettings, sink: SinkSettings | None = None) -> Plan:
         """Return a plan with all but the configuration. The jobs are checked against `sink`, if it is given."""
         library: Library = adoption.at
         table = ".".join(library.table)
-        is_compared = adoption.native_workers == "none" and library.place.sink_type == "kafka"
-        commands = list(_commands(adoption.name, is_compared=is_compared))
+        commands = list(_commands(adoption.name, is_compared=_is_compared(adoption)))
         plan = Plan(adoption.name, adoption.library, library.title, table, "", [], list(library.changes), commands)
         warnings: list[str] = []
         try:
@@ -284,7 +286,7 @@ class Planner:
                 _explain_head_start(conn, plan, adoption)
                 lacks = head_start.missing_grants(conn, adoption)
                 plan.grants += [*(grant for lack in lacks for grant in lack.grants), *plan.trigger]
-            elif fits:
+            elif fits and not _is_compared(adoption):
                 plan.changes.append(f"There is no head start: {head_start.why_none(adoption)}")
             plan.grants.append("grant pg_read_all_stats to relay_worker;")
             plan.problem = (
@@ -293,7 +295,12 @@ class Planner:
         return [lack.warning("head start") for lack in lacks if lack.obstacle]
 
     def _configure(
-        self, plan: Plan, suggested: Mapping[str, Any], place: Mapping[str, Any], keys: Mapping[str, Any]
+        self,
+        plan: Plan,
+        suggested: Mapping[str, Any],
+        place: Mapping[str, Any],
+        keys: Mapping[str, Any],
+        cutover: Mapping[str, Any],
     ) -> None:
         """Write the plan's configuration, with a sink like the `suggested` one."""
         sink = plan_sinks.choose(self._existing, suggested, any_keys=plan.library == Table.name)
@@ -302,7 +309,7 @@ class Planner:
         sections = [
             *([] if sink else [plan_sinks.new_section(self._existing, suggested, plan.name)]),
             section(f"adopt.{plan.name}", adopt, {key: f"guess: {why}" for key, why in plan.guesses.items()}),
-            section(f"cutover.{plan.name}", {}),
+            section(f"cutover.{plan.name}", cutover),
         ]
         plan.configuration = "\n".join(sections)
 
@@ -332,9 +339,18 @@ def _adoption(
     common = {key: value for key, value in keys.items() if key in fields_of(AdoptKeys)}
     options = found.Options.model_validate({key: value for key, value in keys.items() if key not in common})
     at = found.at(common.get("schema"), common.get("table"), sink_type, options)
-    return AdoptionSettings(
-        **common, library=library, sink=name, name=name, options=options, at=at, cutover=CutoverSettings()
-    )
+    adoption = AdoptionSettings(**common, library=library, sink=name, name=name, options=options, at=at)
+    return adoption.model_copy(update={"cutover": CutoverSettings.model_validate(_cutover_keys(adoption))})
+
+
+def _is_compared(adoption: AdoptionSettings) -> bool:
+    """Return whether the table is an outbox for Kafka, whose switch is proven first, and then made in one step."""
+    return adoption.native_workers == "none" and adoption.at.place.sink_type == "kafka"
+
+
+def _cutover_keys(adoption: AdoptionSettings) -> dict[str, Any]:
+    # Without a producer beside the relays, a head start would only put a trigger on the table.
+    return {"head_start": "0s"} if _is_compared(adoption) else {}
 
 
 def _belongs(table: Relation, library: Library) -> bool:

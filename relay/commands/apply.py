@@ -72,11 +72,7 @@ def apply(
     settings = options.settings(brokers=False)
     for finding in examine_jobs(settings):
         print_notice(f"Warning: {describe(finding)}")
-    for name, adoption in settings.adopt.items():
-        if adoption.cutover is None:
-            print_notice(
-                f'Warning: relay run will move all due jobs of "{name}", with no rollback: [cutover.{name}] is missing'
-            )
+    _warn_of_adoptions(settings)
     with database_of(options, "relay apply") as (database, _), _skipping_replaced(as_json, dry_run):
         changes = difference(database.query, settings)
         try:
@@ -126,6 +122,16 @@ def apply(
         unrouted = work.unrouted(database)
         left = list(work.left_behind(database, changes))
         _show(changes, as_json, losses, left, repaired=repaired, rerouted=rerouted, unrouted=unrouted)
+
+
+def _warn_of_adoptions(settings: Settings) -> None:
+    for name, adoption in settings.adopt.items():
+        if adoption.cutover is None and adoption.native_workers == "none":
+            print_notice(f'Warning: relay run will send all waiting rows of "{name}", so no other producer must run')
+        elif adoption.cutover is None:
+            print_notice(
+                f'Warning: relay run will move all due jobs of "{name}", with no rollback: [cutover.{name}] is missing'
+            )
 
 
 @contextmanager

@@ -245,7 +245,7 @@ def turn_on(
     if was_reserving and not _is_reserving(adoption, _installed(database, adoption)):
         on_notice('new jobs are no longer reserved, because head_start_by does not choose "reservation" or allow it')
         _return_reserved(database, adoption)
-    if method is None:
+    if method is None and (adoption.head_start or adoption.native_workers != "none"):
         on_notice(one_line(f"warning: {why_none(adoption)}"))
     for lack in lacks:
         text = lack.worker_warning() if method == "condition" else lack.warning("head start")

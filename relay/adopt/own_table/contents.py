@@ -194,7 +194,8 @@ def _notify(draft: Draft) -> None:
             f"Are the sessions that listen on {', '.join(draft.sample.channels[:5])} your workers? Then set notify, "
             "or they will not hear of jobs that a rollback returns."
         )
-    elif not triggers and "run_at" not in draft.keys:  # Workers must poll a table with due times.
+    # Workers must poll a table with due times.
+    elif not triggers and "run_at" not in draft.keys and not draft.is_outbox:
         draft.notes.append(
             "Do your workers wait for a NOTIFY? Then set notify, or they will not hear of jobs that a rollback returns."
         )

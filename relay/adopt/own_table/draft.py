@@ -17,7 +17,7 @@ from relay.adopt.own_table.catalog import Column, Definition
 from relay.adopt.own_table.checks import NUMBERS, TIMES
 from relay.adopt.own_table.fragments import LOCAL
 from relay.adopt.own_table.sample import Sample
-from relay.adopt.own_table.vocabulary import CREATED_AT, plain
+from relay.adopt.own_table.vocabulary import CREATED_AT, looks_like_outbox, plain
 from relay.adopt.sql_text import names_in
 
 TEXTS: Final = ("text", "character varying", "character")
@@ -37,6 +37,7 @@ class Draft:
         self.table = table
         self.definition = definition
         self.sample = sample
+        self.is_outbox = looks_like_outbox(table, definition.columns)
         self.keys: dict[str, Any] = {}
         self.guesses: dict[str, str] = {}
         """The question that the user must answer, for each key that is a guess."""

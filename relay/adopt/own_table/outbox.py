@@ -9,33 +9,23 @@ from relay.adopt.own_table import vocabulary as words
 from relay.adopt.own_table.draft import Draft
 
 GUIDE: Final = "relay docs guides/existing-outbox.md"
-DEBEZIUMS_COLUMNS: Final = frozenset({"aggregatetype", "aggregateid", "payload"})
 SENDS_BY_ITSELF: Final = (
     "Does the application also send these events by itself, right after the commit? Turn that off before a relay "
     "takes the table, or most events arrive twice."
 )
-_KEY_CANDIDATE: Final = re.compile(r"(aggregate|entity|subject|stream|partition).*|.id$")
-
-
-def is_outbox(draft: Draft) -> bool:
-    """Return whether the table's rows are events that some producer sends to a broker."""
-    names = _names(draft)
-    has_no_workers = names.isdisjoint((*words.ATTEMPTS, *words.RUN_AT))
-    is_published = any(name.removeprefix("is").startswith("published") for name in names)
-    is_named = words.OUTBOX.search(words.plain(draft.table)) or draft.table.startswith("watermill_")
-    return bool(is_named) or names >= DEBEZIUMS_COLUMNS or (is_published and has_no_workers)
+_KEY_CANDIDATE: Final = re.compile(r"(aggregate|entity|subject|stream|partition).*|.+(?<!uu)id")
 
 
 def first_warning(draft: Draft) -> str:
     """Return what the user must know before all else: whether the application sends by itself."""
-    names = _names(draft)
+    names = set(map(words.plain, draft.definition.columns))
     if {"listenerid", "serializedevent"} <= names:
         return (
             "This is the event registry of Spring Modulith. The application sends each event by itself after the "
             "commit, and only then marks its row. With a relay, most events would arrive twice. Do not adopt this "
             "table: let the application insert its events into relay.outbox instead."
         )
-    if names >= DEBEZIUMS_COLUMNS and draft.keys["done"] == "delete":
+    if names >= words.DEBEZIUMS_COLUMNS and draft.keys["done"] == "delete":
         return (
             "If Debezium reads this table, do not adopt it: the relay would send its old rows again, and miss those "
             f"that are deleted at once. See relay docs guides/debezium.md. {SENDS_BY_ITSELF}"
@@ -45,24 +35,27 @@ def first_warning(draft: Draft) -> str:
 
 def draft_outbox(draft: Draft) -> None:
     """Add `native_workers` to `draft`, and the questions about the key, the order and the format. Call this last."""
-    draft.set("native_workers", "none")
+    question = "Is this an outbox, whose rows are only sent on? If workers of yours run them, remove this line."
+    draft.set("native_workers", "none", None if "outbox" in words.plain(draft.table) else question)
     if "key" not in draft.keys:
         columns = [name for name in draft.definition.columns if name not in draft.id_columns]
-        likely = [name for name in columns if _KEY_CANDIDATE.search(words.plain(name))]
+        likely = [name for name in columns if _KEY_CANDIDATE.fullmatch(words.plain(name))]
         where = f"It may be {' or '.join(likely)}, or" if likely else "It may be"
         draft.notes.append(
             f"Which key do the records have today? {where} a field of the headers or the payload. Set key, and order = "
             '"key" in the sink. Without a key, events reach any partition in any order.'
         )
+    # A time is usually that of the transaction's start, which is not the order in which a key's events were written.
+    serials = [one.name for one in draft.definition.columns.values() if (one.default or "").startswith("nextval(")]
+    if serials and "priority" not in draft.keys and (serials[:1] != draft.id_columns or "order" in draft.keys):
+        draft.set("order", serials[:1])
     order = draft.keys.get("order") or [*filter(None, [draft.keys.get("run_at")]), *draft.id_columns]
     by = ", ".join(one if isinstance(one, str) else one["sql"] for one in order)
     draft.notes += [
+        "Does the present producer mark or delete every row that it has sent? One that reads the WAL, or keeps its "
+        "position elsewhere, does not. Then do that after you stop it, or the relay sends all those rows again.",
         f"In which order were the events of one key written? They move by {by}. If that can tie within a transaction, "
         "or can differ from their order, add a bigserial column and name it in order.",
         "Which format do your consumers expect? The draft sends the body as it is. If the present producer wraps it, "
         f"or sets the topic or headers, do the same in SQL. With Kafka, relay compare shows each difference: {GUIDE}",
     ]
-
-
-def _names(draft: Draft) -> set[str]:
-    return set(map(words.plain, draft.definition.columns))

@@ -6,7 +6,7 @@ All names are in lower case without separators, so `run_at` also stands for `run
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 
@@ -43,6 +43,7 @@ KEY: Final = _words(
 )
 OUTBOX: Final = re.compile(r"outbox|event")
 """Matches the name of a table of events."""
+DEBEZIUMS_COLUMNS: Final = frozenset({"aggregatetype", "aggregateid", "payload"})
 PRIORITY: Final = _words("priority prio")
 RUN_AT: Final = _words(
     "runat availableat scheduledat scheduledfor scheduled executeat executiontime runafter notbefore dueat due "
@@ -146,6 +147,15 @@ def meaning_of_mark(column: str) -> str | None:
         re.sub(r"^(is|has|date|time)(?=.{4})|(?<=.{4})(at|on|by|time|date|timestamp)(utc)?$", "", plain(column))
     )
     return None if meaning in ("waiting", "later") or plain(column) in PERMITS else meaning
+
+
+def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
+    """Return whether a table's rows are probably events that some producer sends to a broker."""
+    names = set(map(plain, columns))
+    has_no_workers = names.isdisjoint((*ATTEMPTS, *RUN_AT))
+    is_published = any(name.removeprefix("is").startswith("published") for name in names)
+    is_named = OUTBOX.search(plain(table)) or table.startswith("watermill_")
+    return bool(is_named) or names >= DEBEZIUMS_COLUMNS or (is_published and has_no_workers)
 
 
 def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:

@@ -46,7 +46,7 @@ def _doubts(draft: Draft) -> None:
     """Note what the draft does not know about which rows wait."""
     if sign := sign_of_results(draft.definition):
         draft.notes.append(f"Is this a table of results? Every row has {sign}, so its jobs would run again.")
-    if "run_at" not in draft.keys:
+    if "run_at" not in draft.keys and not draft.is_outbox:
         draft.notes.append(
             "Can a job be delayed? No column seems to say when one is due, so it would move at once. If its payload "
             "has that time, give run_at as SQL."

@@ -108,6 +108,7 @@ def _described(code: str, differing: Sequence[Pair]) -> Difference:
         found.what = "the header has another value"
         if not any(theirs):
             found.what, found.is_accepted = "only the relay sends this header", name in OUR_HEADERS
+            found.advice = None if found.is_accepted else "leave it out of the adoption's headers, or accept it"
         elif not any(ours):
             found.what, found.is_accepted = "the relay lacks this header", name.startswith(CONNECTORS_HEADERS)
     elif code == "value" and all(one is None for one in theirs):
@@ -139,6 +140,8 @@ def _of_partitions(sending: Sending, pairs: Sequence[Pair], partitions: Mapping[
         found.advice = "this follows from the key"
     else:
         found.setting = f'client.partitioner = "{theirs}"'
+        if any(pair.ours.key != pair.theirs.key for pair in pairs):
+            found.advice = "mend the key too"
     yield found
 
 

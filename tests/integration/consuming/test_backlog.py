@@ -64,15 +64,20 @@ def test_a_backlog_behind_the_only_slot_which_hangs_is_seen_everywhere(request, 
     shop = Shop(outbox, new_broker(request, broker), concurrency=1, batch_messages=2)
     outbox.insert(20_000 if broker == "redis" else 200, payload='{"until": "go"}')
     shop.send()
-    least = shop.lag() - 10  # A consumer may move what it has fetched to the outbox.
+    sent = shop.lag()
+
+    def is_the_rest(lag):
+        """Every few seconds, the consumer moves the jobs that it has fetched to the outbox."""
+        return sent - 10 - outbox.count() < lag <= sent
+
     with outbox.relay("--sink", "billing", "--sink", "orders", "--grace", "0s") as relay:
         soon(lambda: relay.metric("relay_source_oldest_seconds", sink="billing") > 0.2)
-        assert least < relay.metric("relay_source_lag_messages", sink="billing") <= least + 10
-        assert least < relay.metric("relay_backlog_messages", sink="billing", state="due") <= least + 12
+        assert is_the_rest(relay.metric("relay_source_lag_messages", sink="billing"))
+        assert sent - 10 < relay.metric("relay_backlog_messages", sink="billing", state="due") <= sent + 10
         assert relay.metric("relay_backlog_oldest_due_seconds", sink="billing") > 0.2
         for environment in ({}, WITHOUT_BROKER):
             code, found, problems = check(outbox, "--max-age", "100ms", **environment)
-            assert (code, found["lag"] > least, found["is_age_estimated"]) == (3, True, broker == "sqs")
+            assert (code, is_the_rest(found["lag"]), found["is_age_estimated"]) == (3, True, broker == "sqs")
             assert problems == Facts('"billing" ... "orders" ... seconds')
         assert check(outbox, "--max-age", "1h")[0] == check(outbox, "--max-age", "100ms", "--sink", "orders")[0] == 0
         assert outbox.run_relay("status").stdout == Facts(f'billing ... "{shop.group}" ... old')

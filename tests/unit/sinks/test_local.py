@@ -117,8 +117,11 @@ def test_a_task_that_is_cancelled_before_its_first_step_fails_its_message() -> N
     is_blocked.wait()
     with ThreadPoolExecutor(1) as pool:
         sent = pool.submit(sink.send, batch([message(1), message(2)]))
-        wait_until(lambda: len(shared_loop()._inbox) == 2)
-        may_go_on.set()
+        try:
+            # The watcher may add a call of its own, to see whether the loop is blocked.
+            wait_until(lambda: sum(call.__name__ == "_create_task" for call in list(shared_loop()._inbox)) == 2)
+        finally:
+            may_go_on.set()
         first, second = sent.result(60)
     sink.close()
     assert (first, type(second), "CancelledError" in second.reason) == (base.DELIVERED, base.Retry, True)

@@ -190,7 +190,7 @@ def test_the_plan_knows_an_outbox(shop, table, columns, warning):
     assert warning in plan["warning"]
     for topic in ("Which key", "In which order", "Which format"):
         assert any(question.startswith(topic) for question in plan["questions"])
-    assert f"relay compare {table}" in plan["commands"]
+    assert (f"relay compare {table}" in plan["commands"], plan["trigger"]) == (True, [])
     lines = list(filter(None, shop.owner("adopt", "plan", table).splitlines()))
     assert warning in lines[2], "it comes first"
 
