@@ -25,6 +25,7 @@ begin
         ('outbox_waiting', 'Order by key: finds the parked messages of a stuck key.'),
         ('outbox_held', 'Unavailable or slow destinations: finds their parked messages. Holds use outbox_on_hold.'),
         ('outbox_on_hold', 'Holds: finds the messages that the hold of an operator has parked.'),
+        ('outbox_cdc_key', 'Debezium: always empty. A connector takes it for the key, and would fail at outbox_dedupe.'),
         ('outbox_dedupe', 'Deduplication and debounce: refuses duplicates, and finds a dedupe_key to cancel or reschedule.'),
         ('outbox_expiring', 'Expiry: finds the messages whose expires_at has passed.'),
         ('outbox_turns', 'Priority and fairness: finds the ready messages of each priority and group.'),

@@ -4589,7 +4589,15 @@ END), sink, run_at) WHERE ((run_at IS NOT NULL) IS TRUE);
 
 COMMENT ON INDEX relay.outbox_by_state IS 'Schedules, retries and parking: counts the waiting messages of a sink, and finds its due ones.';
 
-CREATE UNIQUE INDEX outbox_dedupe ON relay.outbox USING btree (sink, dedupe_key, int84mul(id, num_nonnulls(on_duplicate))) WHERE (dedupe_key IS NOT NULL);
+CREATE UNIQUE INDEX outbox_cdc_key ON relay.outbox USING btree (id) WHERE false;
+
+COMMENT ON INDEX relay.outbox_cdc_key IS 'Debezium: always empty. A connector takes it for the key, and would fail at outbox_dedupe.';
+
+CREATE UNIQUE INDEX outbox_dedupe ON relay.outbox USING btree (sink, dedupe_key, (
+CASE
+    WHEN (on_duplicate IS NULL) THEN (0)::bigint
+    ELSE id
+END)) WHERE (dedupe_key IS NOT NULL);
 
 COMMENT ON INDEX relay.outbox_dedupe IS 'Deduplication and debounce: refuses duplicates, and finds a dedupe_key to cancel or reschedule.';
 

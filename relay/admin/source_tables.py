@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from relay.admin import audit
 from relay.basics.statements import statement
 from relay.config.key_paths import nearest
@@ -11,7 +13,9 @@ from relay.errors import ActionRequired, UsageError
 
 def note_triggers(database: Database) -> None:
     """Begin to watch the tables that have the trigger `relay.accept_debezium`."""
-    database.query(statement("source_tables/note_triggers"))
+    # Grants that were made by hand may lack this. A relay notes the tables too.
+    with suppress(ActionRequired):
+        database.query(statement("source_tables/note_triggers"))
 
 
 def forget(database: Database, table: str) -> str:

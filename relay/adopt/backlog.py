@@ -15,7 +15,7 @@ from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings, usable_adoption
 from relay.config.settings import BaseSettings
 from relay.database.connection import Database
-from relay.errors import ActionRequired, ConfigError, DatabaseTooSlow, RelayError
+from relay.errors import ConfigError, RelayError
 from relay.telemetry.source_tables import MOST_COUNTED, SourceTable, read_source_tables
 
 
@@ -105,8 +105,8 @@ def _counted(database: Database, adoption: AdoptionSettings, known: SourceTable 
         return table  # Only a relay knows which jobs it has skipped.
     try:
         backlog = count_backlog(database, adoption, share)
-    except (ActionRequired, DatabaseTooSlow):
-        # This role need not be one that may read the table.
+    except RelayError:
+        # This role need not be one that may read the table, and a migration may have locked it.
         wrong = table_checks.wrong_keys(database, adoption)
         return table.model_copy(update={"problem": "; ".join(wrong) or table.problem})
     # A table without times has only the age for which a relay has seen its first row.

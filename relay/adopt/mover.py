@@ -11,6 +11,7 @@ import random
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -25,7 +26,7 @@ from relay.adopt.cutover.shadow import copy
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
-from relay.adopt.skipped import MAX_SKIPPED, OUTBOX_RETRY_AFTER_S, RETRY_AFTER_S, SkipList
+from relay.adopt.skipped import MAX_SKIPPED, SkipList
 from relay.adopt.throttle import Throttle, record_native_use
 from relay.adopt.transfer import Batch, FinishRefused, MoveMode, SkippedJob, move
 from relay.basics.statements import statement
@@ -180,7 +181,7 @@ class Mover:
             return self._undo(error)
         except _Overtaking as error:
             self.undone, self.idle = True, False
-            if self.skip_list.add(error.skipped, OUTBOX_RETRY_AFTER_S):
+            if self.skip_list.add(error.skipped, is_outbox=True):
                 return 0.0
             self._set_trouble(self._too_many())
             return MAX_IDLE_PAUSE_S
@@ -202,7 +203,7 @@ class Mover:
         self.moved += batch.moved
         self._last = batch
         self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)
-        new = self.skip_list.add(batch.skipped, OUTBOX_RETRY_AFTER_S if self._mode.is_outbox else RETRY_AFTER_S)
+        new = self.skip_list.add(batch.skipped, is_outbox=self._mode.is_outbox)
         self._set_trouble(self._too_many() if batch.skipped and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
         if self.idle and self.has_delayed_jobs:
@@ -345,7 +346,9 @@ class Mover:
             adoption = self.adoption
             row = {"table": ".".join(adoption.at.table), "adoption": adoption.name, "sink": adoption.sink}
             is_permanent = adoption.native_workers == "none"
-            self._database.run(statement("source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
+            # Grants that were made by hand may lack that table. The stats report it, and jobs must move all the same.
+            with suppress(ActionRequired):
+                self._database.run(statement("source_tables/note_adoption"), {**row, "is_permanent": is_permanent})
             self._is_noted = True
 
     def _scan_sessions(self) -> None:

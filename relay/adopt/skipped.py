@@ -154,9 +154,9 @@ class SkipList:
         """Return the keys of the jobs that `ids` has last returned."""
         return [one.key for one, _ in self._jobs.values() if one.key is not None]
 
-    def add(self, left: Sequence[SkippedJob], retry_after_s: float = RETRY_AFTER_S) -> int:
+    def add(self, left: Sequence[SkippedJob], *, is_outbox: bool = False) -> int:
         """Add and `report` the skipped jobs `left` while the list has room, and return how many were added."""
-        before = len(self._jobs)
+        before, retry_after_s = len(self._jobs), OUTBOX_RETRY_AFTER_S if is_outbox else RETRY_AFTER_S
         for one in left:
             if one.id in self._jobs or len(self._jobs) >= MAX_SKIPPED:
                 continue

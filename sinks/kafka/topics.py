@@ -30,10 +30,12 @@ MAX_SINGLE_REQUESTS: Final = 20
 described in one admin request, which auto-creates none: a thousand missing topics must not delay other messages.
 """
 MAX_CACHED: Final = 10_000
-RECOUNT_S: Final = 0.5
-"""Seconds after which an ordered sink asks for a topic's partitions again, and so the shortest pause that makes it safe
-to add some. librdkafka alone keeps the old number for five minutes, so relays would disagree on a key's partition.
+RECOUNT_AFTER_IDLE_S: Final = 0.5
+"""The idle seconds after which an ordered sink asks for a topic's partitions again. So after a pause, all relays agree
+on a key's partition. librdkafka alone keeps the old number of partitions for five minutes.
 """
+RECOUNT_INTERVAL_S: Final = 5.0
+"""The seconds between two such requests of a sink that is never idle. Its topics share them."""
 _PRODUCERS_ONLY: Final = frozenset({"transactional.id", "transaction.timeout.ms", "enable.idempotence"})
 REPLICAS: Final = 3
 _OTHER_REPLICAS: Final = frozenset(
@@ -218,10 +220,9 @@ class TopicCache:
 
     def _due_for_recount(self, topics: Collection[str]) -> list[str]:
         now = time.monotonic()
-        if now - self._used_at > RECOUNT_S:
+        if now - self._used_at > RECOUNT_AFTER_IDLE_S:
             self._counted_at.clear()  # The sink may have been paused.
-        # In a steady flow the topics share one request in `RECOUNT_S`, so that many topics cost no more than one.
-        counted_since = now - RECOUNT_S * len(self._available)
+        counted_since = now - RECOUNT_INTERVAL_S * len(self._available)
         return [topic for topic in topics if self._counted_at.get(topic, counted_since) <= counted_since]
 
     def _note_partitions(self, topic: str, count: int) -> None:

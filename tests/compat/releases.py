@@ -31,7 +31,7 @@ COMMITS = {
     39: "e41588e",
     40: "550dd60",
     41: "9832afc",
-    42: "f81e93b",
+    42: "2d82842",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)

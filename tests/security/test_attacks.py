@@ -18,6 +18,7 @@ pytestmark = every_postgres
 
 ATTACHABLE = {("writer", "relay.accept_debezium"), ("writer", "relay.shadow_job"), ("worker", "relay.shadow_job")}
 """These run as whoever inserts, so they give nobody a right."""
+ATTACHABLE |= {("writer", "relay.wake_adoption")}  # It only notifies, and reads no row.
 
 
 @pytest.mark.parametrize("role", ROLES)

@@ -12,6 +12,7 @@ import pytest
 
 from sinks.base import DELIVERED, SinkUnavailable
 from sinks.doctor import Backlog
+from sinks.kafka import topics
 from sinks.kafka.sink import KafkaSink
 from sinks.testing import batch, message
 from tests.facts import Facts
@@ -35,6 +36,13 @@ def single() -> Iterator[KafkaCluster]:
 def _running(single: KafkaCluster) -> None:
     if single.brokers[0].server is None:
         single.brokers[0].start()
+
+
+@pytest.fixture(autouse=True)
+def _no_recount(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After half an idle second, an ordered sink would meet a frozen broker before it has produced anything."""
+    monkeypatch.setattr(topics, "RECOUNT_AFTER_IDLE_S", ENDLESS_S)
+    monkeypatch.setattr(topics, "RECOUNT_INTERVAL_S", ENDLESS_S)
 
 
 def unhurried(sink: KafkaSink) -> AbstractContextManager[object]:
@@ -140,7 +148,8 @@ def test_frozen_broker_is_unknown_in_time_and_what_waits_is_not_sent(single: Kaf
     server = single.brokers[0].server
     assert server
     with opened(single.client, topic, ordered=True, timeout=1.5, queue_buffering_max_messages=100) as sink:
-        sink.send(batch([message(1000)]))
+        with unhurried(sink):
+            sink.send(batch([message(1000)]))
         server.freeze()
         try:
             began = time.monotonic()

@@ -8,7 +8,7 @@ from confluent_kafka import murmur2
 from confluent_kafka.admin import NewPartitions
 
 from sinks.base import DELIVERED
-from sinks.kafka.topics import RECOUNT_S
+from sinks.kafka import topics
 from sinks.testing import batch, message
 from tests.harness.outbox import LONG_LEASE
 from tests.kafka_sinks import deliver_all, opened
@@ -27,20 +27,22 @@ def test_after_a_pause_an_old_sink_partitions_like_a_new_one(kafka, caplog, exac
     with opened(kafka.client, topic, ordered=True, exactly_once=exactly_once) as sink:
         assert sink.send(batch([message(0, key="before")], token=sink.new_token())) == [DELIVERED]
         grow(kafka, topic, 6)
-        time.sleep(RECOUNT_S)  # the shortest pause
+        time.sleep(topics.RECOUNT_AFTER_IDLE_S)  # the shortest pause
         deliver_all(sink, [message(number, key=str(number)) for number in range(1, 61)])
     records = [record for record in kafka.read(topic) if record.key != b"before"]
     assert [record.partition for record in records] == [murmur2(record.key, 6) for record in records]
     assert (len(records), "from 3 to 6 partitions" in caplog.text) == (60, True)
 
 
-def test_a_busy_sink_learns_of_new_partitions_and_never_goes_back(kafka):
+def test_a_busy_sink_learns_of_new_partitions_and_never_goes_back(kafka, monkeypatch):
+    monkeypatch.setattr(topics, "RECOUNT_AFTER_IDLE_S", 3600)
+    monkeypatch.setattr(topics, "RECOUNT_INTERVAL_S", 0.5)
     topic = kafka.new_topic(partitions=1)
     key = next(str(one) for one in range(100) if murmur2(str(one).encode(), 2) == 1)
     with opened(kafka.client, topic, ordered=True) as sink:
         deliver_all(sink, [message(0, key=key)])
         grow(kafka, topic, 2)
-        until = time.monotonic() + RECOUNT_S
+        until = time.monotonic() + topics.RECOUNT_INTERVAL_S
         for number in range(1, 1_000_000):
             is_last = time.monotonic() > until
             deliver_all(sink, [message(number, key=key, payload=b"%d" % number)])

@@ -20,6 +20,7 @@ FATAL = KafkaError(KafkaError.OUT_OF_ORDER_SEQUENCE_NUMBER, "sequence numbers di
 
 class TopicInfo:
     error = None
+    partitions = (0,)
 
 
 class Metadata:

@@ -26,6 +26,7 @@ from sinks.testing import batch, message
 def session(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """Stands for every session. It takes a message and its commit record; the claim log is there, and empty."""
     session = Mock()
+    session.client.topic.return_value.partitions = [0]
     session.client.fatal = session.client.topic.return_value.error = None
     session.client.deliver.return_value = [None, None]
     monkeypatch.setattr(transactions, "TransactionSession", Mock(return_value=session))

@@ -176,6 +176,9 @@ def test_a_cutover_without_a_relay_fails_once_its_jobs_are_due(shop):
     assert tables["public.jobs"]["oldest_seconds"] >= 3600
     assert "source_table_stopped" in shop.relay.run("doctor", "--json").stdout
     assert "does not feed the relay" in shop.relay.run("verify", "jobs").stdout
+    with shop.connect() as migration:
+        migration.execute("lock table jobs")
+        assert states(shop.relay.run) == (3, {"public.jobs": "stopped"})
     shop.owner("pause", "main", "--reason", "on purpose")
     assert states(shop.relay.run) == (0, {"public.jobs": "paused"})
     shop.owner("resume", "main")
