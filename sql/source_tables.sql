@@ -1,9 +1,7 @@
 -- Source tables: the tables of the application that feed the relay, by a trigger or by an adoption.
 
 -- name: note_triggers
--- Returns whether the database has any source table. If not, the other statements need not run.
-select relay.note_source_tables(),
-       exists (select from relay.source_tables) or exists (select from relay.relays r where r.adoptions <> '{}')
+select relay.note_source_tables()
 
 -- name: note_adoption
 insert into relay.source_tables as s (name, adoption, sink, is_permanent)
@@ -12,10 +10,10 @@ values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s)
  where (s.sink, s.is_permanent) is distinct from (excluded.sink, excluded.is_permanent)
 
 -- name: triggers
--- Each table that has or had the trigger: its oid now, and whether the trigger fires. That is null without a trigger.
+-- Each table that has or had the trigger: its oid now, whether the trigger fires (null without one), and what is wrong with its columns.
 -- A table is left out if its name is gone and it has kept the trigger, because it was only renamed.
-with present as materialized (table relay.triggered_tables)
-select n.name, c.oid as relid, p.fires
+with present as materialized (table relay.triggered_tables), wrong as materialized ({source_tables/wrong_columns})
+select n.name, c.oid as relid, p.fires, (select min(w.problem) from wrong w where w.relid = c.oid)
   from (select s.name, s.relid from relay.source_tables s where s.adoption = '') s
   full join present p using (name)
  cross join lateral (select coalesce(s.name, p.name) as name) n

@@ -202,6 +202,12 @@ select sink, extract(epoch from now() - least(min(due_at), now()))::float8,
   from due
  group by sink
 
+-- name: present
+-- The fields of `Present`. An idle relay then skips the statements for what its database lacks. This also notes new triggers.
+select exists (select from relay.rewinds), exists (select from relay.cutovers),
+       relay.note_source_tables() is not null and exists (select from relay.source_tables s where s.adoption = ''),
+       exists (select from relay.source_tables s where s.adoption <> '') or exists (select from relay.relays r where r.adoptions <> '{}')
+
 -- name: holds
 -- The number of holds in force, and the age of the oldest.
 select count(*), coalesce(extract(epoch from now() - least(min(since), now())), 0)::float8 from relay.holds where until > now()

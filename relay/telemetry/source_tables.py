@@ -62,15 +62,18 @@ class SourceTable(BaseModel):
 
 
 def read_source_tables(database: Database) -> list[SourceTable]:
-    """Return each table that feeds the relay or has fed it, from the catalog and the reports of running relays."""
-    adoptions = database.query(statement("source_tables/adoptions"))
-    return [*_triggered(database), *(_adopted(*row) for row in adoptions)]
+    """Return each table that feeds the relay or has fed it."""
+    return [*read_triggered(database), *read_adopted(database)]
 
 
-def _triggered(database: Database) -> Iterator[SourceTable]:
-    rows = database.query(statement("source_tables/triggers"))
-    wrong = dict(database.query(statement("source_tables/wrong_columns"))) if rows else {}
-    for name, relid, fires in rows:
+def read_adopted(database: Database) -> list[SourceTable]:
+    """Return the tables that a relay adopts or has adopted, as the running relays report them."""
+    return [_adopted(*row) for row in database.query(statement("source_tables/adoptions"))]
+
+
+def read_triggered(database: Database) -> Iterator[SourceTable]:
+    """Yield the tables that have or had the trigger `relay.accept_debezium`, as the catalog has them."""
+    for name, relid, fires, wrong_columns in database.query(statement("source_tables/triggers")):
         problem: str | None
         if relid is None:
             problem = f"the table is gone{_or_forget(name)}"
@@ -79,7 +82,7 @@ def _triggered(database: Database) -> Iterator[SourceTable]:
         elif not fires:
             problem = "its trigger does not fire at each insert; enable it, also on each partition"
         else:
-            problem = wrong.get(relid)
+            problem = wrong_columns
         # A trigger writes each row into the outbox at once.
         yield (
             SourceTable(name=name, problem=problem) if problem else SourceTable(name=name, backlog=0, oldest_seconds=0)

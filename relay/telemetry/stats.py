@@ -175,8 +175,8 @@ class Snapshot(BaseModel):
     server: ServerStats | None = None
     problems: dict[str, str] = {}
     """Parts that could not be read, with the reason: `counts`, `oldest` (estimates stand in for these),
-    `estimates`, `reports`, `losses`, `tallies`, `destinations`, `holds`, `rewinds`, `ramps`, `source_tables`,
-    `tables`, `wal`, `server`."""
+    `estimates`, `reports`, `losses`, `tallies`, `destinations`, `holds`, `present`, `rewinds`, `ramps`,
+    `source_tables`, `tables`, `wal`, `server`."""
     seconds: float = 0.0
     """The duration of the collection."""
 

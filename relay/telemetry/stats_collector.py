@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import reduce
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import psycopg
 
@@ -27,7 +27,7 @@ from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, DatabaseUnavailable, RelayError
 from relay.runtime.log import log
 from relay.telemetry.source_stats import add_losses, from_reports
-from relay.telemetry.source_tables import SourceTable, read_source_tables
+from relay.telemetry.source_tables import SourceTable, read_adopted, read_triggered
 from relay.telemetry.stats import (
     ALL,
     STALE_S,
@@ -76,6 +76,15 @@ _FIELD_OF: Final = {
 """The field of `SinkStats` that each state of `stats/counts` adds to."""
 _NOT_OFFERED: Final = ("55000", "0A000", "42501")
 """The SQLSTATEs with which managed servers refuse a function: wrong settings, not supported, not permitted."""
+
+
+class Present(NamedTuple):
+    """The optional things that the database has. The defaults are for the case that this cannot be read."""
+
+    rewinds: bool = True
+    cutovers: bool = True
+    triggers: bool = True
+    adoptions: bool = True
 
 
 class StatsCollector:
@@ -236,7 +245,8 @@ class SnapshotBuilder:
         total = self._total(unrouted)
         self._add_rates(total)
         ((holds, oldest_hold_seconds),) = self._rows("holds") or [(None, None)]
-        ((rewound_at,),) = self._rows("rewinds") or [(None,)]
+        has = Present(*(self._rows("present") or [()])[0])
+        ((rewound_at,),) = (self._rows("rewinds") or [(None,)]) if has.rewinds else [(0.0,)]
         return Snapshot(
             sinks=list(self._sinks.values()),
             total=total,
@@ -247,8 +257,8 @@ class SnapshotBuilder:
             holds=holds,
             oldest_hold_seconds=oldest_hold_seconds,
             rewound_at=rewound_at,
-            ramps=self._part("ramps", self._ramps) or [],
-            source_tables=self._part("source_tables", self._source_tables) or [],
+            ramps=(self._part("ramps", self._ramps) or []) if has.cutovers else [],
+            source_tables=self._part("source_tables", lambda: self._source_tables(has)) or [],
             tables=[TableStats(*row) for row in self._rows("tables") or ()],
             server=self._part("server", self._server),
             problems=self._problems,
@@ -403,9 +413,9 @@ class SnapshotBuilder:
         found = self._database.query(statement("adopt/cutover/ramp/ramps"), {"adoption": None})
         return [(name, state, checks) for name, _, state, _, checks in found]
 
-    def _source_tables(self) -> list[SourceTable]:
-        ((_, has_any),) = self._database.query(statement("source_tables/note_triggers"))
-        return read_source_tables(self._database) if has_any else []
+    def _source_tables(self, has: Present) -> list[SourceTable]:
+        triggered = read_triggered(self._database) if has.triggers else ()
+        return [*triggered, *(read_adopted(self._database) if has.adoptions else ())]
 
     def _server(self) -> ServerStats:
         before = self._previous.snapshot.server if self._previous else None
