@@ -13,7 +13,10 @@ values (%(table)s, %(adoption)s, %(sink)s, %(is_permanent)s)
 -- Each table that has or had the trigger: its oid now, whether the trigger fires (null without one), and what is wrong with its columns.
 -- A table is left out if its name is gone and it has kept the trigger, because it was only renamed.
 with present as materialized (table relay.triggered_tables), wrong as materialized ({source_tables/wrong_columns})
-select n.name, c.oid as relid, p.fires, (select min(w.problem) from wrong w where w.relid = c.oid)
+select n.name, c.oid as relid, p.fires,
+       -- The function lists the tables from before schema 22 that it lets through without a key.
+       (select min(w.problem) from wrong w join pg_proc f on f.oid = 'relay.accept_debezium()'::regprocedure
+         where w.relid = c.oid and strpos(f.prosrc, hashtextextended(c.oid::regclass::text, 0)::text) = 0)
   from (select s.name, s.relid from relay.source_tables s where s.adoption = '') s
   full join present p using (name)
  cross join lateral (select coalesce(s.name, p.name) as name) n

@@ -104,6 +104,9 @@ return (
 -- Debezium's outbox tables with other column names. Each argument of the trigger is 'NAME=COLUMN', where NAME is the default
 -- name of the column or the connector's option for it. The function runs as the writer, who may have grants of its own: so it
 -- needs no new function. sql/source_tables.sql reads the arguments by the same rules.
+--
+-- An upgrade from before schema 22 fills in v_keyless_tables. A migration that replaces this function must carry that line over,
+-- as 0043 does.
 create or replace function relay.accept_debezium() returns trigger
 language plpgsql set search_path = pg_catalog, pg_temp
 as $$

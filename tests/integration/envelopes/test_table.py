@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import UUID, uuid4
@@ -15,7 +16,9 @@ from psycopg.conninfo import make_conninfo
 from psycopg.sql import SQL, Identifier
 
 from relay import migrate
+from relay.database.connection import Database
 from relay.database.migrations import migrations, steps
+from relay.telemetry.source_tables import read_source_tables
 from tests.command import Command
 from tests.servers.debezium import Routed, consumed
 from tests.servers.kafka import mock_cluster
@@ -349,6 +352,8 @@ def test_an_upgrade_fails_no_insert_into_a_table_without_a_key(database_url):
             migrate(conn)
         conn.execute("create table outbox_rest partition of outbox default; insert into outbox default values")
         assert [(one.kind, one.key) for one in written(conn)] == [("Paid", None)]
+        with closing(Database(database_url)) as database:
+            assert [(one.name, one.state) for one in read_source_tables(database)] == [("public.outbox", "feeding")]
         conn.execute(f"create table later {columns}; {TRIGGER.format('after').replace('outbox', 'later')}")
         with pytest.raises(psycopg.errors.UndefinedColumn):
             conn.execute("insert into later default values")

@@ -70,5 +70,13 @@ NOT_RUN = {
         "It serves an application's tests, whose outbox is small.",
         *("testing/messages", "testing/delivered", "testing/failed", "adopt/testing/messages", "adopt/testing/places"),
     ),
+    **_each(
+        "It only names relay.accept_debezium, or the view of the tables with that trigger.",
+        *("adopt/compare/arguments", "adopt/compare/scratch_table", "source_tables/forget"),
+    ),
+    **_each(
+        "It is one scan, for a command that a person runs once before a switch or a replay.",
+        *("adopt/compare/converted", "adopt/compare/pending", "replay/examples"),
+    ),
     "dashboard/may_read_headers": "It asks only for privileges.",
 }

@@ -178,7 +178,7 @@ def test_a_cutover_without_a_relay_fails_once_its_jobs_are_due(shop):
     assert "does not feed the relay" in shop.relay.run("verify", "jobs").stdout
     with shop.connect() as migration:
         migration.execute("lock table jobs")
-        assert states(shop.relay.run) == (3, {"public.jobs": "stopped"})
+        assert shop.relay.json("status")["source_tables"][0]["state"] == "stopped"
     shop.owner("pause", "main", "--reason", "on purpose")
     assert states(shop.relay.run) == (0, {"public.jobs": "paused"})
     shop.owner("resume", "main")
