@@ -50,21 +50,24 @@ class BacklogWatch:
         self.last: Backlog | None = None
         """None if the last count failed."""
         self._adoption = adoption
-        self._first_seen_at = 0.0
+        self._first_seen_at: dict[str | None, float] = {}
+        """By id, the monotonic time of the first count that had a row whose own time is unknown."""
 
     def count(self, database: Database, share: int, skipped: Sequence[str]) -> None:
         """Count again. Raises as `Database.query` does."""
-        left_out = skipped if has_native_workers(self._adoption, share) else ()
+        has_workers = has_native_workers(self._adoption, share)
         try:
-            found = count_backlog(database, self._adoption, share, left_out)
+            found = count_backlog(database, self._adoption, share, skipped if has_workers else ())
         except RelayError:
             self.last = None
             raise
-        if self.last is None or found.first_id != self.last.first_id:
-            self._first_seen_at = time.monotonic()
-        if found.oldest_seconds is None:
-            found = found._replace(oldest_seconds=time.monotonic() - self._first_seen_at)
-        self.last = found
+        # No statement reads the rows for which an expression fails, so they have no time either.
+        unread = [] if has_workers else self._adoption.at.waiting_left_out()
+        without_time = [*unread, found.first_id] if found.oldest_seconds is None else unread
+        now = time.monotonic()
+        self._first_seen_at = {one: self._first_seen_at.get(one, now) for one in without_time}
+        seen_s = now - min(self._first_seen_at.values(), default=now)
+        self.last = Backlog(found.rows + len(unread), max(found.oldest_seconds or 0.0, seen_s), found.first_id)
 
     def shown(self) -> dict[str, Any]:
         """Return the fields of the adoption's report. Any thread may call this."""

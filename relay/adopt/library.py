@@ -287,8 +287,12 @@ class Library:
         """Return the ids of the jobs that the statements leave out since `leave_out_failing_rows`."""
         return []
 
+    def waiting_left_out(self) -> list[str]:
+        """Return the ids of `left_out` without the jobs that are known to run or to be finished."""
+        return []
+
     def keys_left_out(self) -> list[str]:
-        """Return the keys of those jobs, as far as they can be read."""
+        """Return the keys of those waiting jobs, as far as they can be read."""
         return []
 
     def privileges(self) -> Mapping[tuple[str, str], str]:

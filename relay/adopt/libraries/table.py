@@ -146,6 +146,9 @@ class Table(Library):
     def left_out(self) -> list[str]:
         return [one.name for one in self.failing or ()]
 
+    def waiting_left_out(self) -> list[str]:
+        return [one.name for one in self.failing or () if one.may_wait]
+
     def keys_left_out(self) -> list[str]:
         return [one.key for one in self.failing or () if one.may_wait and one.key is not None]
 

@@ -165,6 +165,18 @@ def test_a_row_that_a_transaction_locks_is_late_beside_a_healthy_relay(outbox):
             assert states(outbox.run_relay) == (0, {"public.jobs": "feeding"})
 
 
+@pytest.mark.parametrize("body", ['"payload"', '{ sql = "payload::json" }'])
+def test_a_row_without_a_readable_time_is_as_old_as_the_relay_has_seen_it(shop, body):
+    shop.create("create table jobs (id bigserial primary key, payload text)")
+    shop.describe(f'kind_is = "job"\nbody = {body}', head_start="0s")
+    shop.start(100)
+    shop.sql("insert into jobs (payload) values ('not json')")
+    mover = shop.mover()
+    for _ in range(2):
+        mover.backlog.count(mover.database, 100, mover.skip_list.current_ids())
+    assert (mover.shown()["backlog"], mover.shown()["oldest_seconds"] > 0) == (1, True)
+
+
 def test_a_cutover_without_a_relay_fails_once_its_jobs_are_due(shop):
     shop.create(JOBS)
     shop.describe('kind_is = "job"\nrun_at = "run_at"', head_start="0s")
