@@ -48,10 +48,13 @@ select k.name, k.adoption, k.sink,
  order by k.name, k.adoption
 
 -- name: share
--- The share of an adoption's cut-over, which is null without one; whether its sink is paused; and whether any relay runs.
+-- The share of an adoption's cut-over, which is null without one; whether its sink is paused; whether any relay runs;
+-- and whether its table exists.
 select (select c.share from relay.cutovers c where c.adoption = %(adoption)s),
        exists (select from relay.sinks s where s.name = %(sink)s and s.paused_at is not null),
-       exists (select from relay.live_relays)
+       exists (select from relay.live_relays),
+       exists (select from pg_class k join pg_namespace n on n.oid = k.relnamespace
+                where n.nspname = %(schema)s::name and k.relname = %(table)s::name)
 
 -- name: names
 select distinct name from relay.source_tables order by name

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import closing, suppress
 from typing import Any, Final, Protocol
 
+from relay.adopt.backlog import has_native_workers
 from relay.adopt.cutover.samples import SAMPLE_INTERVAL_S, add_sample
 from relay.adopt.inventory import read_skipped
 from relay.adopt.mover import Mover
@@ -112,7 +113,8 @@ class Adoptions:
                     if mover.share and (is_due or not is_quiet):
                         with suppress(RelayError):
                             mover.backlog.count(database, mover.share, mover.skip_list.current_ids())
-                    if is_due:
+                    # Skipped rows of an outbox fail the health check, which must pass soon after they are mended.
+                    if is_due or (mover.skip_list.counted and not has_native_workers(mover.adoption, mover.share)):
                         mover.skip_list.counted = read_skipped(database, mover.adoption, sink)
                     if mover.in_cutover:
                         add_sample(database, mover.adoption)

@@ -97,13 +97,14 @@ def _valid_adoptions(settings: BaseSettings) -> Iterator[AdoptionSettings]:
 
 def _counted(database: Database, adoption: AdoptionSettings, known: SourceTable | None) -> SourceTable | None:
     """Return the adoption's table with a count of its backlog; None if relays are not meant to take its rows."""
-    asked = {"adoption": adoption.name, "sink": adoption.sink}
-    ((share, is_paused, has_relays),) = database.query(statement("source_tables/share"), asked)
+    schema, name = adoption.at.table
+    asked = {"adoption": adoption.name, "sink": adoption.sink, "schema": schema, "table": name}
+    ((share, is_paused, has_relays, exists),) = database.query(statement("source_tables/share"), asked)
     if share is None:
         share = 100 if adoption.cutover is None else 0
     if not share:
         return None
-    table = known or SourceTable.without_relay(".".join(adoption.at.table), adoption.name, adoption.sink, is_paused)
+    table = known or SourceTable.without_relay(f"{schema}.{name}", adoption.name, adoption.sink, is_paused)
     if table.backlog is not None and has_native_workers(adoption, share):
         return table  # Only a relay knows which jobs it has skipped.
     try:
@@ -111,6 +112,8 @@ def _counted(database: Database, adoption: AdoptionSettings, known: SourceTable 
     except RelayError:
         # This role need not be one that may read the table, and a migration may have locked it.
         wrong = table_checks.wrong_keys(database, adoption)
+        if table.problem and not (exists or has_relays):
+            wrong = [f"the table does not exist; create it, or correct [adopt.{adoption.name}]"]
         return table.model_copy(update={"problem": "; ".join(wrong) or table.problem})
     # A table without times has only the age for which a relay has seen its first row.
     oldest = table.oldest_seconds if backlog.oldest_seconds is None else backlog.oldest_seconds

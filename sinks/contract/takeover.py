@@ -46,7 +46,7 @@ class Comparison:
     compared: int = 0
     """The number of rows whose record was found."""
     topics: list[str] = field(default_factory=list)
-    """The topics that were read."""
+    """The topics that were read, without the unnamed ones in which no record was found."""
     differences: list[Difference] = field(default_factory=list)
 
 

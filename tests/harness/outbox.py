@@ -141,8 +141,12 @@ class Outbox:
 
     def stop_polling(self) -> None:
         """Let the relays that start from now on sleep for an hour, unless something wakes them for a reason."""
+        self.patch_relays(NO_POLLING)
+
+    def patch_relays(self, code: str) -> None:
+        """Let the relays that start from now on run this code first."""
         (self.folder / "sleepy").mkdir()
-        (self.folder / "sleepy" / "sitecustomize.py").write_text(NO_POLLING)
+        (self.folder / "sleepy" / "sitecustomize.py").write_text(code)
         self.environment["PYTHONPATH"] = os.pathsep.join([str(self.folder / "sleepy"), os.getenv("PYTHONPATH", "")])
 
     def _sink(self, own: Mapping[str, Any]) -> dict[str, Any]:

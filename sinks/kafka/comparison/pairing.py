@@ -10,7 +10,7 @@ import base64
 import json
 import re
 from collections import Counter, defaultdict, deque
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
 from typing import Any, Final, NamedTuple
@@ -23,6 +23,11 @@ DISTINCT_LENGTH: Final = 16
 """The length from which an id or a value does not occur in an unrelated record by chance."""
 LAYERS: Final = 4
 """The most envelopes and quotations that are taken off a value."""
+CLOCK_SKEW_US: Final = 60_000_000
+"""The most by which a record's time may precede that of its row."""
+BY_KEY_AND_VALUE: Final = 4
+BY_VALUE: Final = 6
+"""This and `BY_KEY_AND_VALUE` are the ranks of the signatures that have no id."""
 
 Signature = tuple[Hashable, ...]
 """Its first item is its rank. A lower one is surer."""
@@ -36,6 +41,7 @@ class Seen(NamedTuple):
     value: bytes | None
     headers: Sequence[tuple[str, bytes | None]]
     partition: int = -1
+    created_us: int | None = None
 
 
 class Pair(NamedTuple):
@@ -68,13 +74,31 @@ class Pairing:
         found: dict[int, Seen] = {}
         used: set[int] = set()
         for rank in sorted(by_rank):
+            right_topics = {one.topic for position, one in found.items() if one.topic == self._ours[position][1].topic}
             for position, one in by_rank[rank]:
                 # Both sides begin with their newest.
-                free = (item for item in reversed(self._candidates[one]) if item[0] not in used)
+                free = (
+                    item
+                    for item in reversed(self._candidates[one])
+                    if item[0] not in used and _may_pair(Pair(*self._ours[position], item[1]), rank, right_topics)
+                )
                 if position not in found and (item := next(free, None)):
                     used.add(item[0])
                     found[position] = item[1]
         return [Pair(*self._ours[position], found[position]) for position in sorted(found)]
+
+
+def _may_pair(pair: Pair, rank: int, right_topics: Collection[str]) -> bool:
+    """Return False for a record that can only be another row's, although it has the same value.
+
+    Args:
+        right_topics: our topics in which surer signatures have found records.
+    """
+    row, ours, theirs = pair
+    if rank == BY_VALUE and ours.topic in right_topics and theirs.topic != ours.topic:
+        return False
+    is_older = theirs.created_us is not None and theirs.created_us < row.message.created_us - CLOCK_SKEW_US
+    return not (is_older and rank in (BY_KEY_AND_VALUE, BY_VALUE))
 
 
 def _signatures(record: Seen, known_ids: Sequence[str] = ()) -> Iterator[Signature]:
@@ -89,9 +113,9 @@ def _signatures(record: Seen, known_ids: Sequence[str] = ()) -> Iterator[Signatu
     yield from ((1, one, value) for one in ids for value in values if len(value) >= DISTINCT_LENGTH)
     yield from ((2, one) for one in ids if len(one) >= DISTINCT_LENGTH)
     yield from ((3, record.topic, one, key) for one in ids)
-    yield from ((4, record.topic, key, value) for value in values)
+    yield from ((BY_KEY_AND_VALUE, record.topic, key, value) for value in values)
     yield from ((5, record.topic, one) for one in ids)
-    yield from ((6, value) for value in values if len(value) >= DISTINCT_LENGTH)
+    yield from ((BY_VALUE, value) for value in values if len(value) >= DISTINCT_LENGTH)
 
 
 def _layers(data: bytes | None) -> Iterator[Any]:

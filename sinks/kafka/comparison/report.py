@@ -62,17 +62,28 @@ def compare(
             if topic in named:
                 raise
             continue  # This client need not be allowed to read it.
-        result.topics.append(topic)
         pairs = pairing.pairs()
+        if topic in named or any(pair.theirs.topic == topic for pair in pairs):
+            result.topics.append(topic)
     result.compared = len(pairs)
     result.differences += _missing([row for row, _ in ours], pairs)
+    if sent := [pair for pair in pairs if _is_ours(pair.theirs)]:
+        what, advice = "a relay has sent their records, which proves nothing", "compare before the relay sends"
+        result.differences.append(Difference("relayed", what, len(sent), sent[0].row.id, advice))
+        pairs = [pair for pair in pairs if not _is_ours(pair.theirs)]
     result.differences += _of_parts(sending, pairs, with_values=with_values)
     result.differences += _of_partitions(sending, pairs, partitions)
     return result
 
 
 def _seen(record: Any) -> Seen:
-    return Seen(record.topic(), record.key(), record.value(), record.headers() or (), record.partition())
+    created_ms = record.timestamp()[1]
+    created_us = created_ms * 1000 if created_ms > 0 else None
+    return Seen(record.topic(), record.key(), record.value(), record.headers() or (), record.partition(), created_us)
+
+
+def _is_ours(record: Seen) -> bool:
+    return any(name == "adopted_from" for name, _ in record.headers)
 
 
 def _missing(rows: Sequence[SampleRow], pairs: Sequence[Pair]) -> Iterator[Difference]:

@@ -28,6 +28,12 @@ ADOPT = {
 }
 FIVE = "insert into outbox (aggregate, payload) select 'a', n from generate_series(1, 5) n"
 OTHER = "insert into outbox (aggregate, payload) values ('b', '9')"
+ONE_COUNT = """
+from relay.adopt import adoptions, skipped
+adoptions.MIN_COUNT_INTERVAL_S = 3600.0
+adoptions.SAMPLE_INTERVAL_S = skipped.OUTBOX_RETRY_AFTER_S = 0.5
+adoptions.COUNT_TIME_FRACTION = 1.0
+"""
 NO_POLLS = """
 from relay.adopt import mover
 mover.Mover._idle_pause = lambda *_: 3600.0
@@ -95,6 +101,19 @@ def test_a_row_that_cannot_be_copied_stays_and_its_key_waits_if_the_sink_says_so
     outbox.sql("delete from outbox where id = 2")
     assert outbox.run_relay("run", "--drain").returncode == 0
     assert values(kafka, topic) == "13459"
+
+
+def test_the_check_passes_again_soon_after_a_row_is_mended(outbox):
+    outbox.sql(f"{TABLE}; {FIVE}; update outbox set payload = to_json(repeat('x', 3000000)) where id = 2")
+    outbox.configure(adopt={"outbox": ADOPT}, order="key", after_dead="block")
+    outbox.broker.script()
+    outbox.patch_relays(ONE_COUNT)
+    with outbox.relay() as relay:
+        wait_until(lambda: relay.metric("relay_source_table_backlog_rows", table="public.outbox"), timeout=60)
+        assert outbox.run_relay("status", "--check").returncode == 3
+        outbox.sql("update outbox set payload = '2' where id = 2")
+        wait_until(lambda: outbox.run_relay("status", "--check").returncode == 0, timeout=60, what="a passed check")
+        wait_until(lambda: len(outbox.broker.deliveries()) == 5)
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import json
 import re
+import time
 from uuid import uuid4
 
 import pytest
@@ -94,6 +95,26 @@ def test_after_the_proof_the_relay_goes_on_where_the_poller_stopped(team, kafka)
     team.relay("run", "--drain")
     records = kafka.read(team.topic)
     assert (len(records), len({(record.key, record.partition) for record in records})) == (100, 20)
+    code, found = team.compare()
+    assert (code, {name: one["rows"] for name, one in found.items()}) == (3, {"relayed": 40})
+
+
+def test_an_old_record_with_the_same_value_is_no_proof(team):
+    an_hour_ago_ms = int((time.time() - 3600) * 1000)
+    for change in ({"timestamp": an_hour_ago_ms}, {"value": '{"version": 2}'}):
+        team.write(3)
+        team.sql("update outbox set payload = '{}', aggregate_id = 'same'")
+        team.poll(lambda *_, change=change: change)
+    code, found = team.compare("--rows", "3")
+    assert (code, list(found)) == (3, ["missing"])
+
+
+def test_a_copy_in_another_topic_does_not_stand_in_for_a_lost_record(team, kafka):
+    team.write()
+    other = kafka.new_topic(f"{team.topic}.audit")
+    team.poll(lambda _, n: {"topic": other, "key": "other"} if n == 7 else {})
+    code, found = team.compare()
+    assert (code, list(found), team.result["topics"]) == (3, ["missing"], [team.topic])
 
 
 @pytest.mark.parametrize("partitioner", ["fnv1a_random", "consistent_random"])

@@ -150,6 +150,13 @@ def test_a_renamed_column_and_a_lost_adoption_have_a_series(outbox):
         assert states(outbox.run_relay) == (0, {})
 
 
+def test_a_missing_table_is_named_as_the_cause_although_no_relay_runs(outbox):
+    outbox.sql(f"{JOBS}; alter table jobs rename to renamed")
+    outbox.configure(adopt={"jobs": ADOPT})
+    code, tables = checked(outbox.run_relay)
+    assert (code, "does not exist" in tables["public.jobs"]["problem"]) == (3, True)
+
+
 def test_a_row_that_a_transaction_locks_is_late_beside_a_healthy_relay(outbox):
     outbox.sql(f"{JOBS}; insert into jobs (run_at) values (now() - interval '1 hour'), (now() + interval '1 hour')")
     outbox.configure(adopt={"jobs": ADOPT})
