@@ -84,12 +84,10 @@ def fill(release, postgres, kafka, elasticmq, folder, migrated_by=None):
             if release.schema >= 39:
                 for command in ("cutover start notes", "cutover set notes 100"):
                     deployment.must(release, *command.split())
-            if release.schema >= 40:
-                _states_of_schema_40(filled)
-            if release.schema >= 41:
-                _states_of_schema_41(filled)
-            if release.schema >= 42:
-                _states_of_schema_42(filled)
+            later = (_states_of_schema_40, _states_of_schema_41, _states_of_schema_42, _states_of_schema_43)
+            for schema, add_states in enumerate(later, 40):
+                if release.schema >= schema:
+                    add_states(filled)
             with deployment.refusing_settles(), ExitStack() as inserts:
                 _in_doubt(filled, kafka, elasticmq)
                 if release.schema >= 39:
@@ -235,6 +233,17 @@ def _states_of_schema_42(filled):
         return all(deployment.sql(read, job_id) == [(state,)] for state, job_id in filled.job_ids.items())
 
     wait_until(have_their_states, what="a job in each state")
+
+
+def _states_of_schema_43(filled):
+    deployment = filled.deployment
+    deployment.sql("create trigger relay_wake after insert on notes execute function relay.wake_adoption()")
+    deployment.sql("create table events (id uuid, aggregateid text, type text, payload jsonb)")
+    deployment.sql("create trigger relay after insert on events for each row execute function relay.accept_debezium()")
+    deployment.sql("""insert into events values (gen_random_uuid(), 'e', 'paused.made', '["by a lost trigger"]')""")
+    filled.written["by a lost trigger"] = "paused"
+    wait_until(lambda: deployment.count("source_tables", "name = 'public.events'"), what="a remembered table")
+    deployment.sql("drop trigger relay on events")
 
 
 @contextmanager

@@ -94,6 +94,7 @@ COMMANDS = {
         "schedules resume no-such-schedule",
         "apply --unless-replaced --json",
     ],
+    43: ["adopt forget events --json", "adopt forget no_such_table", "compare notes", "migrate --beside-debezium"],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
@@ -139,6 +140,8 @@ def test_each_message_is_delivered_once(release, just_filled, kafka, elasticmq):
     deployment.must(TREE, "migrate")
     (deployment.folder / "relay.toml").rename(deployment.folder / "replaced.toml")
     deployment.configure(filled.sinks | {"nowhere": {"type": "file"}}, **filled.sections)
+    if release.schema >= 43:
+        assert "public.events" in deployment.run(TREE, "status", "--check").stdout, "its trigger is missing"
     if release.schema >= 42:
         assert_jobs_have_their_states_and_attempts(filled)
         assert deployment.sql("select name, reason from relay.schedule_pauses") == [("written", "for the upgrade")]
