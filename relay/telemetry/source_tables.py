@@ -93,10 +93,11 @@ def _adopted(name: str, adoption: str, sink: str | None, is_paused: bool, report
     if not (reports := json.loads(reports_json)):
         return SourceTable.without_relay(name, adoption, sink, is_paused)
     # One relay that works is enough. Those of earlier releases report no backlog.
-    best = min(reports, key=lambda one: (one["waits"] is not None, "backlog" not in one))
+    best = min(reports, key=lambda one: (one.get("waits") is not None, "backlog" not in one))
     counts = {field: best.get(field) for field in ("backlog", "oldest_seconds") if best.get("share")}
     is_paused = is_paused or best.get("share") == 0
-    return SourceTable(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=best["waits"], **counts)
+    problem = best.get("waits")
+    return SourceTable(name=name, adoption=adoption, sink=sink, is_paused=is_paused, problem=problem, **counts)
 
 
 def _or_forget(name: str) -> str:
