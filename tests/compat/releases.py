@@ -32,6 +32,7 @@ COMMITS = {
     40: "550dd60",
     41: "9832afc",
     42: "2d82842",
+    43: "fd8538b",
 }
 """The commit of each release, by its schema version."""
 PREVIOUS = max(COMMITS)
