@@ -64,7 +64,8 @@ def test_a_probe_is_small_and_alone(outbox: Outbox) -> None:
     calls = outbox.broker.calls()
     small = [call for call in calls if len(call.ids) <= 10]
     assert len(calls) - len(small) <= 3, "each worker may have claimed once before the circuit opened"
-    probes = [call for call in oldest(outbox, ids) if call in small]
+    # A probe takes the oldest free messages. Those need not be the first ones, which another worker may still have.
+    probes = [call for call in small if call.ids == ids[ids.index(call.ids[0]) :][:10] and len(call.ids) == 10]
     assert len(small) <= 2 * len(probes), "one search follows each"
     gaps = [later.at - earlier.at for earlier, later in pairwise(probes)]
     assert min(gaps) > 0.1, "one probe at a time"
