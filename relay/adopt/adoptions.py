@@ -94,6 +94,13 @@ class Adoptions:
         for mover in self._movers.values():
             mover.notified.set()
 
+    def wait_for_head_starts(self, seconds: float) -> None:
+        """Wait for up to `seconds` until the stopping movers have ended their head starts."""
+        deadline = time.monotonic() + seconds
+        for mover in self._movers.values():
+            if mover.in_cutover and mover.adoption.head_start:
+                mover.ended.wait(max(deadline - time.monotonic(), 0.0))
+
     def _count_skipped(self) -> None:
         """Periodically count each adoption's skipped jobs and its backlog, and sample cut-overs.
 

@@ -263,7 +263,10 @@ def _counts(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[K
     cursor = conn.cursor(row_factory=dict_row)
     cursor.adapters.register_loader("text", LenientText)
     query = SQL(statement("adopt/inventory/counts")).format(inventory=adoption.at.statement("inventory"))
-    return [_count(**row) for row in cursor.execute(query, {**adoption.at.values(), **filters(adoption)})]
+    rows = cursor.execute(query, {**adoption.at.values(), **filters(adoption)})
+    # Jobs that have been deleted cannot be counted.
+    unknown = {"recent": None} if "delete" in adoption.at.finishing() else {}
+    return [_count(**row | unknown) for row in rows]
 
 
 def _count(oldest: float | None, recent: int | None, **row: Any) -> KindCount:

@@ -45,6 +45,8 @@ Optional statements:
     briefly for them, and then retries.
 `delay`: PL/pgSQL statements, with their semicolons, by which the head-start trigger hides the job `new` from native
     workers until the timestamptz `v_end`. Without it, the trigger sets the column `Library.run_at`.
+`movable`: a subquery with the row `new`, or without a row if that job can never be translated. It then gets no delay.
+`give_back`: ends the head start of the jobs with these `ids`; see `give_back` in `sql/adopt/cutover/head_start.sql`.
 `undelay`: runs before `finish`, for those of its `ids` that have a head start. It deletes each row and inserts it
     again, so that no scheduler that has read the row can bring the job back.
 `wake`: notifies the library's workers of the jobs with these `ids`, which have returned to the main table.
@@ -82,7 +84,7 @@ COUNTED: Final = ("kind", "queue", "due", "scheduled", "furthest", "retrying", "
 `due`: jobs that could run now. `scheduled`: jobs that wait for their time. `furthest`: the latest such time
 (timestamptz). `retrying`: due or scheduled jobs that have failed before. `failed`: jobs that were given up, and kept.
 `running`: jobs that a worker holds. `oldest`: seconds for which the oldest job has been due. `recent`: jobs written
-during the last hour, or null if the table does not record that.
+during the last hour, or null if the table does not record that, as when workers delete finished jobs.
 """
 
 SKIPPED: Final = ("kind", "queue", "reason", "jobs", "example")

@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
@@ -20,7 +21,8 @@ import psycopg
 from relay.adopt import table_checks
 from relay.adopt.backlog import BacklogWatch
 from relay.adopt.cutover.delays import Delays
-from relay.adopt.cutover.head_start import RENEW_INTERVAL_S, HeadStart, method_of
+from relay.adopt.cutover.head_start import method_of
+from relay.adopt.cutover.renewal import RENEW_INTERVAL_S, HeadStart
 from relay.adopt.cutover.reservations import Reservations
 from relay.adopt.cutover.shadow import copy
 from relay.adopt.libraries.table import Table
@@ -107,6 +109,8 @@ class Mover:
         """
         self.notified = threading.Event()
         """Any thread may set this, to end the pause of an idle mover."""
+        self.ended = threading.Event()
+        """It is set once `run` has left all jobs to native workers and to other relays."""
         has_keys = isinstance(adoption.at, Table) and adoption.at.options.key is not None
         ordered = [one for one in ([sink] if sink else routed_to) if one.ordered and has_keys]
         # Skipping a job for workers that stop would let the later jobs of its key pass it for good.
@@ -128,10 +132,13 @@ class Mover:
         self._throttle = Throttle(adoption)
         self._last = Batch()
         self._was_full = False
+        self._is_paused = False
+        """True if an operator has paused the sink, or has set the share to 0."""
         self._rehearse = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = MIN_PAUSE_S
-        self._last_poll_s = 0.0
+        self._polls_s = deque([0.0], maxlen=2)
+        """The durations of the last polls, with 0 for one that has found jobs."""
         self._checked = 0
         self._table_check = Interval(TABLE_CHECK_INTERVAL_S)
         self._session_scan = Interval(SESSION_SCAN_INTERVAL_S)
@@ -163,7 +170,25 @@ class Mover:
                 was_notified = False
             if self._wait(pause):
                 break
+        # If this fails, the head start passes by itself.
+        with suppress(RelayError):
+            self.leave()
+        self.ended.set()
         self._database.close()
+
+    def leave(self) -> None:
+        """End the head start, and give the jobs that have one back to native workers. Raises as `Database` does."""
+        if not self._head_start.on:
+            return
+        self._head_start.withdraw()
+        with self._database.transaction() as conn:
+            conn.execute(statement("adopt/transfer/begin"), {"adoption": self.adoption.name})
+            self._throttle.detect(conn, self._mode.share)
+            while self._delays.end_late(conn, 0).notes:
+                pass
+            self._head_start.give_all_back(conn)
+            self._reservations.return_late(conn, self._mode._replace(share=0))
+            self._throttle.note_move(conn)
 
     def round(self) -> float:
         """Move or shadow-copy one batch, renew the head start, and return the seconds to wait before the next round.
@@ -173,9 +198,13 @@ class Mover:
         started, self.undone = time.monotonic(), False
         try:
             waiting, batch = self._batches()
+            if batch is not None:
+                self._polls_s.append(0.0 if batch.moved or batch.copied else time.monotonic() - started)
             self._note_table()
             self._scan_sessions()
-            if batch is not None and self._mode.share and self._mode.may_return:
+            if self._is_paused or self._is_too_slow():
+                self.leave()
+            elif batch is not None and self._mode.share and self._mode.may_return:
                 self._head_start.renew([*self.skip_list.ids(), *self.adoption.at.left_out()])
         except FinishRefused as error:
             return self._undo(error)
@@ -210,7 +239,7 @@ class Mover:
             self.idle = False
             return MIN_PAUSE_S
         if self.idle:
-            return self._idle_pause(time.monotonic() - started)
+            return self._idle_pause()
         self._pause = MIN_PAUSE_S
         if batch.moved or batch.copied:
             self._moved()
@@ -228,6 +257,7 @@ class Mover:
             "native_workers": self.adoption.native_workers,
             "staying": self.skip_list.counts(),
             "waits": self.trouble,
+            "slow_poll_seconds": round(self._idle_poll_s, 2) if self._is_too_slow() else None,
             **self.backlog.shown(),
         }
 
@@ -238,16 +268,22 @@ class Mover:
         self.undone, self.idle, self._rehearse = True, False, True
         return MIN_PAUSE_S
 
-    def _idle_pause(self, poll_s: float) -> float:
-        """Return the seconds to wait after a poll that took `poll_s` seconds and found nothing.
+    @property
+    def _idle_poll_s(self) -> float:
+        """The duration of a poll that finds nothing. The faster of two counts, because any single one may be slow."""
+        return min(self._polls_s)
 
-        The pause grows with each such poll, and is longer if polls are slow. The faster of the last two polls counts,
-        so that one slow poll, such as the first, does not let the head start lapse.
-        """
-        longest = RENEW_INTERVAL_S if self._head_start.on and self._mode.share else MAX_IDLE_PAUSE_S
+    def _is_too_slow(self) -> bool:
+        """Return whether polls take so long that jobs would wait out their head start in vain."""
+        return self.in_cutover and bool(method_of(self.adoption)) and not self._head_start.is_in_time(self._idle_poll_s)
+
+    def _idle_pause(self) -> float:
+        """Return the seconds to wait after a poll that found nothing. They grow, and are more if polls are slow."""
+        longest, longest_if_slow = MAX_IDLE_PAUSE_S, MAX_SLOW_POLL_PAUSE_S
+        if self._head_start.on and self._mode.share:
+            longest, longest_if_slow = RENEW_INTERVAL_S, self._head_start.longest_pause_s(self._idle_poll_s)
         self._pause = min(self._pause * 2, longest) * random.uniform(0.8, 1.0)
-        cost, self._last_poll_s = min(poll_s, self._last_poll_s), poll_s
-        return max(self._pause, min(cost / IDLE_POLL_FRACTION, MAX_SLOW_POLL_PAUSE_S))
+        return max(self._pause, min(self._idle_poll_s / IDLE_POLL_FRACTION, longest_if_slow, MAX_SLOW_POLL_PAUSE_S))
 
     def _batches(self) -> tuple[str | None, Batch | None]:
         """Move a batch of reserved jobs, if there are any, and one from the native table. Returns what `_batch` does.
@@ -294,6 +330,7 @@ class Mover:
             if waiting is None:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
             self._throttle.detect(conn, self._mode.share)
+            self._is_paused = paused is not None or not share
             is_full = paused is not None or waiting >= self.adoption.ahead
             if is_full or not self._mode.share:
                 self._reservations.return_late(conn, self._mode)
@@ -335,7 +372,8 @@ class Mover:
             raise _Overtaking(batch.skipped)
         hidden = batch.moved if method_of(self.adoption) == "condition" else batch.reserved + ended.jobs
         batch.reserved = min(batch.moved, hidden)
-        if batch.moved or ended.jobs:
+        given_back = self._head_start.give_back(conn, [one.id for one in batch.skipped]) if self.in_cutover else 0
+        if batch.moved or ended.jobs or given_back:
             self._throttle.note_move(conn)
         self._was_full, self._rehearse = batch.moved == limit, False
         return batch

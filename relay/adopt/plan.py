@@ -265,6 +265,7 @@ class Planner:
             wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
         plan.questions = [f"{one[0].upper()}{one[1:]}." for one in (*library.cautions(), *warnings, *withheld)]
+        plan.questions += head_start.questions(adoption)
         return plan
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:

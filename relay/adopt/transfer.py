@@ -32,6 +32,8 @@ from sinks.shared.attempts import attempt_headers
 
 MAX_KIND_LENGTH: Final = 255
 MAX_ATTEMPTS: Final = 2**31 - 2
+UNFINISHABLE: Final = "the database refuses to finish it"
+"""The beginning of the reason for which a job is skipped if its table does not let it be marked as done."""
 
 JOB_ERRORS: Final = (
     psycopg.DataError,
@@ -302,7 +304,7 @@ def _unfinishable(conn: psycopg.Connection[Any], library: Library, jobs: list[Jo
             _finish(conn, library, part)
 
     refused = bisect_batch(jobs, rehearse, lambda error: isinstance(error, FinishRefused)).refused
-    return [_skipped(job, f"the database refuses to finish it: {error}") for job, error in refused]
+    return [_skipped(job, f"{UNFINISHABLE}: {error}") for job, error in refused]
 
 
 def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> None:
@@ -314,7 +316,8 @@ def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) ->
             conn.execute(library.statement("undelay"), {**library.values(), "ids": delayed})
         for name in library.finishing():
             finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
-    except JOB_ERRORS as error:
+        conn.execute(statement("adopt/transfer/check_now"), prepare=False)
+    except (*JOB_ERRORS, pg.RaiseException) as error:
         raise FinishRefused(error_summary(error)) from error
     table = ".".join(library.table)
     if finished != len(ids) or len(set(ids)) < len(ids):

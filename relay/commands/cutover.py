@@ -40,15 +40,16 @@ cutover.add_command(resend)
 def start(options: Globals, name: str, as_json: bool) -> None:
     """Start the cut-over of adoption NAME with a share of 0: relays take no more of its jobs.
 
-    It first moves a few jobs and puts them back, in a transaction that it rolls back, and names missing grants.
+    It first moves a few jobs and puts them back, in a transaction that it rolls back. If the table refuses, or a
+    grant is missing, the cut-over does not start.
     """
-    from relay.adopt.cutover import steps
+    from relay.adopt.cutover import head_start, steps
     from relay.adopt.cutover.status import log_counts
 
     with adoption_of(options, name) as (database, adoption, sink):
         settings = options.usable().sinks.get(sink)
-        log_counts(database, adoption, steps.start(database, adoption), print_notice, settings)
-        for caution in adoption.at.cautions():
+        log_counts(database, adoption, steps.start(database, adoption, print_notice), print_notice, settings)
+        for caution in (*adoption.at.cautions(), *head_start.questions(adoption)):
             print_notice(f"warning: {caution}")
     text = f'the cut-over "{name}" has started: native workers run every job. Next: relay cutover set {name} 10'
     print_result(text, {"adoption": name, "share": 0}, as_json=as_json)

@@ -322,6 +322,7 @@ class Service:
         _wait(hooks, at.give_back)
         if self._supervisor.alive():
             self._give_back()
+        self._adoptions.wait_for_head_starts(min(2.0, at.exit - time.monotonic()))
         self._shutdown.abort()
         left_by = min(time.monotonic() + LEAVE_WAIT_S, at.exit)
         for fetcher in self._supervisor.fetchers:

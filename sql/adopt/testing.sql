@@ -11,3 +11,6 @@ select o.headers ->> 'native_id', o.kind, o.key, o.payload::text, o.body, o.head
 
 -- name: places
 select ctid::text from relay.outbox order by id
+
+-- name: forget_head_starts
+delete from relay.head_starts

@@ -101,6 +101,10 @@ with saved as materialized (
 )
 select i.message_id from inserted i where i.sink = 'unrouted'
 
+-- name: check_now
+-- At the commit, a deferred constraint would fail the whole batch, and nothing would show which job it refuses.
+set constraints all immediate
+
 -- name: enter_schema
 -- The library's triggers name its tables without a schema. Until leave_schema, our statements must qualify names with pg_catalog.
 select set_config('search_path', 'pg_catalog,' || quote_ident(%(schema)s) || ',pg_temp', true)

@@ -107,9 +107,7 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
         return _lost(database, asked, share) if wanted else []
     ours, command = f"the head start's trigger on {table}", _set(name, share)
     # A release that reserved jobs by default may have made the trigger, which goes on working.
-    is_inherited = (
-        installed.reserves_jobs and isinstance(adoption.at, Table) and adoption.at.options.head_start_by == "delay"
-    )
+    is_inherited = installed.reserves_jobs and isinstance(adoption.at, Table) and adoption.at.options.allows_delay
     if wanted is None and not is_inherited:
         if head_start.is_possible(adoption):
             return []

@@ -2,7 +2,7 @@
 
 Native workers know nothing of shares, and an idle one would take a new job before any relay sees it. So a trigger on
 the native table gives each new job of the share a time a few seconds ahead; to the library it is a scheduled job.
-Relays publish these times in `relay.head_starts`, and take a job with such a time at once. If no relay renews the time,
+Relays publish these times (see `renewal`), and take a job with such a time at once. If no relay renews the time,
 it passes: native workers run the jobs, and the trigger changes no more of them.
 
 A table of your own may have any kind of time, so its trigger is that of `delays`. Its key `head_start_by` can choose a
@@ -19,13 +19,12 @@ from typing import Any, Final, NamedTuple
 
 import psycopg
 from psycopg import errors as pg
-from psycopg.sql import SQL, Identifier, Literal
+from psycopg.sql import SQL, Composable, Identifier, Literal
 
 from relay.adopt import table_checks
-from relay.adopt.cutover import claim_condition, delays, producers, reservations
+from relay.adopt.cutover import delays, producers, reservations
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import HeadStartMethod, Library, TimeColumn, identifier
-from relay.adopt.skipped import MAX_SKIPPED
 from relay.adopt.sql_text import code_tokens
 from relay.adopt.transfer import MoveMode, filters
 from relay.basics.statements import statement
@@ -34,10 +33,7 @@ from relay.database.connection import Database
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import RelayError
 from relay.runtime.terminal import one_line
-from relay.runtime.timers import Interval
 
-RENEW_INTERVAL_S: Final = 0.25
-"""Seconds between renewals of a head start. Also the longest pause between a mover's polls while it has one."""
 LOCK_WAIT_S: Final = 10.0
 JOBS_PER_TRANSACTION: Final = 5000
 """The most new jobs of one transaction that a trigger with a gate looks at. Relays could take no more in time."""
@@ -81,13 +77,13 @@ def trigger_of(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> Tri
     While a reservation of an earlier release is at work, that is the trigger. Call `table_checks.problems` first.
     """
     found = conn.execute(statement("adopt/cutover/head_start/installed"), names(adoption)).fetchone()
-    is_inherited = _may_inherit(adoption) and found is not None and _Installed(*found).is_deferred
+    is_inherited = may_inherit(adoption) and found is not None and _Installed(*found).is_deferred
     return _trigger(conn, adoption, "reservation" if is_inherited else adoption.at.head_start_method())
 
 
-def _may_inherit(adoption: AdoptionSettings) -> bool:
+def may_inherit(adoption: AdoptionSettings) -> bool:
     """Return whether a reserving trigger may work without being chosen: earlier releases installed it by default."""
-    return bool(adoption.head_start) and isinstance(adoption.at, Table) and adoption.at.options.head_start_by == "delay"
+    return bool(adoption.head_start) and isinstance(adoption.at, Table) and adoption.at.options.allows_delay
 
 
 def _trigger(
@@ -104,7 +100,8 @@ def _trigger(
         parts = (*gate, "noting_function", "gated_trigger")
         released = [_source(conn, adoption, column)] if column else []
     elif method == "delay" and column:
-        source = _source(conn, adoption, column)
+        source = _source(conn, adoption, column, only_movable=True)
+        released = [_source(conn, adoption, column)]
         # A gate would let the last jobs of a bulk insert overtake the first, and some libraries promise an order.
         parts = (*gate, "function", "deferred_trigger") if library.delays_at_commit else ("function", "trigger")
     else:
@@ -112,10 +109,19 @@ def _trigger(
     return Trigger(source, [definition(conn, adoption, name, source) for name in ("drop", *parts)], released)
 
 
-def _source(conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: TimeColumn) -> str:
-    """Return the body of the trigger function that gives new jobs a published time."""
+def _source(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, column: TimeColumn, *, only_movable: bool = False
+) -> str:
+    """Return the body of the trigger function that gives new jobs a published time.
+
+    Args:
+        only_movable: the trigger leaves out the jobs that the library knows to be untranslatable.
+    """
     library: Library = adoption.at.for_new_rows()
-    sample = library.statement("sample", jobs=SQL(statement("adopt/cutover/head_start/new_row").strip()))
+    new_row: Composable = SQL(statement("adopt/cutover/head_start/new_row").strip())
+    if only_movable and library.has("movable") and adoption.otherwise != "raw":
+        new_row = library.statement("movable")
+    sample = library.statement("sample", jobs=new_row)
     usual = SQL(statement("adopt/cutover/head_start/delay")).format(column=identifier(column.name))
     delay = library.statement("delay") if library.has("delay") else usual
     body = SQL(statement("adopt/cutover/head_start/body")).format(sample=sample, delay=delay)
@@ -157,6 +163,32 @@ def why_none(adoption: AdoptionSettings) -> str:
     return f"{LOW_SHARE_WARNING}: {reason}; see: relay docs migrating/cutover.md#head-start"
 
 
+def questions(adoption: AdoptionSettings) -> list[str]:
+    """Return what only the user can know about a delay of their own table. Call `table_checks.problems` first."""
+    table = adoption.at
+    is_open = isinstance(table, Table) and table.options.head_start_by == "auto"
+    if not (adoption.head_start and is_open and table.delay_column):
+        return []
+    name = table.delay_column.name
+    if method_of(adoption) is None:
+        return [f"May a trigger set {name} ahead? Until you choose, few jobs move, as {table.delay_risk()}."]
+    return [
+        f"Does your application read {name} for anything but the claim, such as to see whether a job for that time "
+        f'exists? A trigger will set it up to {adoption.head_start:g} s ahead. If so, set head_start_by = "condition".'
+    ]
+
+
+def delay_warnings(adoption: AdoptionSettings) -> list[str]:
+    """Return a list with one warning if a trigger delays jobs that would get no delay by default today, else []."""
+    table = adoption.at
+    if not (isinstance(table, Table) and method_of(adoption) == "delay" and (risk := table.delay_risk())):
+        return []
+    return [
+        f'a trigger delays new jobs, but {risk}. If that is harmless, set head_start_by = "delay". Otherwise set it '
+        f'to "condition", restart the relays, and run relay cutover set {adoption.name} SHARE'
+    ]
+
+
 def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> list[producers.Lack]:
     """Return each role that lacks a privilege for the head start. The schema need not exist."""
     library: Library = adoption.at
@@ -174,46 +206,6 @@ def missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) ->
     # A time with microseconds needs no note, so only a role that lacks more than that gets no head start.
     noting = {one.role: one for one in with_notes if not one.obstacle}
     return [noting.get(one.role, one) for one in without_notes]
-
-
-class HeadStart:
-    """Keeps one adoption's head start active for a mover, by renewing its row in `relay.head_starts`."""
-
-    def __init__(self, adoption: AdoptionSettings, database: Database) -> None:
-        self.on = False
-        """True if there was a trigger or a claim condition at the last renewal, and the share was above 0."""
-        self._adoption = adoption
-        self._database = database
-        self._renewal = Interval(RENEW_INTERVAL_S)
-
-    def renew(self, skipped: Sequence[str] = ()) -> None:
-        """Extend the time until which new jobs are kept from native workers, and update `on`.
-
-        Does nothing without a head start, or within `RENEW_INTERVAL_S` of the last renewal. Call this only while the
-        mover can take jobs. Raises as `Database.query` does.
-
-        Args:
-            skipped: the ids of the jobs that the mover leaves in their table.
-        """
-        adoption, method = self._adoption, method_of(self._adoption)
-        may_inherit = _may_inherit(adoption)
-        # With more skipped jobs than a mover can list, a condition would hide the others for good.
-        if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):
-            self.on = False
-        elif self._renewal.fire():
-            asked = {
-                "at_insert": method == "delay",
-                "at_commit": method in ("delay", "reservation") or may_inherit,
-                "checks": _checks(adoption),
-                "condition": claim_condition.digest(adoption) if method == "condition" else None,
-                # An id that is not valid UTF-8 cannot be a parameter.
-                "skipped": [one.encode(errors="replace").decode() for one in skipped] if method == "condition" else [],
-            }
-            renew = statement("adopt/cutover/head_start/renew")
-            ((is_deferred,),) = self._database.query(renew, {**names(adoption), **asked})
-            self.on = is_deferred is not None
-            if is_deferred and isinstance(adoption.at, Table):
-                self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(adoption))
 
 
 def turn_on(
@@ -308,7 +300,7 @@ def missing(database: Database, adoption: AdoptionSettings) -> list[str]:
     elif (
         installed.has_gate
         and not installed.is_deferred
-        and any(one not in installed.source for one in _checks(adoption))
+        and any(one not in installed.source for one in checks_of(adoption))
     ):
         why = "the head start is off, because its trigger does not know a new check constraint"
     else:
@@ -321,7 +313,7 @@ def _installed(database: Database, adoption: AdoptionSettings) -> _Installed | N
     return _Installed(*found[0]) if found else None
 
 
-def _checks(adoption: AdoptionSettings) -> list[str]:
+def checks_of(adoption: AdoptionSettings) -> list[str]:
     """Return the SQL of the check constraints that the trigger of a table of your own must try."""
     column = adoption.at.delay_column if isinstance(adoption.at, Table) else None
     return list(column.checks) if column else []

@@ -12,10 +12,12 @@ from psycopg.sql import SQL
 from relay.adopt.cutover import head_start
 from relay.adopt.cutover.stranded import Fault
 from relay.adopt.libraries.table import Table
+from relay.adopt.skipped import Skipped
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.errors import ActionRequired
+from relay.runtime.terminal import counted
 
 MIN_MEASURED_JOBS: Final = 20
 """The minimum number of jobs that must have left the table before a measured share is reported."""
@@ -84,6 +86,42 @@ def measure(database: Database, adoption: AdoptionSettings, waiting: int) -> tup
     return whole, next((one for one in recent if one and one.jobs >= RECENT_JOBS), whole)
 
 
+def inserts_per_second(database: Database, adoption: AdoptionSettings) -> float | None:
+    """Return the rate of new jobs in about the last minute, from PostgreSQL's count of inserts; None if it is unknown.
+
+    Unlike the table's rows, that count includes the jobs that are finished and deleted.
+    """
+    if adoption.queues is not None or adoption.kinds is not None:
+        return None
+    query = statement("adopt/cutover/status/insert_rate").format(counts=statement("adopt/throttle/counts"))
+    found = database.query(query, {**head_start.names(adoption), "reinserts": inserts_per_move(adoption)})
+    return next((float(rate) for (rate,) in found if rate is not None and rate >= 0), None)
+
+
+def reported_obstacles(
+    database: Database, adoption: AdoptionSettings, listed: Sequence[Skipped]
+) -> list[tuple[str, str]]:
+    """Return the code and the text of each reason for a low share that only the running relays can know.
+
+    Args:
+        listed: the skipped jobs that reading the table has shown, and that need no second line.
+    """
+    asked, known = {"adoption": adoption.name}, {one.reason for one in listed}
+    obstacles = [
+        ("refused", f"relays have lately left {counted(jobs, 'job')} in the table, each because {reason}")
+        for reason, jobs in database.query(statement("adopt/cutover/status/lately_skipped"), asked)
+        if reason not in known
+    ]
+    return obstacles + [
+        (
+            "slow_poll",
+            f"relays use no head start, because a look at the table takes {seconds:g} s. Index the waiting jobs, or "
+            f"set head_start to more than {math.ceil(4 * seconds)}s",
+        )
+        for (seconds,) in database.query(statement("adopt/cutover/status/slow_poll"), asked)
+    ]
+
+
 def find_gap(
     database: Database, adoption: AdoptionSettings, share: int, measured: Measured | None, signs: Signs
 ) -> ShareGap | None:
@@ -107,6 +145,8 @@ class Signs(NamedTuple):
     native_due: int
     skipped: int
     """The number of jobs in the native table that cannot move."""
+    reported: Sequence[tuple[str, str]] = ()
+    """The result of `reported_obstacles`."""
 
 
 def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: Signs) -> Iterator[tuple[str, str]]:
@@ -115,6 +155,7 @@ def _reasons(database: Database, adoption: AdoptionSettings, share: int, signs: 
     yield from (("stopped", line) for line in signs.stops)
     if signs.is_full:
         yield "sink_full", f"the sink is slower than the new jobs, so {adoption.ahead:,} of them wait (ahead)"
+    yield from signs.reported
     if not head_start.is_possible(adoption):
         yield "no_head_start", head_start.why_none(adoption)
     yield from (("no_trigger", line) for line in head_start.missing(database, adoption))

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from relay.adopt.cutover import faults, head_start, stranded
 from relay.adopt.cutover.gates import Gate, check_gates
 from relay.adopt.cutover.ramp.state import Ramp, read_ramp
-from relay.adopt.cutover.real_share import ShareGap, Signs, find_gap, measure
+from relay.adopt.cutover.real_share import ShareGap, Signs, find_gap, inserts_per_second, measure, reported_obstacles
 from relay.adopt.cutover.shadow import missing_grants
 from relay.adopt.cutover.steps import CutoverState, add_details, not_started, read_state, running_state
 from relay.adopt.cutover.stranded import Fault
@@ -42,7 +42,7 @@ class NativeCounts(NamedTuple):
     running: int
     oldest_seconds: float | None
     per_second: float | None
-    """Jobs written per second during the last hour; None if the table does not record when jobs were written."""
+    """Jobs written per second, in about the last minute or else the last hour; None if that is unknown."""
 
 
 class RelayCounts(NamedTuple):
@@ -183,12 +183,17 @@ def read_status(
     stops = [line for (line,) in database.query(statement("adopt/cutover/status/warnings"), asked)]
     warnings = [*stops, *(missing_grants(database, adoption) if state.shadow else [])]
     warnings += head_start.missing(database, adoption) if state.share and is_running and not broken else []
-    warnings += [*(one.text() for one in problems), *unknown]
+    warnings += head_start.delay_warnings(adoption) if is_running else []
+    reported = reported_obstacles(database, adoption, skipped)
+    warnings += [*(text for _, text in reported), *(one.text() for one in problems), *unknown]
     native, ours, ramp = _sum(counts), count_messages(database, adoption), read_ramp(database, adoption.name)
+    if is_running and (per_second := inserts_per_second(database, adoption)) is not None:
+        native = native._replace(per_second=per_second)
     measured = gap = None
     if state.share and is_running:
         measured, recent = measure(database, adoption, native.due + native.scheduled)
-        signs = Signs(broken, stops, ours.waiting >= adoption.ahead, native.due, sum(one.jobs for one in skipped))
+        is_full = ours.waiting >= adoption.ahead
+        signs = Signs(broken, stops, is_full, native.due, sum(one.jobs for one in skipped), reported)
         gap = find_gap(database, adoption, state.share, recent, signs)
     share = None if measured is None else measured.share
     return CutoverStatus(state, native, ours, gates, log, warnings, skipped, share, ramp, problems, gap)

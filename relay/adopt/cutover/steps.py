@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from datetime import datetime
 from typing import Any, Final, NamedTuple
 
@@ -15,15 +15,16 @@ from relay.admin import audit
 from relay.adopt import obstacles, table_checks
 from relay.adopt.cutover.rollback import RolledBack, restore, restore_waiting
 from relay.adopt.throttle import FIRST_VERSION_WITH_STATS_FLUSH
-from relay.adopt.transfer import JOB_ERRORS, FinishRefused, MoveMode, move
+from relay.adopt.transfer import JOB_ERRORS, UNFINISHABLE, FinishRefused, MoveMode, error_summary, move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.database.connection import Database
 from relay.database.decoding import time_of
 from relay.database.locks import NoticeCallback, retry_for_locks
 from relay.errors import ActionRequired
+from relay.runtime.terminal import one_line
 
-REHEARSED_JOBS: Final = 3
+REHEARSED_JOBS: Final = 20
 """The number of jobs that `start` moves and restores as a trial, in a transaction that it rolls back."""
 
 
@@ -56,13 +57,17 @@ def started(database: Database) -> dict[str, bool]:
     return dict(database.query(statement("adopt/cutover/steps/started")))
 
 
-def start(database: Database, adoption: AdoptionSettings) -> int:
+def start(database: Database, adoption: AdoptionSettings, on_notice: NoticeCallback = lambda _: None) -> int:
     """Start a cut-over at a share of 0, so that native workers run all jobs. Returns the id of its log row.
 
+    Args:
+        on_notice: called with a warning if the rehearsal has left a doubt.
+
     Raises:
-        ActionRequired: the cut-over is running already, or this role could not move jobs and restore them.
+        ActionRequired: the cut-over is running already, this role could not move jobs and restore them, or the table
+            refuses to finish them.
     """
-    _rehearse(database, adoption)
+    _rehearse(database, adoption, lambda doubt: on_notice(one_line(f"warning: {doubt}")))
     with _locked(database, adoption.name) as conn:
         conn.execute(statement("adopt/cutover/steps/lock_starts"))
         if not conn.execute(statement("adopt/cutover/steps/start"), {"adoption": adoption.name}).rowcount:
@@ -73,10 +78,10 @@ def start(database: Database, adoption: AdoptionSettings) -> int:
         return log(conn, adoption.name, "start", {})
 
 
-def _rehearse(database: Database, adoption: AdoptionSettings) -> None:
-    """Check that this role can move jobs and restore them, by trying a few in a transaction that is rolled back.
+def _rehearse(database: Database, adoption: AdoptionSettings, on_doubt: NoticeCallback) -> None:
+    """Move a few jobs and restore them, in a transaction that is rolled back.
 
-    Raises `ActionRequired` if a grant is missing, or the tables do not match the library.
+    Raises `ActionRequired` if a grant is missing, the tables do not match the library, or they let no job move.
     """
     asked = {"adoption": adoption.name, "sink": adoption.sink}
     with naming_missing_grants(database, adoption), database.transaction() as conn:
@@ -86,13 +91,33 @@ def _rehearse(database: Database, adoption: AdoptionSettings) -> None:
         refuse_missing_grants(conn, adoption)
         if conn.info.server_version >= FIRST_VERSION_WITH_STATS_FLUSH:
             conn.execute(statement("adopt/cutover/steps/flush_statistics"))
-        # One job that the database refuses does not mean that the others cannot move.
-        with suppress(FinishRefused, *JOB_ERRORS):
-            move(conn, adoption, REHEARSED_JOBS, (), MoveMode(may_return=True))
+        _rehearse_moves(conn, adoption, on_doubt)
+        try:
             conn.execute(statement("adopt/cutover/rollback/begin"), prepare=False)
             places = [place for (place,) in conn.execute(statement("adopt/cutover/steps/rehearsed"), asked)]
             restore(conn, adoption.at, places)
+        except JOB_ERRORS as error:
+            on_doubt(f"a rollback may not return all jobs, as the table refused one: {error_summary(error)}")
         raise psycopg.Rollback
+
+
+def _rehearse_moves(conn: psycopg.Connection[Any], adoption: AdoptionSettings, on_doubt: NoticeCallback) -> None:
+    # Beside idle native workers, the only jobs that wait are scheduled ones.
+    any_job = adoption.model_copy(update={"scheduled": "now"})
+    try:
+        batch = move(conn, any_job, REHEARSED_JOBS, (), MoveMode(may_return=True), rehearse=True)
+    except FinishRefused as error:
+        raise ActionRequired(f"the database refuses to finish a batch: {error}") from error
+    refused = [one for one in batch.skipped if one.reason.startswith(UNFINISHABLE)]
+    if refused and not batch.moved:
+        raise ActionRequired(
+            f"the cut-over was not started: job {refused[0].id} cannot move, as {refused[0].reason}. Change the table, "
+            f"or [adopt.{adoption.name}]: how a moved job is marked as done, or which jobs move"
+        )
+    if refused:
+        on_doubt(f"some jobs cannot move, such as {refused[0].id}, as {refused[0].reason}")
+    elif not batch.moved:
+        on_doubt("no job waits that could move, so no move was rehearsed; after the first set, check the status")
 
 
 def refuse_missing_grants(conn: psycopg.Connection[Any], adoption: AdoptionSettings) -> None:

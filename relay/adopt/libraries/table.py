@@ -20,6 +20,7 @@ from relay.adopt.own_table.failing_rows import FailingRow
 from relay.adopt.own_table.fragments import LOCAL, Fragments, literal_array, part
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
+from relay.adopt.own_table.versions import next_version, version_columns
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
 from sinks.base import BadOption
@@ -43,6 +44,7 @@ class Table(Library):
     tables: ClassVar = {"jobs": ""}
     changes = (
         "Whatever your workers do beside running a job, such as retries and limits, is the new consumer's.",
+        "A worker's claim must check a column that done changes, such as the state, or it can take a moved job.",
         "A row that stands for a schedule moves like any job, and is then finished: leave it out with where.",
     )
     Options = TableOptions
@@ -180,7 +182,15 @@ class Table(Library):
         chosen = self.options.head_start_by
         if chosen == "reservation":
             return None if self._obstacle() else chosen
-        return chosen if chosen == "condition" or self.delay_column else None
+        if chosen == "condition":
+            return chosen
+        # A cut-over that delays jobs already goes on doing so, with a warning.
+        column = self.delay_column
+        return "delay" if column and (column.is_in_use or not self.delay_risk()) else None
+
+    def delay_risk(self) -> str | None:
+        """Return what a delay may break, if the user has not yet chosen a head start; None if nothing is known."""
+        return self.delay_column.risk if self.delay_column and self.options.head_start_by == "auto" else None
 
     def reserves_jobs(self) -> bool:
         return self.head_start_method() == "reservation"
@@ -193,6 +203,9 @@ class Table(Library):
             return f"jobs cannot be reserved, as {self._obstacle()}. For the full share, {condition}"
         reservation = '; or, if your application only appends to the table, set head_start_by = "reservation"'
         offered = "" if self._obstacle() else reservation
+        if risk := self.delay_risk():
+            choice = '; or, if that is harmless, set head_start_by = "delay"'
+            return f"new jobs are not delayed, as {risk}. For the full share, {condition}{choice}"
         return f"new jobs cannot be delayed, as {self._delay}. For the full share, {condition}{offered}"
 
     def _obstacle(self) -> str | None:
@@ -221,6 +234,13 @@ class Table(Library):
                 f"{found.referenced_by[0]} has a foreign key to {table}. It can keep a job from moving, or lose rows "
                 "that no rollback restores: set done to keep the rows of moved jobs"
             )
+        if found and self.options.changes:
+            warnings += [
+                f"done leaves the column {one.name} as it is. If your workers claim a job by its version, they run "
+                f'moved jobs again: add {one.name} = {{ sql = "{next_version(one)}" }} to done'
+                for one in version_columns(self.table[1], found)
+                if one.name not in self.options.changes
+            ]
         return warnings
 
     def cautions(self) -> list[str]:

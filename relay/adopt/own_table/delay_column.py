@@ -2,11 +2,14 @@
 
 The keys `run_at` and `locked_until` may be any SQL. That SQL is not parsed: a time is written into each of its columns
 in each usual form, until the expression gives that time back.
+
+A delay changes a value that the application has written. So it is the default only if the catalog shows nothing else
+that depends on that value.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final, LiteralString, NamedTuple
 
 import psycopg
@@ -38,6 +41,10 @@ class DelayColumn(NamedTuple):
     """A number's units in a second, or the zone of a time without one. None for a timestamptz."""
     checks: tuple[str, ...] = ()
     """The SQL of each check constraint that names this column."""
+    risk: str | None = None
+    """The reason why a delay of this column may change what the application does; None if the catalog shows none."""
+    is_in_use: bool = False
+    """True if a trigger delays the table's new jobs already."""
 
     def passes_checks(self) -> Composable:
         """Return the condition that the row `t` passes the `checks`."""
@@ -64,10 +71,19 @@ def find_delay_column(conn: psycopg.Connection[Any], table: tuple[str, str], sql
             if any(found.name in columns_of(one) for one in other_uses):
                 obstacle = "is also named in id, key, state or empty"
             if obstacle is None:
-                return found._replace(checks=tuple(checks))
+                ((dependents, is_in_use),) = conn.execute(_sql("dependents"), {**place, "column": found.name})
+                risk = _risk(found.name, dependents, is_lease=key == "locked_until")
+                return found._replace(checks=tuple(checks), risk=risk, is_in_use=is_in_use)
             reason = f"the column {found.name} {obstacle}"
         reasons.append(reason)
     return ", and ".join(reasons) or "the table has neither run_at nor locked_until"
+
+
+def _risk(column: str, dependents: Sequence[str], *, is_lease: bool) -> str | None:
+    risks = [f"a delay of {column} may affect {', '.join(dependents)}"] if dependents else []
+    if is_lease:
+        risks.append(f"workers that claim only where {column} is null would never run a job that no relay takes")
+    return ", and ".join(risks) or None
 
 
 def find_deferred_check(conn: psycopg.Connection[Any], table: tuple[str, str]) -> str | None:

@@ -108,12 +108,13 @@ class TableOptions(LibraryOptions):
 
     For another payload, give the whole call, as in `{ sql = "pg_notify('jobs', queue)" }`.
     """
-    head_start_by: Literal["delay", "condition", "reservation"] = "delay"
+    head_start_by: Literal["auto", "delay", "condition", "reservation"] = "auto"
     """How a cut-over keeps the new jobs of its share from your workers. See docs/migrating/cutover.md.
 
-    With `"delay"`, a trigger sets `run_at` or `locked_until` a few seconds ahead. With `"condition"`, you add the
-    plan's condition to your workers' claim. With `"reservation"`, a trigger marks the job as done at its commit, which
-    is safe only if your application never reads or changes a job that it has inserted.
+    With `"delay"`, a trigger sets `run_at` or `locked_until` a few seconds ahead. `"auto"` does that only with
+    `run_at`, and only if nothing else in the database depends on it. With `"condition"`, you add the plan's condition
+    to your workers' claim. With `"reservation"`, a trigger marks the job as done at its commit, which is safe only if
+    your application never reads or changes a job that it has inserted.
     """
     left_behind: tuple[Column, ...] = ()
     """Columns whose values need not move with a job. Any other column that no key uses causes a warning."""
@@ -122,6 +123,11 @@ class TableOptions(LibraryOptions):
     def changes(self) -> dict[str, Scalar | Expression]:
         """The new values of a moved job's row, by column. It is empty if the row is deleted."""
         return {} if isinstance(self.done, str) else self.done
+
+    @property
+    def allows_delay(self) -> bool:
+        """True unless `head_start_by` chooses another way than a delay."""
+        return self.head_start_by in ("auto", "delay")
 
     @property
     def id_parts(self) -> tuple[Source, ...]:

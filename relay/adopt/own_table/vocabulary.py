@@ -110,6 +110,14 @@ CONDITION: Final = re.compile(
     r"attempt(s|count)?$|tries|retry(count)?$"
 )
 """Matches columns that may say whether a job runs, although they are no time, flag or enum."""
+LOCK_VERSION: Final = re.compile(
+    r"^(lock|row|record|entity|optimistic(lock)?|opt|occ|concurrency|claim)(version|rev(ision)?|stamp)$|"
+    r"^(optlock|optimisticlock|concurrencytoken|etag)$"
+)
+"""Matches the version of a row, as ORMs name it for optimistic locking."""
+VERSION: Final = _words("version ver revision rev versionid versionno versionnumber generation")
+"""Names of the version of a row that the version of a payload may have too."""
+UPDATED_AT: Final = _words("updatedat updatedon updated modifiedat modifiedon modified lastmodified lastupdated mtime")
 LAST_CHANGE: Final = re.compile(r"^(last|updat|modif|mtime$)|heartbeat")
 """Matches times that only record what has happened."""
 BOOKKEEPING: Final = re.compile(
@@ -123,7 +131,11 @@ END: Final = re.compile(r"^(date|time)?(stop(ped)?|end(ed)?|finish(ed)?)(at|on|t
 
 SMALL_TABLE_COLUMNS: Final = 6
 """The most columns of a table that a payload and a lock alone make a queue, whatever its name."""
-_QUEUE_NAME: Final = re.compile(r"job|task|queue|outbox")
+_QUEUE_WORD: Final = re.compile(r"job|task|queue|outbox")
+_QUEUE_NAME: Final = re.compile(
+    r"(job|task|queue|outbox)(s|es)?(items?|entry|entries|messages?|events?|table)?(v?\d+)?$"
+)
+"""Matches a name that says that the rows are jobs. At its start, such a word may only be the prefix of a library."""
 _OTHER_NAME: Final = re.compile(
     r"((?<!back)log|history|histories|hist|archived?|result|stat|dead\w*|dlq|run|execution|attempt|error|failure|audit|"
     r"taskmeta|rundetail|schedule|batche|completed|finished|done|failed|backup)s?$|^(failed|dead)|inbox|"
@@ -171,9 +183,13 @@ def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
         return False
     if has_body and len(names) <= SMALL_TABLE_COLUMNS and any(LOCK.search(one) for one in names):
         return True
-    if _QUEUE_NAME.search(name):
-        is_outbox = name.endswith("outbox") or (has_state and "outbox" in name)
-        return has_body or has_attempts or has_lease or is_outbox or "queue" in name
+    if has_state and "outbox" in name:
+        return True
+    if found := _QUEUE_NAME.search(name):
+        return has_body or has_attempts or has_lease or name.endswith("outbox") or found[1] == "queue"
+    is_call = not names.isdisjoint(CLEAR_KIND) and (has_state or not names.isdisjoint(BODY))
+    if _QUEUE_WORD.search(name) and has_body and (has_attempts or has_lease or has_run_at or is_call):
+        return True
     if re.search("event|message|notification|webhook|mail", name):
         is_addressed = has_queue or not names.isdisjoint(KIND)
         return has_state and (has_attempts or has_lease or (has_body and is_addressed))

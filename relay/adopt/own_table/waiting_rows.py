@@ -14,6 +14,7 @@ from relay.adopt.own_table.draft import EPOCH_S, MOMENTS, TEXTS, Draft, quoted, 
 from relay.adopt.own_table.fragments import ZONED
 from relay.adopt.own_table.options import NOW
 from relay.adopt.own_table.sample import condition
+from relay.adopt.own_table.versions import next_version, version_columns
 from relay.adopt.sql_text import names_in, strings_in
 
 _SELECTING: Final = frozenset(("state", "empty", "where", "locked_until"))
@@ -30,7 +31,7 @@ def draft_waiting(draft: Draft) -> None:
     if not _SELECTING & draft.keys.keys():
         _by_index(draft)
     _rows_apart(draft)
-    draft.set("done", done or "delete")
+    draft.set("done", {**done, **_versions(draft)} if done else "delete")
     if not done and "state" in draft.keys:
         draft.ask("done", "Do your workers delete a finished job? If they keep it, give the values that they write.")
     elif not done:
@@ -40,6 +41,22 @@ def draft_waiting(draft: Draft) -> None:
             "such rows out with where, or they run again.",
         )
     _doubts(draft)
+
+
+def _versions(draft: Draft) -> dict[str, Any]:
+    """Return the changes that make a claim fail which compares the row with what the worker has read before."""
+    versions = list(draft.taken(version_columns(draft.table, draft.definition)))
+    for column in versions:
+        if words.plain(column.name) in words.VERSION:
+            draft.ask(
+                "done",
+                f"Is {column.name} the version of the row? If it is that of the payload, add it to headers, and set "
+                "it to itself here.",
+            )
+    if versions or draft.is_outbox:
+        return {one.name: sql(next_version(one)) for one in versions}
+    # Without a counter, the time of the last change may serve as the version.
+    return {one.name: _set_value(draft, one) for one in draft.taken(draft.matching(words.UPDATED_AT, TIMES))}
 
 
 def _doubts(draft: Draft) -> None:

@@ -7,7 +7,8 @@ from typing import Any
 
 import psycopg
 
-from relay.adopt.cutover.head_start import HeadStart, trigger_of
+from relay.adopt.cutover.head_start import trigger_of
+from relay.adopt.cutover.renewal import HeadStart
 from relay.adopt.cutover.rollback import restore
 from relay.adopt.cutover.shadow import copy, trigger_statement
 from relay.adopt.table_checks import problems
@@ -38,12 +39,13 @@ class CutoverContract(NativeSide):
     def test_native_workers_get_no_new_job_at_a_share_of_100(self, url: str, conn: Conn) -> None:
         self._check_head_start(url, conn, share=100, fewest=40, most=40)
 
-    def give_head_start(self, url: str, conn: Conn, share: int) -> dict[str, Any] | None:
+    def give_head_start(self, url: str, conn: Conn, share: int, **keys: Any) -> dict[str, Any] | None:
         """Start a cut-over in which new jobs of the first kind wait two hours for a relay, if they are in `share`.
 
-        Returns the keys for a `mover` that takes them, or None if the library allows no head start.
+        `keys` are further keys of the adoption. Returns the keys for a `mover` that takes the jobs, or None if the
+        library allows no head start.
         """
-        keys = {"cutover": CutoverSettings(head_start=LATER_S * 2), "kinds": [self.kinds[0]]}
+        keys = {"cutover": CutoverSettings(head_start=LATER_S * 2), "kinds": [self.kinds[0]], **keys}
         adoption = self.adoption(**keys)
         with closing(Database(url, brief=True)) as database:
             assert problems(database.connection(), adoption.at) == []
@@ -73,6 +75,22 @@ class CutoverContract(NativeSide):
         assert fewest <= len(self.ids(conn)) <= most, len(self.ids(conn))
         assert sorted([*native, *self.ids(conn)]) == sorted([*ids, *others])
         assert {one.due_in for one in self.moved(conn)} == {None}
+
+    def test_a_relay_that_stops_gives_its_jobs_back(self, url: str, conn: Conn) -> None:
+        if (keys := self.give_head_start(url, conn, 100)) is None:
+            return
+        with self.mover(url, **keys) as mover:
+            if len(mover.adoption.at.identity()) > 1 and not mover.adoption.at.has("give_back"):
+                return
+            self.move_all(mover)
+            self.add(conn, 3)
+            mover.leave()
+        self.add(conn, 2)
+        conn.execute(statement("adopt/testing/forget_head_starts"))
+        # Some libraries need their scheduler to make such a job ready, so a relay shows that the jobs are due.
+        with self.mover(url, share=100) as mover:
+            self.move_all(mover)
+        assert [one.due_in for one in self.moved(conn)] == [None] * 5
 
     def test_jobs_go_back_as_they_were(self, url: str, conn: Conn) -> None:
         ids = [*self.add(conn, 5), *self.add(conn, 2, attempts=2), *self.add(conn, due_in=LATER_S)]

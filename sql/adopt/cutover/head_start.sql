@@ -144,9 +144,29 @@ with installed as (
    where h.ends[1] < now()
       or h.share <= excluded.share
          and (h.ends[1] < excluded.ends[1] - %(seconds)s * interval '1 s' / 4
-              or h.ends[1] < excluded.ends[1] and not h.skipped @> excluded.skipped)
+              or h.ends[1] < excluded.ends[1] and (h.share < excluded.share or not h.skipped @> excluded.skipped))
 )
 select (select exists (select from installed i where i.tgdeferrable) from wanted)
+
+-- name: withdraw
+-- The end times stay, because relays know the jobs that are still delayed by them.
+update relay.head_starts h set share = 0 where h.adoption = %(adoption)s
+
+-- name: give_back
+-- The usual way to end the delay of jobs. Each gets the time at which its end was published, so that they keep their order. The
+-- library's schema is in the search_path, for its triggers, so every operator is qualified.
+update {jobs} t set {column} = t.{column} operator(pg_catalog.-) pg_catalog.make_interval(secs => %(seconds)s)
+ where t.{id} operator(pg_catalog.=) any (%(ids)s::text[]::{id_type}[]) and {is_delayed}
+
+-- name: is_delayed
+exists (select from relay.head_starts h
+         where h.adoption operator(pg_catalog.=) %(adoption)s and t.{column} operator(pg_catalog.=) any (h.ends)
+           and t.{column} operator(pg_catalog.>) pg_catalog.now())
+
+-- name: is_delayed_local
+exists (select from relay.head_starts h, lateral (select t.{column} at time zone %(zone)s) z (at)
+         where h.adoption operator(pg_catalog.=) %(adoption)s and z.at operator(pg_catalog.=) any (h.ends)
+           and z.at operator(pg_catalog.>) pg_catalog.now())
 
 -- name: ends
 (select h.ends from relay.head_starts h where h.adoption = %(adoption)s)::timestamptz[]

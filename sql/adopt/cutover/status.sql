@@ -24,6 +24,37 @@ select case when s.resharding then 'the sink is halted by a rollback or a reshar
             else 'the sink is paused: ' || s.paused_reason end
   from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_at is not null)
 
+-- name: lately_skipped
+-- The reasons for which relays have skipped jobs in the last minutes. Native workers may have run these jobs since.
+select s.reason, max(s.jobs)::bigint
+  from (select e.reason, sum(e.jobs) as jobs
+          from relay.live_relays r, jsonb_to_recordset(r.adoptions -> %(adoption)s -> 'staying') as e (reason text, jobs bigint)
+         group by r.worker, e.reason) s
+ group by s.reason
+ order by 2 desc, 1
+ limit 5
+
+-- name: slow_poll
+select max(s.seconds)
+  from (select (r.adoptions -> %(adoption)s ->> 'slow_poll_seconds')::float8 from relay.live_relays r) s (seconds)
+having max(s.seconds) is not null
+
+-- name: insert_rate
+-- Inserts per second since the newest sample that is a minute old, or else since the last change of share.
+with earlier (at, inserts) as (
+  (select s.at, s.written + %(reinserts)s * s.moved from relay.cutover_samples s
+    where s.adoption = %(adoption)s and s.at < now() - interval '1 min' order by s.at desc limit 1)
+   union all
+  (select l.at, (l.details -> 'before' ->> 'inserts')::bigint from relay.cutover_log l
+    where l.adoption = %(adoption)s and l.details ? 'before' and l.at < now() - interval '5 s' order by l.id desc limit 1)
+   order by 1 desc limit 1
+)
+select ((counts.inserts - e.inserts
+         - %(reinserts)s * (select coalesce(sum(cardinality(m.native_ids)), 0) from relay.moves m
+                             where m.adoption = %(adoption)s and m.at > e.at))
+        / extract(epoch from now() - e.at))::float8
+  from earlier e cross join ({counts}) counts
+
 -- name: measured_share
 -- Since the last change of share: the jobs that relays moved, the inserts into the native table, and the jobs that waited there then.
 with changed as (

@@ -31,6 +31,9 @@ select j.id::text as id, j.queue::text as queue, {kind} as kind,
 -- Does what a worker does after a success: lib/delayed/worker.rb of delayed_job 4.1, `run`.
 delete from {jobs} where id = any (%(ids)s::text[]::bigint[])
 
+-- name: movable
+(select new.* where new.handler like '--- !ruby/object:ActiveJob::QueueAdapters::DelayedJobAdapter::JobWrapper%%')
+
 -- name: sample
 select j.id::text as id, j.queue::text as queue, k.kind, j.handler as body, null::text as key,
        j.run_at {zone_run_at} as run_at, j.attempts, null::integer as max_attempts, j.priority,
@@ -61,8 +64,7 @@ with grouped as materialized (
            and j.locked_at >= (select now() {zone_locked_at} - %(max_run_time)s * interval '1 second') as held,
          j.run_at <= (select now() {zone_run_at}) as due,
          {ordinary} as ordinary,
-         count(*) as jobs, min(j.run_at) as first, max(j.run_at) as last, count(*) filter (where j.attempts > 0) as tried,
-         count(*) filter (where j.created_at > (select now() {zone_created_at} - interval '1 hour')) as recent
+         count(*) as jobs, min(j.run_at) as first, max(j.run_at) as last, count(*) filter (where j.attempts > 0) as tried
     from {jobs} j
    where {unfinished} and (%(queues)s::text[] is null or j.queue = any (%(queues)s::text[]))
    group by 1, 2, 3, 4, 5, 6
@@ -75,7 +77,7 @@ select k.kind, g.queue::text as queue,
        coalesce(sum(g.jobs) filter (where g.failed), 0)::bigint as failed,
        coalesce(sum(g.jobs) filter (where g.held and not g.failed), 0)::bigint as running,
        extract(epoch from now() - min(g.first) filter (where k.waits and g.due) {zone_run_at})::float8 as oldest,
-       sum(g.recent)::bigint as recent
+       null::bigint as recent
   from grouped g
  cross join lateral (select btrim(g.name, '"''') collate "default" as kind,
                             g.ordinary and not (g.failed or g.held) as waits) k

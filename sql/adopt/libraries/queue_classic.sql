@@ -54,7 +54,7 @@ select k.kind, j.q_name as queue,
        0::bigint as failed,
        count(*) filter (where j.locked_at is not null and j.locked_by in (select a.pid from pg_stat_activity a)) as running,
        extract(epoch from now() - min(j.scheduled_at) filter (where k.waits and j.scheduled_at <= now()))::float8 as oldest,
-       count(*) filter (where j.created_at > now() - interval '1 hour') as recent
+       null::bigint as recent
   from {jobs} j
  cross join lateral (select {kind} as kind, j.locked_at is null and {ordinary} as waits) k
  where (%(queues)s::text[] is null or j.q_name = any (%(queues)s::text[]))

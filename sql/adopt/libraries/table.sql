@@ -100,6 +100,10 @@ select count(*) from {jobs} t where {among_ids} and {waiting}
 -- name: wake
 select count(({notify}) is null) from {jobs} t where {among_ids}
 
+-- name: give_back
+update {jobs} t set {column} = t.{column} operator(pg_catalog.-) pg_catalog.make_interval(secs => %(seconds)s)
+ where {among_ids} and {is_delayed}
+
 -- name: skipped
 select null::text as kind, null::text as queue, f.reason, count(*) as jobs, min(f.id) as example
   from unnest({failing_ids}::text[], {failing_reasons}::text[]) as f (id, reason)

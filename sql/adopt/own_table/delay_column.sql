@@ -68,3 +68,58 @@ select min(found.name)
   join pg_trigger t on t.tgrelid = family.oid and t.tgconstraint <> 0 and (t.tgdeferrable or not t.tgisinternal)
  cross join lateral (select k.conname::text from pg_constraint k where k.oid = t.tgconstraint) found (name)
  where n.nspname = %(schema)s and c.relname = %(table)s and t.tgname !~ '^relay_head_start_'
+
+-- name: dependents
+-- All that a delay of the column may affect, in words, and whether a trigger delays the table's jobs already. Whatever depends on
+-- the column counts, unless it is known to be harmless.
+with recursive family (oid) as (
+  select c.oid from pg_class c join pg_namespace n on n.oid = c.relnamespace where n.nspname = %(schema)s and c.relname = %(table)s
+   union
+  select i.inhrelid from family f join pg_inherits i on i.inhparent = f.oid
+), on_column as (
+  select d.classid, d.objid, d.objsubid, a.attrelid, a.attnum
+    from family f
+    join pg_attribute a on a.attrelid = f.oid and a.attname = %(column)s
+    join pg_depend d on d.refclassid = 'pg_class'::regclass and d.refobjid = a.attrelid and d.refobjsubid = a.attnum
+), found (words) as (
+  -- A trigger's code can read any column, so each one counts that fires for an insert, an update or a delete.
+  select 'the trigger ' || quote_ident(t.tgname)
+    from family f join pg_trigger t on t.tgrelid = f.oid
+   where not t.tgisinternal and t.tgenabled <> 'D' and t.tgtype & 28 <> 0 and t.tgname !~ '^relay_(head_start|gate|return|shadow)_'
+     and not exists (select from pg_proc p join pg_namespace n on n.oid = p.pronamespace
+                      where p.oid = t.tgfoid and n.nspname = 'relay' and p.proname = 'wake_adoption')
+   union
+  -- An upsert copies the delayed value into the row that it meets. It meets none on a number that is new for each row.
+  select 'the unique index ' || quote_ident(x.relname) || ' (in an upsert)'
+    from family f join pg_index i on i.indrelid = f.oid join pg_class x on x.oid = i.indexrelid
+   where i.indisunique and not x.relispartition
+     and not exists (select from pg_attribute a left join pg_attrdef v on v.adrelid = a.attrelid and v.adnum = a.attnum
+                      where a.attrelid = i.indrelid and a.attnum = any (i.indkey)
+                        and (a.attidentity <> '' or i.indisprimary and i.indnkeyatts = 1 and a.atttypid = 'uuid'::regtype
+                             or a.attgenerated = '' and pg_get_expr(v.adbin, v.adrelid) ~ '^[\w.]*(nextval|uuid)\w*\('))
+   union
+  -- The trigger tries a check at the insert. If the check also reads another column, a later update of that one can fail.
+  select 'the constraint ' || quote_ident(k.conname)
+    from family f
+    join pg_constraint k on k.conrelid = f.oid and k.contype = 'c'
+    join pg_attribute a on a.attrelid = f.oid and a.attname = %(column)s
+   where 0 = any (k.conkey) or a.attnum = any (k.conkey) and cardinality(k.conkey) > 1
+   union
+  select case when g.attname is null then 'the ' || pg_describe_object(d.classid, d.objid, d.objsubid)
+              else 'the generated column ' || quote_ident(g.attname) end
+    from on_column d
+    left join pg_attrdef v on d.classid = 'pg_attrdef'::regclass and v.oid = d.objid
+    -- PostgreSQL 14 records a generated column's dependency for the column, and later versions for its expression.
+    left join pg_attribute g on g.attrelid = d.attrelid and g.attgenerated <> ''
+                            and g.attnum = coalesce(v.adnum, case when d.objid = d.attrelid then d.objsubid end)
+   where case d.classid::regclass::text
+         when 'pg_class' then g.attname is not null
+         when 'pg_attrdef' then g.attname is not null
+         -- A view only reads, like any query, unless it checks the rows that are written through it.
+         when 'pg_rewrite' then exists (select from pg_rewrite r join pg_class w on w.oid = r.ev_class
+                                         where r.oid = d.objid and (r.ev_type <> '1' or w.reloptions::text ~ 'check_option'))
+         else d.classid::regclass::text not in ('pg_constraint', 'pg_trigger', 'pg_statistic_ext') end
+)
+select array(select f.words from found f order by 1),
+       exists (select from family f join pg_trigger t on t.tgrelid = f.oid
+                where t.tgname ~ '^relay_head_start_' and not t.tgdeferrable)

@@ -108,6 +108,20 @@ class TestDelayedJob(DelayedJobSide, LibraryContract):
         conn.execute("update delayed_jobs set cron = '' where id = %s", [int(ordinary[0])])
         self.assert_only_these_move(url, conn, ordinary, staying)
 
+    def test_a_job_that_can_never_move_does_not_wait_for_a_relay(self, url, conn):
+        keys = self.give_head_start(url, conn, 100, kinds=None)
+        plain = self.poison(conn)
+        assert self.claim(conn) == plain, "the trigger has left it alone"
+        self.complete(conn, plain)
+        (with_a_symbol,) = self.add(conn)
+        conn.execute(
+            "update delayed_jobs set handler = handler || e'\\n  more: :symbol' where id = %s", [with_a_symbol]
+        )
+        assert self.claim(conn) is None
+        with self.mover(url, **keys) as mover:
+            self.move_all(mover)
+        assert (self.claim(conn), self.moved(conn)) == (with_a_symbol, [])
+
     def test_schedule_stays_although_its_column_is_younger_than_the_relay(self, url, conn, monkeypatch):
         monkeypatch.setattr("relay.adopt.mover.TABLE_CHECK_INTERVAL_S", 0)
         with self.mover(url) as mover:

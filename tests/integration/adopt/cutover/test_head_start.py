@@ -13,7 +13,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from relay.adopt.cutover import head_start, steps
-from relay.adopt.cutover.head_start import HeadStart
+from relay.adopt.cutover.renewal import HeadStart
 from relay.adopt.cutover.status import read_status
 from relay.adopt.cutover.steps import roll_back
 from relay.adopt.library import Library

@@ -204,3 +204,17 @@ def test_the_owner_of_a_security_definer_function_is_named(shop):
     assert Facts(f"grant ... relay.head_starts ... {app}") in plan["grants"]
     shop.owner.configure(SINK + plan["configuration"])
     assert shop.owner.json("adopt", "inventory", "jobs")["warnings"] == [warning]
+
+
+def test_a_prefix_that_says_job_does_not_make_a_queue(shop):
+    shop.create("""
+        create table jobber_servers (id uuid primary key, name text, last_heartbeat timestamp, running int);
+        create table jobber_metadata (id text primary key, name text, value text, created_at timestamp);
+        create table good_job_processes (id uuid primary key, state jsonb);
+        create table queue_settings (name text primary key, data jsonb);
+        create table jobber_jobs (id uuid primary key, job_as_json text, state text);
+        create table jobs_urgent (id serial primary key, payload jsonb, run_at timestamptz);
+        create table queue_items (id serial primary key, body text)
+    """)
+    found = sorted(one["table"] for one in shop.owner.json("adopt", "plan")["plans"])
+    assert found == ["public.jobber_jobs", "public.jobs_urgent", "public.queue_items"]

@@ -74,7 +74,7 @@ def test_each_guess_is_marked_and_what_stays_behind_is_listed(shop):
     lines = plan["configuration"].splitlines()
     assert [line.split()[0] for line in lines if "# guess" in line] == list(plan["guesses"])
     assert plan["left_behind"] == ["last_error", "is_urgent"]
-    assert plan["questions"] == [Facts("is_urgent ... where")]
+    assert plan["questions"] == [Facts("run_at ... condition"), Facts("is_urgent ... where")]
     printed = shop.owner("adopt", "plan")
     assert [line for line in [*lines, "last_error, is_urgent", "relay adopt plan --sql"] if line not in printed] == []
 

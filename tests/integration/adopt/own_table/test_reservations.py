@@ -106,7 +106,8 @@ def test_a_relay_returns_what_it_skips_or_has_no_share_or_room_for(shop):
     shop.app.execute("insert into jobs (payload) values ('[]'), ('no JSON'), ('[]')")
     drain(mover)
     assert (shop.messages(), shop.sql("select id from jobs")) == (["1", "3"], [(2,)])
-    shop.sql("delete from jobs; update relay.sinks set paused_at = now(), paused_reason = 'test'")
+    shop.sql("delete from jobs")
+    mover.adoption = mover.adoption.model_copy(update={"ahead": 2})
     shop.app.execute(ADD)
     mover.round()
     assert shop.value(RESERVED) == 20, "their head start is not over"

@@ -65,7 +65,7 @@ def test_no_role_gets_past_row_security_or_its_columns(shop, more):
     shop.create(TABLE)
     add_roles(shop, "anon", "signed_in", "service", "team", "member", "narrow")
     shop.sql(RIGHTS.format(**shop.roles) + more)
-    shop.describe('kind = "kind"\nrun_at = "run_at"')
+    shop.describe('kind = "kind"\nrun_at = "run_at"\nhead_start_by = "delay"')
     with (shop.folder / "relay.toml").open("a") as file:
         file.write('shadow = "marked"\n')
     producers = {"app", "signed_in", "service", "team", "narrow"}

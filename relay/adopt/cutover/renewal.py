@@ -1,0 +1,112 @@
+"""A mover's side of the head start: it keeps new jobs from native workers only while it is about to take them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Any, Final
+
+import psycopg
+from psycopg.sql import SQL
+
+from relay.adopt.cutover import claim_condition, head_start
+from relay.adopt.cutover.head_start import method_of, names
+from relay.adopt.libraries.table import Table
+from relay.adopt.library import Library, identifier
+from relay.adopt.skipped import MAX_SKIPPED
+from relay.adopt.transfer import JOB_ERRORS, take
+from relay.basics.statements import statement
+from relay.config.adoptions import AdoptionSettings
+from relay.database.connection import Database
+from relay.runtime.timers import Interval
+
+RENEW_INTERVAL_S: Final = 0.25
+"""Seconds between renewals of a head start. Also the usual pause between a mover's polls while it has one."""
+
+
+class HeadStart:
+    """Keeps one adoption's head start active for a mover, by renewing its row in `relay.head_starts`."""
+
+    def __init__(self, adoption: AdoptionSettings, database: Database) -> None:
+        self.on = False
+        """True if there was a trigger or a claim condition at the last renewal, and the share was above 0."""
+        self._adoption = adoption
+        self._database = database
+        self._renewal = Interval(RENEW_INTERVAL_S)
+
+    def renew(self, skipped: Sequence[str] = ()) -> None:
+        """Extend the time until which new jobs are kept from native workers, and update `on`.
+
+        Does nothing without a head start, or within `RENEW_INTERVAL_S` of the last renewal. Call this only while the
+        mover can take jobs. Raises as `Database.query` does.
+
+        Args:
+            skipped: the ids of the jobs that the mover leaves in their table.
+        """
+        adoption, method = self._adoption, method_of(self._adoption)
+        may_inherit = head_start.may_inherit(adoption)
+        # With more skipped jobs than a mover can list, a condition would hide the others for good.
+        if not (method or may_inherit) or (method == "condition" and len(skipped) >= MAX_SKIPPED):
+            self.on = False
+        elif self._renewal.fire():
+            asked = {
+                "at_insert": method == "delay",
+                "at_commit": method in ("delay", "reservation") or may_inherit,
+                "checks": head_start.checks_of(adoption),
+                "condition": claim_condition.digest(adoption) if method == "condition" else None,
+                # An id that is not valid UTF-8 cannot be a parameter.
+                "skipped": [one.encode(errors="replace").decode() for one in skipped] if method == "condition" else [],
+            }
+            renew = statement("adopt/cutover/head_start/renew")
+            ((is_deferred,),) = self._database.query(renew, {**names(adoption), **asked})
+            self.on = is_deferred is not None
+            if is_deferred and isinstance(adoption.at, Table):
+                self._database.query(statement("adopt/cutover/reservations/hold_lock"), names(adoption))
+
+    def longest_pause_s(self, poll_s: float) -> float:
+        """Return the longest pause after a poll of `poll_s` seconds with which the mover still takes each job in time.
+
+        A job may get only three quarters of the head start, and may have to wait for two pauses and two polls.
+        """
+        return max(RENEW_INTERVAL_S, self._adoption.head_start / 3 - poll_s)
+
+    def is_in_time(self, poll_s: float) -> bool:
+        """Return whether a mover whose polls take `poll_s` seconds can take jobs before their head start is over."""
+        return poll_s <= self._adoption.head_start / 4
+
+    def withdraw(self) -> None:
+        """Leave new jobs to native workers, until any relay renews the head start. Raises as `Database.query` does."""
+        if self.on:
+            self._database.run(statement("adopt/cutover/head_start/withdraw"), names(self._adoption))
+            self.on = False
+
+    def give_back(self, conn: psycopg.Connection[Any], ids: Sequence[str]) -> int:
+        """Make those of the jobs with these `ids` due that have a published time, and return their number.
+
+        The caller has locked them, in the open transaction of `conn`. If the table refuses, the delays pass by
+        themselves.
+        """
+        library: Library = self._adoption.at
+        column = library.time_column()
+        if not (ids and column and self._adoption.head_start):
+            return 0
+        if len(library.identity()) > 1 and not library.has("give_back"):
+            return 0
+        is_delayed = SQL(statement(f"adopt/cutover/head_start/{'is_delayed_local' if column.zone else 'is_delayed'}"))
+        parts = {"column": identifier(column.name), "is_delayed": is_delayed.format(column=identifier(column.name))}
+        if library.has("give_back"):
+            query = library.statement("give_back", **parts)
+        else:
+            query = SQL(statement("adopt/cutover/head_start/give_back")).format(**library.names(), **parts)
+        asked = {**library.values(), **names(self._adoption), "ids": list(ids), "zone": column.zone}
+        with suppress(*JOB_ERRORS, psycopg.errors.InsufficientPrivilege), conn.transaction():
+            conn.execute(statement("adopt/transfer/enter_schema"), {"schema": library.table[0]})
+            jobs = conn.execute(query, asked).rowcount
+            conn.execute(statement("adopt/transfer/leave_schema"))
+            return jobs
+        return 0
+
+    def give_all_back(self, conn: psycopg.Connection[Any]) -> int:
+        """Do the work of `give_back` for the jobs that the mover would take next."""
+        asked = {"limit": self._adoption.ahead, "spare": 0, "staying": [], "share": 100}
+        return self.give_back(conn, [job.id for job in take(conn, self._adoption, asked)])
