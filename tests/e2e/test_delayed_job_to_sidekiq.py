@@ -8,27 +8,33 @@ objects, which must stay.
 from __future__ import annotations
 
 import json
+import os
 import re
+import subprocess
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
+import psycopg
 import pytest
 import redis
 
 from tests.facts import Facts
+from tests.harness.examples import commands
 from tests.harness.outbox import Outbox
-from tests.servers.base import wait_until
+from tests.servers.base import run_server, wait_until
 from tests.servers.delayed_job import Shop, every_delayed_job, shop_at
+from tests.servers.postgres import DEFAULT_VERSION, find_programs
 from tests.servers.redis import RedisServer
 
 pytestmark = [every_delayed_job, pytest.mark.timeout(240)]
 
 PAGE = (Path(__file__).parents[2] / "docs" / "migrating" / "libraries" / "delayed_job.md").read_text()
-STEPS = (Path(__file__).parents[2] / "docs" / "migrating" / "cutover.md").read_text()
 BLOCKS = dict(re.findall(r"^```(\w+)\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL))
 MAX_RUN_TIME = 12
 QUEUES = ("default", "mail")
@@ -49,23 +55,22 @@ def shop(suite: str, outbox: Outbox, redis_server: Callable[[str], RedisServer])
 
 @pytest.fixture
 def adopted(outbox: Outbox, shop: Shop, tmp_path: Path) -> Iterator[Outbox]:
-    """The page's configuration, rights and commands, at this test's pace. Relays have a role of their own."""
+    """The page's configuration and commands, at this test's pace. Relays have a role of their own."""
     config = tmp_path / "relay.toml"
     config.write_text(BLOCKS["toml"])
-    outbox.sql(BLOCKS["sql"])
     outbox.environment = {
         "RELAY_CONFIG": str(config),
         "RELAY_DATABASE": json.dumps({"url": outbox.url, "timeout": "5s"}),
-        "RELAY_SINKS__JOBS__URL": shop.url,
-        "RELAY_SINKS__JOBS__LEASE": "4s",
-        "RELAY_SINKS__JOBS__SEND_TIMEOUT": "2s",
-        "RELAY_ADOPT__JOBS__AHEAD": "20",
-        "RELAY_ADOPT__JOBS__BATCH_MESSAGES": "10",
-        "RELAY_ADOPT__JOBS__MAX_RUN_TIME": f"{MAX_RUN_TIME}s",
+        "REDIS_URL": shop.url,
+        "RELAY_SINKS__DELAYED_JOB__LEASE": "4s",
+        "RELAY_SINKS__DELAYED_JOB__SEND_TIMEOUT": "2s",
+        "RELAY_ADOPT__DELAYED_JOB__AHEAD": "20",
+        "RELAY_ADOPT__DELAYED_JOB__BATCH_MESSAGES": "10",
+        "RELAY_ADOPT__DELAYED_JOB__MAX_RUN_TIME": f"{MAX_RUN_TIME}s",
         "RELAY_LOG": json.dumps({"format": "json"}),
     }
-    for command in ("migrate", "apply", "cutover start jobs", "cutover set jobs 100"):
-        assert f"$ relay {command}\n" in STEPS
+    outbox.sql(outbox.run_relay("adopt", "plan", "delayed_job", "--sql").stdout)
+    for command in ("apply", "cutover start delayed_job", "cutover set delayed_job 100"):
         done = outbox.run_relay(*command.split())
         assert done.returncode == 0, done.stderr
     role = f"relay_{outbox.url.rpartition('_')[2]}"
@@ -97,6 +102,34 @@ def hurry(client: redis.Redis) -> None:
     waiting: Any = client.zrange("retry", 0, -1)
     for job in waiting:
         client.zadd("retry", {job: time.time()}, xx=True)
+
+
+def test_the_page_can_be_followed_as_typed(suite, database_url, redis_server, client, tmp_path):
+    url = redis_server("redis:7.0").url
+    path = os.pathsep.join([str(Path(sys.executable).parent), str(find_programs(DEFAULT_VERSION)), os.defpath])
+    env = {"PATH": path, "RELAY_DATABASE_URL": database_url, "REDIS_URL": url}
+    typed = iter(commands(PAGE))
+
+    def follow(until):
+        for command in takewhile(lambda one: one != until, typed):
+            argv = ["bash", "-eo", "pipefail", "-c", command]
+            done = subprocess.run(argv, cwd=tmp_path, env=os.environ | env, capture_output=True, text=True, check=False)
+            assert done.returncode == 0, done.stdout + done.stderr
+
+    with shop_at(suite, database_url, url) as shop, psycopg.connect(database_url, autocommit=True) as conn:
+        follow(until="relay run")
+        assert (tmp_path / "relay.toml").read_text() == BLOCKS["toml"]
+        with run_server(["relay", "run"], ready=lambda: True, env=env, cwd=tmp_path), shop.running(QUEUES):
+            follow(until="relay verify delayed_job")
+            shop.enqueue(numbered(1, 20, **{"class": "Note"}))
+            ran = "select count(*) from runs where ran_by = 'sidekiq' and ended_at is not null"
+            wait_until(lambda: conn.execute(ran).fetchone() == (20,), timeout=120)
+            # The test cannot wait for a day.
+            env["RELAY_CUTOVER__DELAYED_JOB__GATES__VERIFIED"] = "1ms"
+            typed = iter(commands(PAGE)[-2:])
+            follow(until=None)
+        assert conn.execute("select finished_at is not null from relay.cutovers").fetchall() == [(True,)]
+    assert "[redis,delayed-job]" in BLOCKS["sh"]
 
 
 @pytest.mark.long
@@ -166,7 +199,7 @@ def test_a_class_is_given_the_same_on_both_sides(adopted: Outbox, shop: Shop) ->
 
 def test_inventory_names_what_only_ruby_can_load(adopted: Outbox, shop: Shop) -> None:
     shop.enqueue([*numbered(1, 3, **{"class": "Note"}), *numbered(4, 2, **{"class": "Plain"})])
-    found = adopted.run_relay("adopt", "inventory", "jobs", "--json")
+    found = adopted.run_relay("adopt", "inventory", "delayed_job", "--json")
     assert found.returncode == 3, found.stderr
     assert found.stdout == Facts("Plain ... Ruby")
     counted = {row["kind"]: row["due"] for row in json.loads(found.stdout)["counts"]}

@@ -58,7 +58,7 @@ def test_delayed_jobs_page_ends_on_the_gem_with_the_sink_that_it_has_configured(
     assert re.findall(r'job_sink = "(\w+)"', page) == [*tomllib.loads(blocks("delayed_job", "toml"))["sinks"]]
 
 
-@pytest.mark.parametrize("library", ["delayed_job", *TABLES])
+@pytest.mark.parametrize("library", TABLES)
 def test_page_says_what_the_library_says(library: str) -> None:
     at = default_adoption(library).at
     granted = {

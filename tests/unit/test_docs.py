@@ -98,7 +98,8 @@ def test_configuration_is_right(text: str, tmp_path: Path, monkeypatch: pytest.M
     if "database" not in parts:
         monkeypatch.setenv("RELAY_DATABASE_URL", "postgresql://relay@db/app")
     for variable in re.findall(r"\$\{(\w+)\}", text):
-        monkeypatch.setenv(variable, "whsec_" + "A" * 32 if "WEBHOOK" in variable else "something or other")
+        other = "redis://redis:6379/0" if variable == "REDIS_URL" else "something or other"
+        monkeypatch.setenv(variable, "whsec_" + "A" * 32 if "WEBHOOK" in variable else other)
     assert call("--config", str(write(tmp_path, text)), "config", "check") == 0
 
 

@@ -118,6 +118,13 @@ def test_the_delay_is_the_default_only_if_nothing_depends_on_the_time(shop, more
     )
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("postgres", [14], indirect=True)
+def test_postgresql_14_records_a_generated_column_in_another_way(shop):
+    shop.create(f"{TABLE}; {APPLICATIONS['a generated unique key'][0]}")
+    assert Facts("generated column day") in shop.plan("jobs")[0]["questions"]
+
+
 def test_the_user_can_choose_the_delay(shop):
     shop.create(f"{TABLE}; {APPLICATIONS['an audit trigger'][0]}")
     shop.describe(KEYS + 'head_start_by = "delay"')
