@@ -202,35 +202,51 @@ $debezium$
 -- name: allow_debezium
 set local relay.beside_debezium = on
 
+-- name: stop_relays
+-- Makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and every
+-- settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for us.
+-- So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
+do $lock$
+declare
+  v_until constant timestamptz := clock_timestamp() + interval '10 s';
+begin
+  loop
+    begin
+      perform set_config('lock_timeout', '1s', true);
+      lock table relay.claims in exclusive mode;
+      -- Statements that were under way may be about to wait too.
+      for v_look in 1 .. 3 loop
+        perform pg_sleep(0.002);
+        if exists (with locks as materialized (
+                     select l.pid, l.granted from pg_locks l join pg_class c on c.oid = l.relation
+                      where l.database = (select oid from pg_database where datname = current_database())
+                        and c.relnamespace = 'relay'::regnamespace and l.pid <> pg_backend_pid())
+                   select from locks l group by l.pid having bool_or(l.granted) and not bool_and(l.granted)) then
+          raise lock_not_available;
+        end if;
+        if v_look = 1 and {with_tables} then
+          perform set_config('lock_timeout', '50ms', true);
+          lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode;
+        end if;
+      end loop;
+      exit;
+    exception
+      when lock_not_available or deadlock_detected then
+        if clock_timestamp() > v_until then
+          raise;
+        end if;
+    end;
+  end loop;
+  perform set_config('lock_timeout', '200ms', true);
+end
+$lock$
+
 -- name: lock_outbox
 -- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
 lock table relay.outbox in access exclusive mode
 
--- name: lock_tables
--- The locks of a change to several tables, taken so that running relays let it through. A claim locks the outbox before
--- relay.claims and a settle the other way round, so whoever waits for one of them soon blocks a relay that holds the other.
--- So this looks for a moment, for up to a second, in which no relay holds its tables. That delays nobody. Then only writers
--- are left to wait for.
-do $lock$
-begin
-  for v_try in reverse 500 .. 1 loop
-    begin
-      lock table relay.claims, relay.stuck_keys, relay.dead in access exclusive mode nowait;
-      exit;
-    exception
-      when lock_not_available then
-        if v_try = 1 then
-          raise;
-        end if;
-        perform pg_sleep(0.001);
-    end;
-  end loop;
-  lock table relay.outbox in access exclusive mode;
-end
-$lock$
-
 -- name: lock_sinks
--- After lock_tables. A claim of shards locks relay.sinks before the outbox, and a writer after it, so no order avoids both.
+-- After lock_outbox. A claim of shards locks relay.sinks before the outbox, and a writer after it, so no order avoids both.
 -- Such a claim now waits for this transaction. It has waited longer, so the check for deadlocks ends the claim, which its
 -- relay repeats. A writer that waits holds nothing of the schema, and is in no deadlock.
 do $lock$
@@ -391,7 +407,8 @@ begin
     return;
   end if;
   execute $tables$
-{lock_tables}$tables$;
+{stop_relays}$tables$;
+  lock table relay.outbox in access exclusive mode;
   drop trigger rollout_skip_claimed on relay.outbox;
   drop trigger rollout_keep_tokens on relay.outbox;
   drop trigger rollout_unmark on relay.outbox;

@@ -24,7 +24,14 @@ create unique index concurrently outbox_replication on relay.outbox (created_at,
 -- name: prepare
 alter table relay.outbox add constraint outbox_replication primary key using index outbox_replication;
 alter table relay.outbox replica identity using index outbox_replication;
-create table if not exists relay.ledger_default partition of relay.ledger default
+do $ledger$
+begin
+  if to_regclass('relay.ledger_default') is null then
+    create table relay.ledger_default (like relay.ledger, primary key (adoption, at, id));
+    alter table relay.ledger attach partition relay.ledger_default default;
+  end if;
+end
+$ledger$
 
 -- name: finish
 -- A publication that is still there needs the full identity from the same moment on.

@@ -1430,6 +1430,7 @@ begin
     select b.sink, b.ids[array_position(b.message_ids, $1)], b.failures, b.destinations is not null
       from only relay.history_batches b
      where relay.is_job_id($1) and b.delivered_at < v_since and $1 = any(b.message_ids)
+       and relay.job_ids(b.message_ids) @> array[$1]
      union all
     select b.sink, b.ids[array_position(b.message_ids, $1)], b.failures, b.destinations is not null
       from (select sink, ids, message_ids, failures, destinations from relay.history_batches order by batch desc limit 1000) b
@@ -1486,8 +1487,6 @@ begin
   elsif relay.is_replicating() then
     return false;
   end if;
-  perform relay.make_history_table(s.name, current_date + n)
-     from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
   for v_old in
     select c.relname, d.day
       from pg_inherits i
@@ -1520,7 +1519,7 @@ exception
 end
 $$;
 
-COMMENT ON FUNCTION relay.keep_history() IS 'Make the tables of today and the next two days, and drop one that is too old and not in use. True: more may be left to do.';
+COMMENT ON FUNCTION relay.keep_history() IS 'Delete rows that are too old, or drop a daily table that is too old and not in use. True: more may be left to do.';
 
 CREATE FUNCTION relay.keep_ledger() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER
@@ -1543,7 +1542,7 @@ begin
   if v_first is not null then
     -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
     if to_regclass('relay.ledger_default') is null then
-      create table relay.ledger_default (like relay.ledger);
+      create table relay.ledger_default (like relay.ledger, primary key (adoption, at, id));
       alter table relay.ledger attach partition relay.ledger_default default;
     end if;
     for v_day in select current_date + n from generate_series(0, 3) n loop
@@ -1551,7 +1550,7 @@ begin
       continue when to_regclass('relay.' || v_name) is not null;
       -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
       exit when exists (select from relay.ledger_default);
-      execute format('create table relay.%I (like relay.ledger)', v_name);
+      execute format('create table relay.%I (like relay.ledger, primary key (adoption, at, id))', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
                      v_name, v_day, v_day + 1);
     end loop;
@@ -1568,6 +1567,10 @@ begin
         return;
     end;
   end loop;
+  -- The upgrade has left this key if a cut-over was running. Migration 44 gives the reason for its removal.
+  if v_first is null and to_regclass('relay.ledger_pkey') is not null then
+    alter table relay.ledger drop constraint ledger_pkey;
+  end if;
 end
 $$;
 
@@ -1955,11 +1958,13 @@ CREATE FUNCTION relay.prune_history(with_days boolean) RETURNS boolean
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET lock_timeout TO '50ms'
     SET "TimeZone" TO 'UTC'
+    SET jit TO 'off'
     AS $_$
 declare
   v_table regclass;
-  v_deleted bigint := 0;
-  v_rows bigint;
+  v_sink text;
+  v_before timestamptz;
+  v_has_more boolean;
 begin
   for v_table in
     select 'relay.history_batches'::regclass
@@ -1967,20 +1972,34 @@ begin
     select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
      where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and with_days
   loop
-    execute format('delete from only %1$s where batch = any(array('
-                   ' select b.batch from only %1$s b'
-                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
-                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
-                   '  limit $1 for update skip locked))', v_table)
-      using 1000 - v_deleted;
-    get diagnostics v_rows = row_count;
-    v_deleted := v_deleted + v_rows;
+    -- The table may have rows of sinks that are gone, so its index is asked for one sink after the other.
+    v_sink := '';
+    loop
+      execute format('select min(b.sink) from only %s b where b.sink > $1', v_table) into v_sink using v_sink;
+      exit when v_sink is null;
+      continue when exists (select from relay.replays r where r.finished_at is null and r.source = v_sink);
+      v_before := coalesce((select now() - s.history from relay.sinks s where s.name = v_sink), 'infinity');
+      -- The limit of bytes keeps the statement short. It lets the first batch pass, however large that is.
+      execute format('with oldest as materialized ('
+                     '  select b.ctid as place, b.bytes from only %1$s b where b.sink = $1 and b.delivered_at <= $2'
+                     '   order by b.delivered_at limit 1000 for update skip locked'
+                     '), deleted as ('
+                     '  delete from only %1$s where ctid = any(array('
+                     '    select s.place from (select o.*, sum(o.bytes) over (rows unbounded preceding) as upto from oldest o) s'
+                     '     where s.upto - s.bytes < 64 * 1024 * 1024))'
+                     '  returning 1'
+                     ') select count(*) = 1000 or count(*) > (select count(*) from deleted) from oldest', v_table)
+         into v_has_more using v_sink, v_before;
+      if v_has_more then
+        return true;
+      end if;
+    end loop;
   end loop;
-  return v_deleted = 1000;
+  return false;
 end
 $_$;
 
-COMMENT ON FUNCTION relay.prune_history(with_days boolean) IS 'Delete up to 1,000 rows that are too old; with_days: also from the daily tables. True: more may be left.';
+COMMENT ON FUNCTION relay.prune_history(with_days boolean) IS 'Delete some rows that are too old; with_days: also from the daily tables. True: more may be left.';
 
 CREATE FUNCTION relay.prune_processed(after uuid, sample_size integer) RETURNS void
     LANGUAGE plpgsql
@@ -2677,7 +2696,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 43$$;
+    AS $$select 44$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2883,23 +2902,12 @@ begin
     when invalid_parameter_value then
       null;  -- pglz is slower.
   end;
-  if relay.is_replicating() then
-    return new;
+  if v_day not between '0001-01-01' and '9999-12-31' then
+    raise exception using errcode = 'check_violation',
+      message = format('delivered_at: expected a day of the years 1 to 9999, got %s', v_day);
   end if;
-  if to_regclass(format('relay.%I', v_name)) is null then
-    -- One failure a day is enough: each leaves dead rows in the catalog.
-    if v_day = (select (b.delivered_at at time zone 'UTC')::date from only relay.history_batches b order by b.batch desc limit 1) then
-      return new;
-    end if;
-    begin
-      perform relay.make_history_table(new.sink, v_day);
-    exception
-      when others then
-        if v_day not between '0001-01-01' and '9999-12-31' then
-          raise;
-        end if;
-        return new;
-    end;
+  if to_regclass(format('relay.%I', v_name)) is null or relay.is_replicating() then
+    return new;
   end if;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
@@ -4485,9 +4493,6 @@ ALTER TABLE ONLY relay.history_batches
 ALTER TABLE ONLY relay.holds
     ADD CONSTRAINT holds_pkey PRIMARY KEY (id);
 
-ALTER TABLE ONLY relay.ledger
-    ADD CONSTRAINT ledger_pkey PRIMARY KEY (adoption, at, id);
-
 ALTER TABLE ONLY relay.migrations
     ADD CONSTRAINT migrations_pkey PRIMARY KEY (version);
 
@@ -4563,6 +4568,10 @@ CREATE INDEX dead_expired ON relay.dead USING btree (sink) WHERE expired;
 CREATE INDEX dead_job_ids ON relay.dead USING btree (message_id) WHERE ("substring"(uuid_send(message_id), 7, 2) = '\x40b5'::bytea);
 
 CREATE INDEX dead_not_expired ON relay.dead USING btree (sink, id) WHERE (NOT expired);
+
+CREATE INDEX history_by_time ON relay.history_batches USING btree (sink, delivered_at);
+
+CREATE INDEX history_job_ids ON relay.history_batches USING gin (relay.job_ids(message_ids)) WITH (gin_pending_list_limit='256');
 
 CREATE INDEX holds_by_end ON relay.holds USING btree (until);
 

@@ -56,6 +56,7 @@ select s.name,
        extract(epoch from clock_timestamp() - s.paused_at)::float8,
        (select min(live.circuits ->> s.name) from live),
        (select count(*) from live where s.name = any(live.served)),
+       (select count(*) from live where s.name = any(live.served) and live.circuits ->> s.name is null),
        (select coalesce(sum(cardinality(c.ids)), 0)::bigint from ({floors/claims}) c where c.sink = s.name collate "C"),
        (select count(*) from relay.destinations d where d.sink = s.name and d.failures > 0),
        extract(epoch from clock_timestamp())::float8

@@ -70,7 +70,13 @@ select format('hold %s has no end, and has stopped messages since %s UTC (%s)',
  limit 20
 
 -- name: overdue_history
--- History partitions that should have been dropped an hour ago, so payloads are kept for longer than configured.
+-- Batches and daily tables that should be gone, so payloads are kept for longer than configured.
+select format('sink "%s" has a history from %s UTC, which is overdue: end the replay that uses it, look for history_upkeep_failed '
+              'in the log, or start a relay', s.name, to_char(b.oldest at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'))
+  from relay.sinks s
+ cross join lateral (select min(b.delivered_at) from only relay.history_batches b where b.sink = s.name) b (oldest)
+ where b.oldest < now() - s.history - interval '25 hours'
+ union all
 select format('sink "%s", days of its history that are overdue and not dropped: %s, the first is relay.%s; end the query, view or '
               'replay that uses it, look for history_upkeep_failed in the log, or start a relay', s.name, count(*), min(c.relname))
   from pg_inherits i
@@ -80,7 +86,24 @@ select format('sink "%s", days of its history that are overdue and not dropped: 
    and substring(c.relname from '^history_([0-9]{8})_')
        <= to_char((now() - s.history - interval '25 hours') at time zone 'UTC', 'YYYYMMDD')
  group by s.name
- order by s.name
+ order by 1
+
+-- name: outbox_left_behind
+-- A restore makes all tables before it fills any. So a message that was written between the creation of the outbox and that of
+-- relay.migrations is from before a restore that could not drop the outbox. A table's row in pg_depend is as old as the table.
+with made as (
+  select max(age(d.xmin)) filter (where d.objid = 'relay.outbox'::regclass) as outbox,
+         max(age(d.xmin)) filter (where d.objid = 'relay.migrations'::regclass) as others
+    from pg_depend d
+   where d.classid = 'pg_class'::regclass and d.objid in ('relay.outbox'::regclass, 'relay.migrations'::regclass)
+     and d.refclassid = 'pg_namespace'::regclass
+)
+select 'a restore has not replaced relay.outbox, which still has messages from before it; start no relay, drop the schema, and '
+       'restore again', 'drop schema relay cascade;'
+  from made
+ where case when made.outbox > made.others
+            then exists (select from (select o.xmin from relay.outbox o limit 1000) o (written)
+                          where age(o.written) between made.others + 1 and made.outbox) end
 
 -- name: publications
 -- Publications that make every row change expensive, and those that no replica identity can satisfy.

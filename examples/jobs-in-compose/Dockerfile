@@ -19,5 +19,6 @@ WORKDIR /app
 COPY relay.toml ./
 COPY shop shop
 USER 10001
-# Not through a shell, which would keep SIGTERM from the relay.
-CMD ["relay", "run", "--http", "0.0.0.0:8080"]
+# Not through a shell, which would keep SIGTERM from the relay. The Helm chart replaces only CMD.
+ENTRYPOINT ["relay"]
+CMD ["run", "--http", "0.0.0.0:8080"]

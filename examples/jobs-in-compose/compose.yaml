@@ -15,7 +15,7 @@ x-shop: &shop
 services:
   app:
     <<: *shop
-    command: ["python", "-m", "shop.app"]
+    entrypoint: ["python", "-m", "shop.app"]
     environment:
       DATABASE_URL: postgresql://app:${APP_PASSWORD:?}@postgres/shop
 
@@ -37,7 +37,7 @@ services:
   # It can only look, and sees no arguments of jobs.
   dashboard:
     <<: *shop
-    command: ["relay", "dashboard"]
+    command: ["dashboard"]
     environment:
       RELAY_DATABASE_URL: postgresql://viewer:${VIEWER_PASSWORD:?}@postgres/shop
       RELAY_DASHBOARD__ADDRESS: 0.0.0.0:8090
@@ -53,7 +53,7 @@ services:
   setup:
     <<: *shop
     build: .
-    command: ["sh", "-c", "relay migrate && relay apply --yes --keep-history"]
+    entrypoint: ["sh", "-c", "relay migrate && relay apply --yes --keep-history"]
     environment:
       RELAY_DATABASE_URL: postgresql://shop:${OWNER_PASSWORD:?}@postgres/shop
       # Without it, a rollback would fail if a sink that only the newer version has still holds jobs.

@@ -11,6 +11,7 @@ import click
 from relay.commands import Globals
 from relay.commands.options import duration
 from relay.commands.output import print_json
+from relay.config.key_paths import nearest
 from relay.errors import CheckFailed, UsageError
 from relay.runtime.terminal import counted, one_line, shown
 
@@ -33,8 +34,18 @@ COLOURS: Final = {"problem": "red", "advice": "yellow", "unchecked": "cyan"}
     help="Most transaction ids by which a replication slot or a standby's feedback may hold vacuum back.",
 )
 @click.option("--timeout", type=duration, default="10s", help="Time limit for each statement and each broker.")
+@click.option(
+    "--sink",
+    "sinks",
+    multiple=True,
+    envvar="OUTBOX_RELAY_DOCTOR_SINKS",
+    metavar="NAME",
+    help="Check the brokers and jobs of only these sinks, as for a relay that serves only them.",
+)
 @click.pass_obj
-def doctor(options: Globals, as_json: bool, strict: bool, max_age: float, max_xids: int, timeout: float) -> None:
+def doctor(
+    options: Globals, as_json: bool, strict: bool, max_age: float, max_xids: int, timeout: float, sinks: tuple[str, ...]
+) -> None:
     """Check the database, the configuration and the brokers. It changes nothing.
 
     Each finding says what is wrong, why it matters, what to do, and the command. The exit code is 3 if there is a
@@ -47,7 +58,12 @@ def doctor(options: Globals, as_json: bool, strict: bool, max_age: float, max_xi
         raise UsageError("expected a --timeout above zero, got 0")
     # Silence the logs of sinks and their libraries: the findings report the same problems.
     logging.basicConfig(handlers=None if options.debug else [logging.NullHandler()])
-    found = examine(options.usable(), lambda: options.settings(brokers=False), Limits(max_age, max_xids), timeout)
+    settings = options.usable()
+    known = [*settings.sinks, *settings.broken]
+    for sink in sinks:
+        if sink not in known:
+            raise UsageError(f'--sink: expected a configured sink ({nearest(sink, known)}), got "{sink}"')
+    found = examine(settings, lambda: options.settings(brokers=False), Limits(max_age, max_xids), timeout, sinks)
     by_level = {level: [one for one in found if one.kind.level == level] for level in SECTIONS}
     if as_json:
         print_json({key: [*map(_json_fields, by_level[level])] for level, key in SECTIONS.items()})

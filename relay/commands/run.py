@@ -46,6 +46,7 @@ def run(
     """
     from relay.config import dashboard, watchdog
     from relay.config.settings import MAX_PROCESSES
+    from relay.process.first_process import leave_first_process
     from relay.process.processes import Parent, forked
     from relay.process.service import Service
 
@@ -57,6 +58,7 @@ def run(
     processes = base.run.processes if processes is None else processes
     if not 1 <= processes <= MAX_PROCESSES:
         raise UsageError(f"--processes: expected a number from 1 to {MAX_PROCESSES}, got {processes}")
+    leave_first_process()
     with forked(processes, base) as role, ExitStack() as beside:
         settings = options.usable()
         options.start_logging(settings.log, with_pid=processes > 1)

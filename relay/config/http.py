@@ -36,7 +36,10 @@ class HttpSettings(Frozen):
     Without it, there is no server. The option `--http` overrides this key.
     """
     stuck_after: Seconds = 120.0
-    """The time by which one of the relay's threads may overrun its time limit before `/livez` fails."""
+    """The time by which one of the relay's threads may overrun its time limit before `/livez` fails.
+
+    The claims of such a worker are then no longer renewed, so that other workers take its messages.
+    """
 
     def chosen_address(self, option: str | None, env: Mapping[str, str]) -> tuple[str | None, str]:
         """Return the address to listen on, if there is one, and its origin for errors. `option` is that of `--http`."""

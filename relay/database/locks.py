@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from psycopg import Connection
 from psycopg import errors as pg
-from tenacity import RetryCallState, RetryError, Retrying, retry_if_exception, stop_before_delay
+from tenacity import RetryCallState, RetryError, Retrying, retry_if_exception, stop_after_delay
 
 from relay.basics.statements import statement
 from relay.database.bisection import bisect_batch
@@ -41,6 +41,7 @@ def retry_for_locks(
     time_limit: float = LOCK_TIME_LIMIT_S,
     *,
     schema: str = "relay",
+    harmless_s: Callable[[], float] = lambda: 0.0,
 ) -> T:
     """Call `work` until it gets its locks, and return its result.
 
@@ -48,6 +49,7 @@ def retry_for_locks(
         work: runs one transaction on `database`, with a `lock_timeout` of 200 ms.
         time_limit: the time limit for all attempts, in seconds.
         schema: the schema of the tables that `work` locks.
+        harmless_s: returns the seconds of the last attempt in which it blocked no writer.
 
     Raises:
         ActionRequired: the time ran out. The message names the sessions that hold the locks.
@@ -58,13 +60,16 @@ def retry_for_locks(
         nonlocal attempt_began
         attempt_began = time.monotonic()
 
-    def pause_s(_: RetryCallState) -> float:
-        return period_s(time.monotonic() - attempt_began, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
+    def pause_s(state: RetryCallState) -> float:
+        blocked_s = time.monotonic() - attempt_began - harmless_s()
+        wanted_s = period_s(blocked_s, SHARE, shortest_s=PAUSE_S) * random.uniform(1.0, 1.25)
+        # The last attempt comes at the time limit.
+        return min(wanted_s, max(time_limit - (state.seconds_since_start or 0.0), PAUSE_S))
 
     attempts = Retrying(
         retry=retry_if_exception(_met_a_lock),
         wait=pause_s,
-        stop=stop_before_delay(time_limit),
+        stop=stop_after_delay(time_limit),
         before=begin,
         before_sleep=lambda _: on_notice(f"waiting for locks, held by: {holders(database, schema)}"),
     )
@@ -73,7 +78,7 @@ def retry_for_locks(
     except RetryError as error:
         raise ActionRequired(
             f"no lock within {time_limit:g} s, nothing was changed. Locks are held by: {holders(database, schema)}. "
-            "End these sessions, or try again when they are done"
+            "End those that are no relays, or try again when they are done"
         ) from error.last_attempt.exception()
 
 

@@ -32,7 +32,7 @@ AFTER: Final = {3: "migrate/after_0003", 8: "migrate/after_0008"}
 """By version, the statement that an upgrade runs after that migration, for the same purpose as `BEFORE`."""
 LAST_LOCKING: Final = 42
 """The last version that changes `relay.claims`, `relay.stuck_keys`, `relay.dead` or `relay.sinks` under a lock that
-blocks relays. An upgrade that includes it locks them all first. Any other upgrade locks only the outbox first.
+blocks relays. An upgrade that includes it locks them all first. Any other upgrade lets others read them.
 """
 LAST_SCANNING: Final = 24
 """The last version that reads the whole outbox inside the migration's transaction, while writers wait."""
@@ -40,6 +40,8 @@ BLOCKING_WARNING: Final = (
     "This upgrade runs in one transaction, so writers wait while it reads the whole outbox. "
     "With a large backlog, use `relay migrate`: see `relay docs upgrading`."
 )
+BEFORE_WRITERS_WAIT: Final = ("end_autovacuum", "stop_relays")
+"""The first parts of an upgrade. They may take seconds, but block no writer."""
 FIRST_UNMARKED: Final = 8
 """The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
 guards, so that old and new relays can run side by side.
@@ -206,8 +208,9 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     is_upgrade = bool(files) and files[0].version > 1
     parts = {"refuse_debezium": str(statement("migrate/refuse_debezium"))} if files and not is_upgrade else {}
     if is_upgrade:
-        locks = ("lock_tables", "lock_sinks") if files[0].version <= LAST_LOCKING else ("lock_outbox",)
-        parts = {name: statement(f"migrate/{name}") for name in ("end_autovacuum", *locks)}
+        locks_all = files[0].version <= LAST_LOCKING
+        parts = {"end_autovacuum": statement("migrate/end_autovacuum"), "stop_relays": _stop_relays(locks_all)}
+        parts |= {name: statement(f"migrate/{name}") for name in ("lock_outbox", *["lock_sinks"] * locks_all)}
         parts |= {"earlier_owners": repair_owners(), "become_owner": statement("migrate/become_owner")}
     for file in files:
         if is_upgrade and file.version in BEFORE:
@@ -222,6 +225,11 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     if is_upgrade:
         parts["leave_owner"] = statement("migrate/leave_owner")
     return parts
+
+
+def _stop_relays(with_tables: bool) -> str:
+    """Return the SQL that makes relays wait. With `with_tables`, it also locks the tables that only they write."""
+    return statement("migrate/stop_relays").format(with_tables=with_tables)
 
 
 @cache
@@ -252,7 +260,7 @@ def renewals() -> dict[str, str]:
     return {
         "repair_owners": repair_owners(),
         "restore": statement("migrate/restore_migrations").format(names=names),
-        "end_rollout": statement("migrate/end_rollout").format(lock_tables=statement("migrate/lock_tables")),
+        "end_rollout": statement("migrate/end_rollout").format(stop_relays=_stop_relays(True)),
         "features": comments(),
         "rights": grants(),
     }

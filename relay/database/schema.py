@@ -26,6 +26,7 @@ from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, holders, retry_for_locks
 from relay.database.migrations import (
+    BEFORE_WRITERS_WAIT,
     Migration,
     Query,
     applied_versions,
@@ -88,8 +89,15 @@ def migrate(
         return []
     applied: list[Migration] = []
     if ours - there or _owns_schema(database.query):
-        work = partial(_apply_pending, database, on_notice, beside_debezium=beside_debezium)
-        applied = retry_for_locks(work, database, on_notice, time_limit)
+        part_s: dict[str, float] = {}
+        work = partial(_apply_pending, database, on_notice, part_s, beside_debezium=beside_debezium)
+        applied = retry_for_locks(
+            work,
+            database,
+            on_notice,
+            time_limit,
+            harmless_s=lambda: sum(part_s.pop(one, 0.0) for one in BEFORE_WRITERS_WAIT),
+        )
     retry_for_locks(lambda: _finish(database, on_notice), database, on_notice, time_limit)
     if _owns_schema(database.query):
         if not set_identities(database, back=True):
@@ -116,7 +124,10 @@ def invalid_indexes(database: Database) -> list[str]:
     return [name for name, _ in database.query(statement("migrate/invalid_indexes"))]
 
 
-def _apply_pending(database: Database, on_notice: NoticeCallback, *, beside_debezium: bool) -> list[Migration]:
+def _apply_pending(
+    database: Database, on_notice: NoticeCallback, part_s: dict[str, float], *, beside_debezium: bool
+) -> list[Migration]:
+    """Apply the missing migrations in one transaction. `part_s` gets the seconds of each part, also if that fails."""
     with _migrating(database, on_notice) as conn:
 
         def query(sql: LiteralString) -> list[tuple[Any, ...]]:
@@ -128,8 +139,12 @@ def _apply_pending(database: Database, on_notice: NoticeCallback, *, beside_debe
         # As bytes and without parameters: a part holds many statements, and "%" means itself.
         # A new schema has no rows, and so is made whole or not at all.
         is_new = bool(todo) and todo[0].version == 1
-        for text in (steps(todo) | (blocking_steps() if is_new else {})).values():
-            conn.execute(text.encode(), prepare=False)
+        for name, text in (steps(todo) | (blocking_steps() if is_new else {})).items():
+            began = time.monotonic()
+            try:
+                conn.execute(text.encode(), prepare=False)
+            finally:
+                part_s[name] = time.monotonic() - began
         # Somebody may have made the schema since the first look.
         refuse_foreign(query, only_reads=False)
         for text in renewals().values() if _owns_schema(query) else ():

@@ -20,6 +20,7 @@ from relay.basics.statements import statement
 from relay.claims.claim import Claim
 from relay.database.connection import Database
 from relay.errors import RelayError
+from relay.runtime.liveness import MonitoredThread
 from relay.runtime.log import log
 from relay.runtime.shutdown import Shutdown
 
@@ -37,6 +38,8 @@ class Lease:
         self.seconds = seconds
         self._valid_until = asked_at + seconds
         self._lost = False
+        self.thread = threading.current_thread()
+        """The thread that has made the claim."""
         self.ran_out_at: float | None = None
         """The `time.monotonic()` at which the lease ran out for lack of a renewal; None if it has not."""
 
@@ -112,9 +115,10 @@ class Heartbeat:
     """Renews all leases in `leases` at intervals of a third of the shortest lease, however long a send takes.
 
     Args:
-        database: a connection that no other thread uses.
+        database: a connection that is free whenever a renewal is due.
         shortest: returns the shortest lease of any sink, in seconds.
         between: other work for that connection, which is called every `POLL_INTERVAL_S` between the renewals.
+        stuck_after: the seconds by which a worker may overrun its time limit. Its leases are then left to run out.
     """
 
     def __init__(
@@ -124,7 +128,10 @@ class Heartbeat:
         shortest: Callable[[], float],
         shutdown: Shutdown,
         between: Callable[[Database], None] | None = None,
+        *,
+        stuck_after: float = math.inf,
     ) -> None:
+        self._stuck_after = stuck_after
         self._between = between
         self._database = database
         self._max_timeout = database.timeout
@@ -161,7 +168,12 @@ class Heartbeat:
         self._limit_timeout()
         by_length: defaultdict[float, list[Lease]] = defaultdict(list)
         for lease in self._leases.active():
-            by_length[lease.seconds].append(lease)
+            if not (isinstance(lease.thread, MonitoredThread) and lease.thread.is_late(self._stuck_after)):
+                by_length[lease.seconds].append(lease)
+            elif not lease.lost():
+                lease.lose()
+                text = "a worker is stuck, so its claim is no longer renewed"
+                log.error(text, code="worker_stuck", sink=lease.claim.sink, thread=lease.thread.name)
         for seconds, leases in by_length.items():
             self._renew(seconds, leases)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import closing
 from functools import partial
 from typing import Final
@@ -24,14 +24,16 @@ GRACE_S: Final = 2.0
 """Extra seconds after the timeout, in which a sink can still report why its broker did not respond."""
 
 
-def examine_brokers(examination: Examination, sinks: Iterable[SinkSettings], timeout_s: float) -> list[Finding]:
+def examine_brokers(
+    examination: Examination, sinks: Iterable[SinkSettings], timeout_s: float, configured: Collection[SinkSettings]
+) -> list[Finding]:
     """Return the findings of each sink's broker checks. Without a usable schema, the backlog counts as empty.
 
     Args:
         timeout_s: the time limit for each broker, in seconds.
+        configured: all sinks, of which some may consume the brokers of `sinks`.
     """
-    sinks = list(sinks)
-    checks = [_BrokerCheck(sink, _subscriptions_to(sink, sinks), timeout_s) for sink in sinks]
+    checks = [_BrokerCheck(sink, _subscriptions_to(sink, configured), timeout_s) for sink in sinks]
     for check in checks:
         if examination.has_schema:
             examination.run(f'the backlog of sink "{check.name}"', partial(check.prepare, examination))

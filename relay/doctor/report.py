@@ -6,7 +6,7 @@ the exit code. A check that times out is a problem, because the incident at hand
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any
@@ -21,7 +21,9 @@ from relay.doctor.vacuum import Limits
 from sinks.doctor import Finding
 
 
-def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits, timeout: float) -> list[Finding]:
+def examine(
+    settings: Settings, to_apply: Callable[[], Settings], limits: Limits, timeout: float, only: Collection[str] = ()
+) -> list[Finding]:
     """Run all checks and return their findings. A failed check is a finding too, so no `RelayError` is raised.
 
     Args:
@@ -29,7 +31,10 @@ def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits
         to_apply: returns the configuration as `relay apply` reads it.
         limits: the age at which something that blocks vacuum is reported.
         timeout: the time limit for each statement and each broker, in seconds.
+        only: the sinks whose brokers and jobs are checked; empty: all. Other relays have the code of the others.
     """
+    ours = [sink for sink in settings.sinks.values() if not only or sink.name in only]
+    others = {*settings.sinks, *settings.broken}.difference(only) if only else set()
     with ExitStack() as stack:
 
         def connect(url: Callable[[], str], **options: Any) -> Database:
@@ -54,5 +59,7 @@ def examine(settings: Settings, to_apply: Callable[[], Settings], limits: Limits
             examination.run("the number of connections", partial(connection.crowding, database, settings))
             examination.run("other relays", partial(configuration.other_relays, database, settings))
             examination.run("consumed brokers", partial(sources.retention, database, settings))
-        brokers = examine_brokers(examination, settings.sinks.values(), timeout)
-    return [*examination.findings, *configuration.invalid(settings), *examine_jobs(settings), *brokers]
+        brokers = examine_brokers(examination, ours, timeout, settings.sinks.values())
+    invalid = [one for one in configuration.invalid(settings) if one.sink not in others]
+    jobs = examine_jobs(settings) if not only or any(sink.runs_jobs for sink in ours) else []
+    return [*examination.findings, *invalid, *jobs, *brokers]

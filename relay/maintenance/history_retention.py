@@ -1,4 +1,4 @@
-"""Retention of the history of delivered messages, which has one partition for each sink and day."""
+"""Retention of the history of delivered messages."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from relay.errors import ActionRequired
 from relay.maintenance.job import MaintenanceJob, Result
 from relay.runtime.log import log
 
-BACKLOG_INTERVAL_S = 2.0
-"""Seconds between runs while more partitions are to be created or dropped."""
+BACKLOG_INTERVAL_S = 0.1
+"""Seconds between runs while more is too old. A run deletes 1,000 batches, and must keep up with all settles."""
 
 
 class HistoryRetention(MaintenanceJob):
-    """Creates partitions for the coming days, and drops those that are older than their sink's `history`."""
+    """Deletes the batches, and drops the daily tables, that are older than their sink's `history`."""
 
     name = "history_retention"
     interval_s = 60.0

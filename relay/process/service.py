@@ -249,7 +249,12 @@ class Service:
         # The heartbeat reports them, because it goes on while a shutdown waits for jobs.
         jobs = RunningJobs(context.relay_name, self._schedulers)
         heartbeat = Heartbeat(
-            context.heartbeat_database(), context.leases, supervisor.shortest_lease, self._shutdown, jobs.report
+            context.heartbeat_database(),
+            context.leases,
+            supervisor.shortest_lease,
+            self._shutdown,
+            jobs.report,
+            stuck_after=context.settings.http.stuck_after,
         )
         self._thread("heartbeat", heartbeat.run)
         registrar = Registrar(

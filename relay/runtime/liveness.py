@@ -28,8 +28,12 @@ class MonitoredThread(threading.Thread):
         self.work_done_by: Callable[[], float] = lambda: math.inf
         """Returns the same for the work that it has started elsewhere."""
 
+    def is_late(self, after: float) -> bool:
+        """Return whether the thread itself has overrun its announced time by more than `after` seconds."""
+        return time.monotonic() > self.back_by + self._slack + after
+
     def is_stuck(self, after: float) -> bool:
-        """Return whether the thread has overrun its announced time by more than `after` seconds."""
+        """Return whether the thread, or work that it has started elsewhere, is more than `after` seconds late."""
         return self.is_alive() and time.monotonic() > min(self.back_by, self.work_done_by()) + self._slack + after
 
 

@@ -17,6 +17,7 @@ from relay.claims.settlement import Settlement
 from relay.config.settings import LogSettings
 from relay.runtime.log import log
 from relay.runtime.terminal import shown
+from relay.telemetry.log_writer import STANDARD_ERROR
 from sinks.basics.events import RELAY_HANDLER, Events
 
 MOST_FAILURE_LINES: Final = 10
@@ -69,7 +70,8 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         )
 
     def new_handler(fields: Sequence[str] | None) -> logging.Handler:
-        handler = logging.StreamHandler(sys.stderr)
+        # A stream that stands in for standard error, as in a test, is no file that could stall.
+        handler = logging.StreamHandler(STANDARD_ERROR if sys.stderr is sys.__stderr__ else sys.stderr)
         foreign: list[structlog.typing.Processor] = [structlog.stdlib.ExtraAdder(fields), *shared]
         handler.setFormatter(structlog.stdlib.ProcessorFormatter(processor=renderer, foreign_pre_chain=foreign))
         return handler
@@ -79,6 +81,7 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
     own.addHandler(new_handler(None))
     processors = [structlog.stdlib.filter_by_level, *shared, structlog.stdlib.ProcessorFormatter.wrap_for_formatter]
     log.target = structlog.stdlib.BoundLogger(own, processors, {})
+    STANDARD_ERROR.on_dropped = _log_dropped
     log.is_debug = settings.level == "debug"
     root = logging.getLogger()
     if os.environ.get("DJANGO_SETTINGS_MODULE") and "django.utils.log" in sys.modules:
@@ -92,6 +95,10 @@ def configure(settings: LogSettings, *, with_pid: bool = False) -> None:
         fallback.addFilter(_is_not_printed)
     for ours in ("relay", "sinks"):
         logging.getLogger(ours).setLevel(settings.level.upper())
+
+
+def _log_dropped(lines: int) -> None:
+    log.warning("log lines were dropped, because nothing read them", code="log_lines_dropped", count=lines)
 
 
 def log_settlement(sink: str, settlement: Settlement, destinations: Destinations) -> None:

@@ -9,9 +9,12 @@ from functools import partial
 from importlib.metadata import version
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
+from prometheus_client.core import CounterMetricFamily, Metric
+from prometheus_client.registry import Collector
 
 from relay.claims.settlement import Settlement
 from relay.database.connection import EPOCH_2000_US
+from relay.telemetry.log_writer import STANDARD_ERROR
 from relay.telemetry.source_observers import SourceObserver
 from relay.telemetry.stats_counters import BOUNDS_S, Counters, count_batch
 from relay.telemetry.traces import Traces
@@ -35,6 +38,14 @@ class SinkCounters:
     def totals(self) -> dict[str, Counters]:
         with self._lock:
             return dict(self._sinks)
+
+
+class _DroppedLines(Collector):
+    """The count of lost log lines, which exists before any `Metrics` does."""
+
+    def collect(self) -> Iterable[Metric]:
+        text = "Log lines that were dropped, because nothing read standard error."
+        return [CounterMetricFamily("relay_log_lines_dropped", text, value=STANDARD_ERROR.dropped)]
 
 
 class Metrics:
@@ -83,6 +94,7 @@ class Metrics:
         self.stuck = gauge(
             "relay_stuck_threads", "Threads that have overrun their time limit, which makes /livez fail."
         )
+        self.registry.register(_DroppedLines())
         self._success = gauge(
             "relay_last_delivery_timestamp_seconds", "When a message was last delivered, in seconds since 1970.", sink
         )

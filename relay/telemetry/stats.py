@@ -64,6 +64,8 @@ class SinkStats(BaseModel):
     """The time, in seconds since 1970, of the first snapshot that found the circuit open; None if it is closed."""
     relays: int = 0
     """The number of relays that serve the sink."""
+    working_relays: int | None = None
+    """The number of those whose circuit is closed; None if an earlier release took the snapshot."""
     delivered: float = 0.0
     """Messages delivered a second, by all relays over the last minute."""
     failed: float = 0.0

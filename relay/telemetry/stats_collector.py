@@ -281,7 +281,7 @@ class SnapshotBuilder:
     def _list_sinks(self) -> None:
         since = {sink.name: sink.circuit_since for sink in self._previous.snapshot.sinks} if self._previous else {}
         rows = self._database.query(statement("stats/sinks"), dict(self._floors))
-        for name, paused, paused_seconds, circuit, relays, claimed, destinations, now in rows:
+        for name, paused, paused_seconds, circuit, relays, working, claimed, destinations, now in rows:
             self._sinks[name] = SinkStats(
                 name=name,
                 paused=paused and paused[:MAX_TEXT_LENGTH],
@@ -289,6 +289,7 @@ class SnapshotBuilder:
                 circuit=circuit and circuit[:MAX_TEXT_LENGTH],
                 circuit_since=None if circuit is None else since.get(name) or now,
                 relays=relays,
+                working_relays=working,
                 claimed=claimed,
                 unavailable_destinations=destinations,
             )

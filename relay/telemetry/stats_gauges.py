@@ -65,6 +65,7 @@ METRICS: Final = {
     "relay_sink_circuit_open": ("1 while a relay finds the sink unavailable.", "sink"),
     "relay_sink_circuit_open_seconds": ("Time for which the sink has been unavailable.", "sink"),
     "relay_sink_relays": ("Relays that serve the sink.", "sink"),
+    "relay_sink_working_relays": ("Relays that serve the sink, and do not find it unavailable.", "sink"),
     "relay_sink_unavailable_destinations": ("Destinations of the sink that are unavailable.", "sink"),
     "relay_holds": ("Holds that are in force.",),
     "relay_oldest_hold_seconds": ("Age of the oldest hold that is in force, or 0.",),
@@ -210,6 +211,7 @@ def _sink_samples(sink: SinkStats, now: float) -> Iterator[Sample]:
     yield "relay_sink_circuit_open", name, sink.circuit is not None
     yield "relay_sink_circuit_open_seconds", name, now - (sink.circuit_since or now)
     yield "relay_sink_relays", name, sink.relays
+    yield "relay_sink_working_relays", name, sink.working_relays
     if source := sink.consume:
         yield "relay_source_lag_messages", name, source.lag
         yield "relay_source_oldest_seconds", name, source.oldest_seconds

@@ -6,10 +6,6 @@
 with tomorrow as (
   select to_char((now() + interval '24 hours') at time zone 'UTC', 'YYYYMMDD') as day
 ), missing (what) as (
-  select format('the history of sink "%s"', s.name) from relay.sinks s, tomorrow t
-   where s.history is not null
-     and to_regclass(format('relay.%I', concat_ws('_', 'history', t.day, left(s.name, 36), left(md5(s.name), 8)))) is null
-   union all
   -- Once its default partition has rows, the ledger gets no daily ones.
   select 'the ledger of a cut-over' from tomorrow t
    where exists (select from relay.cutovers c where c.finished_at is null) and to_regclass('relay.ledger_' || t.day) is null

@@ -19,7 +19,7 @@ begin
   if v_first is not null then
     -- It takes the rows of days whose partition could not be made: during a replication, or because of an event trigger.
     if to_regclass('relay.ledger_default') is null then
-      create table relay.ledger_default (like relay.ledger);
+      create table relay.ledger_default (like relay.ledger, primary key (adoption, at, id));
       alter table relay.ledger attach partition relay.ledger_default default;
     end if;
     for v_day in select current_date + n from generate_series(0, 3) n loop
@@ -27,7 +27,7 @@ begin
       continue when to_regclass('relay.' || v_name) is not null;
       -- Attaching a partition reads the default one under a lock. So once that has rows, it takes all until no cut-over runs.
       exit when exists (select from relay.ledger_default);
-      execute format('create table relay.%I (like relay.ledger)', v_name);
+      execute format('create table relay.%I (like relay.ledger, primary key (adoption, at, id))', v_name);
       execute format('alter table relay.ledger attach partition relay.%I for values from (%L) to (%L)',
                      v_name, v_day, v_day + 1);
     end loop;
@@ -44,6 +44,10 @@ begin
         return;
     end;
   end loop;
+  -- The upgrade has left this key if a cut-over was running. Migration 44 gives the reason for its removal.
+  if v_first is null and to_regclass('relay.ledger_pkey') is not null then
+    alter table relay.ledger drop constraint ledger_pkey;
+  end if;
 end
 $$;
 comment on function relay.keep_ledger is 'Make the partitions of relay.ledger that running cut-overs need, and drop the others.';

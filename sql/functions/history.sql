@@ -1,4 +1,5 @@
--- The history of delivered messages, which has a table for each sink and day.
+-- The history of delivered messages. Relays create no table for it, because one that a dump does not know makes `pg_restore --clean`
+-- fail for the whole database. The owner may make a table for each sink and day, which is then dropped instead of deleted from.
 
 -- The days are children by inheritance. A declarative partition can be detached concurrently only by its owner and outside
 -- of a function, and relays own nothing. A child is made and dropped without any lock that a settle would wait for.
@@ -45,7 +46,7 @@ end
 $$;
 comment on function relay.make_history_table is 'Make that table if it is missing; answers its name.';
 
--- A settle must not fail because today's table is missing, or because an event trigger refuses it. The parent then takes the row.
+-- A batch goes to the table of its day, if there is one.
 create or replace function relay.store_batch() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp
 as $$
@@ -60,23 +61,12 @@ begin
     when invalid_parameter_value then
       null;  -- pglz is slower.
   end;
-  if relay.is_replicating() then
-    return new;
+  if v_day not between '0001-01-01' and '9999-12-31' then
+    raise exception using errcode = 'check_violation',
+      message = format('delivered_at: expected a day of the years 1 to 9999, got %s', v_day);
   end if;
-  if to_regclass(format('relay.%I', v_name)) is null then
-    -- One failure a day is enough: each leaves dead rows in the catalog.
-    if v_day = (select (b.delivered_at at time zone 'UTC')::date from only relay.history_batches b order by b.batch desc limit 1) then
-      return new;
-    end if;
-    begin
-      perform relay.make_history_table(new.sink, v_day);
-    exception
-      when others then
-        if v_day not between '0001-01-01' and '9999-12-31' then
-          raise;
-        end if;
-        return new;
-    end;
+  if to_regclass(format('relay.%I', v_name)) is null or relay.is_replicating() then
+    return new;
   end if;
   -- Column by column: with "($1).*" the whole row is copied once for each of them.
   execute format('insert into relay.%I values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $15, $16, $17, $18, $19)',
@@ -88,14 +78,16 @@ begin
 end
 $$;
 
--- The parent has the rows from times when no table could be made. Tables that cannot be dropped lose their old rows instead.
+-- With `with_days`, the tables of days lose their old rows too. That is for times when they cannot be dropped.
 create or replace function relay.prune_history(with_days boolean) returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC' set jit = off
 as $$
 declare
   v_table regclass;
-  v_deleted bigint := 0;
-  v_rows bigint;
+  v_sink text;
+  v_before timestamptz;
+  v_has_more boolean;
 begin
   for v_table in
     select 'relay.history_batches'::regclass
@@ -103,20 +95,34 @@ begin
     select i.inhrelid from pg_inherits i join pg_class c on c.oid = i.inhrelid
      where i.inhparent = 'relay.history_batches'::regclass and c.relnamespace = 'relay'::regnamespace and with_days
   loop
-    execute format('delete from only %1$s where batch = any(array('
-                   ' select b.batch from only %1$s b'
-                   '  where not exists (select from relay.sinks s where s.name = b.sink and b.delivered_at + s.history > now())'
-                   '    and not exists (select from relay.replays r where r.finished_at is null and r.source = b.sink)'
-                   '  limit $1 for update skip locked))', v_table)
-      using 1000 - v_deleted;
-    get diagnostics v_rows = row_count;
-    v_deleted := v_deleted + v_rows;
+    -- The table may have rows of sinks that are gone, so its index is asked for one sink after the other.
+    v_sink := '';
+    loop
+      execute format('select min(b.sink) from only %s b where b.sink > $1', v_table) into v_sink using v_sink;
+      exit when v_sink is null;
+      continue when exists (select from relay.replays r where r.finished_at is null and r.source = v_sink);
+      v_before := coalesce((select now() - s.history from relay.sinks s where s.name = v_sink), 'infinity');
+      -- The limit of bytes keeps the statement short. It lets the first batch pass, however large that is.
+      execute format('with oldest as materialized ('
+                     '  select b.ctid as place, b.bytes from only %1$s b where b.sink = $1 and b.delivered_at <= $2'
+                     '   order by b.delivered_at limit 1000 for update skip locked'
+                     '), deleted as ('
+                     '  delete from only %1$s where ctid = any(array('
+                     '    select s.place from (select o.*, sum(o.bytes) over (rows unbounded preceding) as upto from oldest o) s'
+                     '     where s.upto - s.bytes < 64 * 1024 * 1024))'
+                     '  returning 1'
+                     ') select count(*) = 1000 or count(*) > (select count(*) from deleted) from oldest', v_table)
+         into v_has_more using v_sink, v_before;
+      if v_has_more then
+        return true;
+      end if;
+    end loop;
   end loop;
-  return v_deleted = 1000;
+  return false;
 end
 $$;
 comment on function relay.prune_history is
-  'Delete up to 1,000 rows that are too old; with_days: also from the daily tables. True: more may be left.';
+  'Delete some rows that are too old; with_days: also from the daily tables. True: more may be left.';
 
 create or replace function relay.keep_history() returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '50ms' set timezone = 'UTC'
@@ -132,8 +138,6 @@ begin
   elsif relay.is_replicating() then
     return false;
   end if;
-  perform relay.make_history_table(s.name, current_date + n)
-     from relay.sinks s cross join generate_series(0, 2) n where s.history is not null;
   for v_old in
     select c.relname, d.day
       from pg_inherits i
@@ -166,4 +170,4 @@ exception
 end
 $$;
 comment on function relay.keep_history is
-  'Make the tables of today and the next two days, and drop one that is too old and not in use. True: more may be left to do.';
+  'Delete rows that are too old, or drop a daily table that is too old and not in use. True: more may be left to do.';

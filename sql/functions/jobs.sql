@@ -52,6 +52,7 @@ begin
     select b.sink, b.ids[array_position(b.message_ids, $1)], b.failures, b.destinations is not null
       from only relay.history_batches b
      where relay.is_job_id($1) and b.delivered_at < v_since and $1 = any(b.message_ids)
+       and relay.job_ids(b.message_ids) @> array[$1]
      union all
     select b.sink, b.ids[array_position(b.message_ids, $1)], b.failures, b.destinations is not null
       from (select sink, ids, message_ids, failures, destinations from relay.history_batches order by batch desc limit 1000) b

@@ -36,6 +36,7 @@ def test_the_unit_signals_only_the_relay_and_tells_it_its_time():
     (timeout,) = re.findall(r"^Environment=.*\bOUTBOX_RELAY_STOP_TIMEOUT=(\S+)", UNIT, re.MULTILINE)
     keys = dict(re.findall(r"^(\w+)=(.*)", UNIT, re.MULTILINE))
     assert (keys["KillMode"], float(keys["TimeoutStopSec"])) == ("mixed", parse_duration(timeout))
+    assert keys["OOMPolicy"] == "continue"
 
 
 @pytest.mark.long

@@ -238,8 +238,8 @@ def test_rules_and_autoscalers_read_their_own_database(everything, tmp_path) -> 
     for database, due in (("shop", 700), ("billing", 30)):
         series += [
             scraped(database, "relay_figures_timestamp_seconds", "1x40"),
-            scraped(database, "relay_backlog_messages", f"{due}x20", sink="busy", state="due", pod="a"),
-            scraped(database, "relay_backlog_messages", f"{due}x20", sink="busy", state="due", pod="b"),
+            scraped(database, "relay_backlog_messages", f"{due}x20 0x20", sink="busy", state="due", pod="a"),
+            scraped(database, "relay_backlog_messages", f"{due}x20 0x20", sink="busy", state="due", pod="b"),
             scraped(database, "relay_backlog_messages", "5x40", sink="busy", state="later"),
             scraped(database, "relay_sink_relays", "0x40", sink="unserved"),
             scraped(database, "relay_sink_paused", "1x40", sink="paused"),
@@ -283,14 +283,25 @@ def test_the_manual_leads_to_every_value() -> None:
     assert set(accepted) - set(yaml.safe_load((CHART / "values.yaml").read_text())) == {"enabled", "global"}
 
 
-def test_the_examples_of_the_manual_render_together() -> None:
+def test_the_examples_of_the_manual_render_together_and_fit_its_secrets() -> None:
     """Each block of values adds to those before it."""
+    created = set(re.findall(r"kubectl create secret generic (\S+) --from-literal=(\w+)=", MANUAL))
     blocks = re.findall(r"```yaml\n(# values\.yaml\n.*?)```", MANUAL, re.DOTALL)
     assert len(blocks) > 2
     values = {}
     for block in blocks:
         values |= yaml.safe_load(block)
-        assert ("Deployment", "relay-shop") in Helm().render(values)
+        objects = Helm().render(values)
+        assert ("Deployment", "relay-shop") in objects
+        volumes = [
+            one
+            for (kind, _), made in objects.items()
+            if kind in ("Deployment", "Job")
+            for one in pod_of(made)["volumes"]
+        ]
+        secrets = [source["secret"] for one in volumes for source in one.get("projected", {}).get("sources", ())]
+        read = {(one["name"], item["key"]) for one in secrets for item in one["items"]}
+        assert read | set(re.findall(r"/run/secrets/(\w+)/(\w+)", block)) <= created
 
 
 @pytest.mark.parametrize(

@@ -1,13 +1,16 @@
 """Workers apart from relays: further Deployments, each with its own sinks, image and autoscaler."""
 
 import json
+import re
 
 import pytest
 
+from tests.harness.examples import EXAMPLES
 from tests.kubernetes import test_chart
 from tests.kubernetes.helm import CHART, USUAL, Helm
 from tests.kubernetes.test_chart import changed, pod_of
-from tests.servers.prometheus import promtool
+from tests.servers.base import free_port, wait_until
+from tests.servers.prometheus import promtool, run_prometheus
 
 pytestmark = pytest.mark.full
 
@@ -55,6 +58,61 @@ def test_each_deployment_has_its_own_sinks_and_image(objects):
         6,
         20,
     ]
+
+
+def test_the_manuals_image_runs_the_relay_with_the_charts_arguments(objects):
+    (entry_point,) = re.findall(r"(?m)^ENTRYPOINT (.*)", (EXAMPLES / "jobs-in-compose" / "Dockerfile").read_text())
+    container = pod_of(objects["Deployment", "relay-shop-jobs"])["containers"][0]
+    assert [*container.get("command", json.loads(entry_point)), *container["args"]][:2] == ["relay", "run"]
+    other = Helm().render(values_with({**JOBS, "command": ["relay"]}))
+    assert pod_of(other["Deployment", "relay-shop-jobs"])["containers"][0]["command"] == ["relay"]
+
+
+def test_the_doctor_of_a_relays_pod_leaves_the_workers_sinks_alone(objects, outbox):
+    missing = {"type": "local", "handlers": {"*": "only_in_another_image:run"}}
+    outbox.configure({"events": {}, "billing": missing, "emails": {"type": "local", "jobs": ["only_in_another_image"]}})
+
+    def sinks_with_problems(deployment):
+        env = {
+            one["name"]: one.get("value") for one in pod_of(objects["Deployment", deployment])["containers"][0]["env"]
+        }
+        done = outbox.run_relay("doctor", "--json", OUTBOX_RELAY_DOCTOR_SINKS=env["OUTBOX_RELAY_DOCTOR_SINKS"])
+        return {one["sink"] for one in json.loads(done.stdout)["findings"] if one["code"] != "relay_is_owner"}
+
+    assert (sinks_with_problems("relay-shop"), sinks_with_problems("relay-shop-jobs")) == (set(), {"billing", "emails"})
+
+
+def test_the_autoscalers_figure_is_the_work_that_needs_pods(objects, outbox):
+    """A real Prometheus scrapes a relay and the pods of the workers, and answers the chart's query."""
+    query = objects["ScaledObject", "relay-shop-jobs"]["spec"]["triggers"][0]["metadata"]["query"]
+    jobs = {"type": "local", "handlers": {"*": "app:run"}, "concurrency": 4, "lease": "60s"}
+    outbox.configure({"billing": jobs, "events": {}})
+    (outbox.folder / "app.py").write_text(
+        "import os, time\nassert not os.getenv('BROKEN')\ndef run(message):\n    while True:\n        time.sleep(0.1)"
+    )
+    outbox.patch_relays("from relay.telemetry import stats_collector; stats_collector.INTERVAL_S = 0.5")
+    outbox.insert(200)
+    ports = [free_port() for _ in range(3)]
+    with run_prometheus("groups: [{name: none, rules: [{record: one, expr: '1'}]}]", ports, "1s") as prometheus:
+
+        def wait_for(figure, relays, working):
+            """Until the collector has seen so many pods, and the figure is right."""
+            own = f'max(relay_sink_relays{{sink="billing"}}) == {relays}'
+            own += f' and max(relay_sink_working_relays{{sink="billing"}}) == {working}'
+            asked = f"({query.replace('apps/relay-shop', 'relay')}) and on () ({own})"
+            wait_until(lambda: prometheus.query(asked) == [({}, figure)], timeout=90, interval=0.3)
+
+        with outbox.relay("--sink=events", port=ports[0]):
+            wait_for(200, relays=0, working=0)
+            with outbox.relay("--sink=billing", port=ports[1]) as good:
+                wait_until(lambda: outbox.count(table="claims"))
+                outbox.environment["BROKEN"] = "1"
+                with outbox.relay("--sink=billing", port=ports[2], wait=False):
+                    wait_for(200, relays=2, working=1)
+                    outbox.sql("delete from relay.outbox where id not in (select unnest(ids) from relay.claims)")
+                    wait_for(outbox.count(), relays=2, working=1)
+                    assert outbox.count() >= 4, "the running jobs"
+                good.kill()
 
 
 def test_workers_are_selected_apart_and_scraped_with_their_database(objects):

@@ -165,6 +165,7 @@ def _become(request, streams, read, write):
         before = getattr(sys, name)
         mode, buffering = ("w", 1 if number == 2 or before.write_through else -1) if number else ("r", -1)
         setattr(sys, name, open(number, mode, buffering, before.encoding, before.errors, closefd=False))  # noqa: SIM115
+        setattr(sys, f"__{name}__", getattr(sys, name))
     os.write(write, str(os.getpid()).encode())
     for descriptor in (read, write, *streams):
         os.close(descriptor)

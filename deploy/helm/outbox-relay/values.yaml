@@ -53,6 +53,7 @@ service: { annotations: {} }
 sinks: []
 # Further Deployments of each database, which serve other sinks. An entry may override image, env, envFrom, secrets,
 # extraContainers, replicas, resources, autoscaling and graceSeconds, and may name an existing serviceAccountName.
+# If the image's entry point is not the command relay, add `command: [relay]`.
 workers: []
 #  - name: jobs
 #    sinks: [billing]
@@ -163,7 +164,7 @@ autoscaling:
   mode: none
   minReplicas: 2
   maxReplicas: 6
-  # Due messages for each relay.
+  # Due and claimed messages for each relay.
   targetBacklog: 5000
   # As in a HorizontalPodAutoscaler.
   behavior: {}

@@ -25,6 +25,7 @@ from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
 from relay.runtime.shutdown import Shutdown
+from relay.runtime.timers import Interval
 from relay.telemetry.metrics import Metrics
 from sinks.base import SHADOW, Sink, SinkUnavailable
 from sinks.basics.patterns import matches
@@ -34,6 +35,8 @@ IDLE_WAIT_S: Final = 0.25
 """The longest wait for a record, in seconds. A stop or a pause is noticed this late."""
 BUSY_WAIT_S: Final = 0.02
 """The longest wait for a record while jobs run, in seconds. A job's end cannot interrupt a wait for the broker."""
+RECONNECT_INTERVAL_S: Final = 10.0
+"""Seconds between new clients for a broker that cannot be read. Each one may make a Kafka group rebalance."""
 WARNING_INTERVAL_S: Final = 600.0
 """The fewest seconds between two warnings about messages that are left to other consumers."""
 
@@ -76,6 +79,7 @@ class Fetcher:
         self._is_wanted = lru_cache(1024)(lambda kind: any(matches(pattern, kind) for pattern in kinds))
         self._backoff = Backoff(0.1, 1.0)
         self._fetch_at = 0.0
+        self._reconnect = Interval(RECONNECT_INTERVAL_S)
         self._wanted = self._received = 0
         """The number of jobs that the scheduler had room for at the last fetch, and the number of records that came."""
         self._not_run = 0
@@ -184,6 +188,9 @@ class Fetcher:
             self._note_broker(sanitize(error.reason))
             self._fetch_at = time.monotonic() + self._backoff.next()
             self._renew_secrets()
+            # A client reads files, such as a certificate, only when it is made. Running jobs still need their leases.
+            if not self._dispatcher.jobs.taken and self._reconnect.fire():
+                self._leave()
             return
         self._note_broker(None)
         self._backoff.reset()
@@ -229,6 +236,7 @@ class Fetcher:
         problems, source = self._shared.source_problems, self._broker.config.name
         if problem is not None:
             if self not in problems:
+                self._reconnect.restart()
                 log.warning("broker cannot be read", code="source_unavailable", sink=self.name, reason=problem)
             problems[self] = f'the broker of sink "{source}" cannot be read: {problem}'
         elif problems.pop(self, None):

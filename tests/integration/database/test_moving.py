@@ -7,10 +7,12 @@ change-data pipeline into a new one, a restore of some tables.
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import psycopg
@@ -18,6 +20,7 @@ import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.command import Command
+from tests.facts import Facts
 from tests.harness.cutover import Cutover
 from tests.harness.outbox import Outbox
 from tests.harness.scripted import ScriptedBroker
@@ -138,10 +141,10 @@ def test_logical_replication_from_16_to_an_unedited_copy_on_18(tmp_path: Path) -
         Command(after.url, tmp_path)("replication", "finish")
         assert after.sql("select to_regclass('relay.outbox_replication'), relay.is_replicating()") == [(None, False)]
         finish(after, before)
-        after.sql("update only relay.history_batches set delivered_at = now() - interval '25 hours'")
+        after.sql("update relay.history_batches set delivered_at = now() - interval '25 hours'")
         after.sql("update relay.cutovers set finished_at = now()")
         after.sql("select relay.keep_history(), relay.keep_ledger()")
-        assert (after.count(table="history"), after.count(table="ledger")) == (27, 0)
+        assert (after.count(table="history"), after.count(table="ledger")) == (0, 0)
         for command in (("pause", "main"), ("hold", "--kind", "none")):
             done = after.run_relay(*command, "--reason", "after")
             assert done.returncode == 0, done.stderr
@@ -168,6 +171,53 @@ def test_dump_and_restore(postgres: str, outbox: Outbox, tmp_path: Path) -> None
         assert rows(after) == rows(outbox)
         assert after.sql("select * from relay.restored") == [(False, False)]
         finish(after, outbox)
+
+
+def restore_over(outbox: Outbox, dump: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    argv = [find_programs(18) / "pg_restore", "--clean", "--if-exists", *options, "-d", outbox.url, dump]
+    return subprocess.run(argv, capture_output=True, text=True, check=False)
+
+
+def test_a_dump_of_an_earlier_day_is_restored_over_the_database(outbox: Outbox, tmp_path: Path) -> None:
+    cutover = Cutover(outbox, {"history": "30d"})
+    cutover.add(3)
+    cutover.drain()
+    run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
+    # As if a week had passed: the history and the ledger have further days, and lack earlier ones.
+    outbox.sql(
+        "create temp table later as table relay.history_batches;"
+        " update later set batch = -batch, delivered_at = now() + '7 days';"
+        " insert into relay.history_batches table later;"
+        " create table relay.ledger_20990101 partition of relay.ledger for values from ('2099-01-01') to ('2099-01-02')"
+    )
+    outbox.sql(f"drop table relay.ledger_{datetime.now(UTC) + timedelta(days=2):%Y%m%d}")
+    cutover.drain()
+    outbox.insert(7)
+    restored = restore_over(outbox, tmp_path / "app.dump", "--single-transaction")
+    assert restored.returncode == 0, restored.stderr
+    assert (outbox.count(), outbox.count(table="history")) == (0, 3)
+
+
+def test_an_outbox_that_a_restore_has_left_behind_is_found(outbox: Outbox, tmp_path: Path) -> None:
+    def findings() -> list[str]:
+        for command in ("migrate", "apply"):
+            assert outbox.run_relay(command).returncode == 0
+        return [one["code"] for one in json.loads(outbox.run_relay("doctor", "--json").stdout)["findings"]]
+
+    outbox.configure({"main": {"history": "30d"}})
+    outbox.insert(2)
+    run("pg_dump", "-Fc", "-f", tmp_path / "app.dump", outbox.url)
+    outbox.sql("select relay.make_history_table('main', current_date)")  # As earlier releases did each day.
+    outbox.insert(7)
+    assert restore_over(outbox, tmp_path / "app.dump").returncode == 1
+    assert (outbox.count() > 7, "outbox_left_behind" in findings()) == (True, True)
+    checked = outbox.run_relay("status", "--check")
+    assert (checked.returncode, checked.stdout + checked.stderr) == (3, Facts("restore ... drop the schema"))
+
+    assert "`drop schema relay cascade`" in PAGE
+    outbox.sql("drop schema relay cascade")
+    assert restore_over(outbox, tmp_path / "app.dump").returncode == 0
+    assert (outbox.count(), "outbox_left_behind" in findings()) == (2, False)
 
 
 def test_data_alone(postgres: str, outbox: Outbox, tmp_path: Path) -> None:

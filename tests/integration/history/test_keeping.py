@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import closing
 from typing import Any
 
@@ -94,41 +95,81 @@ def test_a_history_of_jobs_leaves_no_counters_in_redis(site: Site) -> None:
     assert site.client.keys("outbox-relay:pushes:*") == []
 
 
+def ages(site: Site, sink: str) -> list[int]:
+    """Those of the sink's messages, in days."""
+    found = "select extract(day from now() - delivered_at)::int from relay.history where sink = %s order by 1"
+    return [age for (age,) in site.outbox.sql(found, sink)]
+
+
+def make_days(site: Site, sink: str = "old") -> None:
+    today = "(now() at time zone 'UTC')::date"
+    site.outbox.sql(f"select relay.make_history_table(%s, {today} - n) from unnest(array[9, 8, 7]) n", sink)
+
+
 @every_postgres
-def test_days_are_made_ahead_and_dropped_by_the_age_of_each_sink(site: Site) -> None:
+def test_messages_are_deleted_by_the_age_of_each_sink_and_no_table_is_made(site: Site) -> None:
     site.configure(new={"history": "1d"})
-    for ago in (9, 8, 7):
-        deliver_days_ago(site, ago)
-    deliver_days_ago(site, 7, "new")
+    for ago, sink in ((9, "old"), (6, "old"), (6, "new"), (0, "new")):
+        site.outbox.insert(sink=sink)
+        site.deliver(sink)
+        site.outbox.sql(AGE, ago)
+    assert re.findall(r'sink "(\w+)" has a history from', site.run("status", "--check", code=3)) == ["new", "old"]
     keep(site)
-    assert (days(site), days(site, "new")) == ([-7, 0, 1, 2], [0, 1, 2])
+    assert (ages(site, "old"), ages(site, "new"), days(site)) == ([6], [0], [])
     site.configure(new={}, applied=False)
     with closing(Database(site.url)) as database:
         assert difference(database.query, load(None, site.outbox.environment)).removed == {("new: its history",)}
     site.run("apply", "--yes")
     keep(site)
-    assert (days(site), days(site, "new")) == ([-7, 0, 1, 2], [])
+    assert (ages(site, "old"), ages(site, "new")) == ([6], [])
+
+
+def test_one_run_deletes_a_bounded_part_and_says_that_more_is_left(site: Site) -> None:
+    deliver_days_ago(site, 9)
+    columns = "sink, claimed_at, delivered_at, worker, ids, message_ids, kinds, keys, payloads, bodies, headers"
+    columns += ", max_attempts, created_ats, transactions"
+    copy = f"insert into relay.history_batches (bytes, {columns}) select %s, {columns} from relay.history_batches"
+    site.outbox.sql(f"{copy}, generate_series(1, 1002)", 1)
+
+    def prune() -> tuple[bool, int]:
+        return site.outbox.sql("select relay.keep_history()")[0][0], site.outbox.count(table="history_batches")
+
+    assert prune() == (True, 3)
+    site.outbox.sql("update relay.history_batches set bytes = 40 * 2 ^ 20")
+    assert [prune(), prune()] == [(True, 1), (False, 0)]
+
+
+@every_postgres
+def test_the_owners_daily_tables_are_used_and_dropped(site: Site) -> None:
+    make_days(site)
+    for ago in (9, 8, 7):
+        deliver_days_ago(site, ago)
+    assert site.outbox.sql("select from only relay.history_batches") == []
+    keep(site)
+    assert (days(site), ages(site, "old")) == ([-7], [7])
 
 
 def test_a_day_that_is_in_use_stays_and_holds_up_nothing(site: Site) -> None:
+    site.outbox.sql("select relay.make_history_table('old', (now() at time zone 'UTC')::date - 9)")
     deliver_days_ago(site, 9)
     with psycopg.connect(site.outbox.url) as report:
         report.execute("set transaction isolation level repeatable read")
         report.execute("select count(*) from relay.history")
-        deliver_days_ago(site, 8)
+        site.outbox.sql("select relay.make_history_table('old', (now() at time zone 'UTC')::date - 8)")
         keep(site)
-        assert days(site) == [-9, 0, 1, 2]
+        assert days(site) == [-9]
     with closing(Database(site.url)) as database:
         begin(database, Replay(None, "old", "old", "relay replay --sink old", last_batch=10**9))
+    deliver_days_ago(site, 8)
     keep(site)
-    assert days(site) == [-9, 0, 1, 2]
+    assert (days(site), ages(site, "old")) == ([-9], [8, 9])
     site.outbox.sql("update relay.replays set changed_at = now() - interval '1 hour'")
     found = site.run("status", "--check", code=3)
     assert "Continue it: relay replay --sink old" in found
     assert found == Facts('sink "old" ... history ... overdue ... 1')
     site.run("replay", "--sink", "old", "--abandon")
     keep(site)
-    assert days(site) == [0, 1, 2]
+    assert (days(site), ages(site, "old")) == ([], [])
     site.run("status", "--check")
 
 

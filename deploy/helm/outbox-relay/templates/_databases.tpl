@@ -174,28 +174,47 @@ metadata:
 {{- end }}
 
 {{/*
-The PromQL for the due messages that more pods of a Deployment would help with. Takes an entry of relay.deployments.
-Left out are sinks that no relay serves, and those that are paused, unavailable, or held back by a rate or a window.
-The result is empty, not 0, while no relay reports figures or a sink's lag is unknown, so that an autoscaler keeps what it has.
+The PromQL for the messages that need pods of a Deployment. Takes an entry of relay.deployments.
+Claimed messages always count, because removing a pod stops its jobs. Due ones count if more pods would help with them.
+The result is empty, not 0, while no relay reports figures or a sink's backlog is unknown, so that an autoscaler keeps what it has.
 */}}
 {{- define "relay.backlogQuery" -}}
 {{- $job := printf "job=%q" .job -}}
 {{- $own := $job -}}
 {{- with .sinks }}{{ $own = printf "%s, sink=~%q" $job (join "|" .) }}{{ end -}}
+{{- $needsPods := include "relay.sinksThatNeedPods" (dict "own" $own "isListed" (not (empty .sinks))) -}}
+{{- $due := printf "max by (sink) (last_over_time(relay_backlog_messages{%s, state=\"due\"}[1m]))" $own -}}
 (
   sum(
-    max by (sink) (last_over_time(relay_backlog_messages{ {{- $own }}, state="due"}[1m]))
-    and max by (sink) (last_over_time(relay_sink_relays{ {{- $job -}} }[1m])) > 0
-    unless max by (sink) (last_over_time(relay_sink_paused{ {{- $job -}} }[1m])) == 1
-    unless max by (sink) (last_over_time(relay_sink_circuit_open{ {{- $job -}} }[1m])) == 1
-    unless sum by (sink) (rate(relay_paced_seconds_total{ {{- $job -}} }[2m])) > 0.1
+    max by (sink, state) (last_over_time(relay_backlog_messages{ {{- $own }}, state="claimed"}[1m]))
+    or (
+      {{ $due }}
+      and {{ $needsPods }}
+      unless sum by (sink) (rate(relay_paced_seconds_total{ {{- $own -}} }[2m])) > 0.1
+    )
   )
   or 0 * max(last_over_time(relay_figures_timestamp_seconds{ {{- $job -}} }[1m]))
 )
 unless on () (
-  min by (sink) (min_over_time(relay_source_lag_unknown{ {{- $own -}} }[1m])) == 1
-  and max by (sink) (last_over_time(relay_sink_relays{ {{- $job -}} }[1m])) > 0
-  unless max by (sink) (last_over_time(relay_sink_paused{ {{- $job -}} }[1m])) == 1
-  unless max by (sink) (last_over_time(relay_sink_circuit_open{ {{- $job -}} }[1m])) == 1
+  {{ $needsPods }}
+  unless (
+    {{ $due }}
+    unless min by (sink) (min_over_time(relay_source_lag_unknown{ {{- $own -}} }[1m])) == 1
+  )
 )
+{{- end }}
+
+{{/*
+The PromQL for the sinks that more pods would help: those that are neither paused, nor unavailable for every relay. Takes own, a
+selector, and isListed. A sink that the Deployment lists needs pods most of all while it has none.
+*/}}
+{{- define "relay.sinksThatNeedPods" -}}
+(
+        max by (sink) (last_over_time(relay_sink_relays{ {{- .own -}} }[1m])) {{ ternary ">=" ">" .isListed }} 0
+        unless max by (sink) (last_over_time(relay_sink_paused{ {{- .own -}} }[1m])) == 1
+        unless (
+          max by (sink) (last_over_time(relay_sink_circuit_open{ {{- .own -}} }[1m])) == 1
+          unless max by (sink) (last_over_time(relay_sink_working_relays{ {{- .own -}} }[1m])) > 0
+        )
+      )
 {{- end }}

@@ -17,6 +17,7 @@ kind: ServiceAccount
       (printf "--http=%s:8080" $.Values.listenHost)
       (printf "--grace=%ds" (int $db.graceSeconds))) }}
 {{- range $db.sinks }}{{ $_ := set $container "args" (append $container.args (print "--sink=" .)) }}{{ end }}
+{{- with $db.command }}{{ $_ := set $container "command" . }}{{ end }}
 {{- $_ := set $container "ports" (list (dict "name" "http" "containerPort" 8080)) }}
 {{- $_ := set $container "resources" $db.resources }}
 
@@ -25,6 +26,7 @@ kind: ServiceAccount
 {{- $spec := dict "terminationGracePeriodSeconds" $stopSeconds }}
 {{- /* A variable, not an option: the image of an earlier release would refuse the option. */}}
 {{- $env := merge (dict) $db.env (dict "OUTBOX_RELAY_STOP_TIMEOUT" (printf "%ds" $stopSeconds)) }}
+{{- with $db.sinks }}{{ $_ := set $env "OUTBOX_RELAY_DOCTOR_SINKS" (join " " .) }}{{ end }}
 {{- $spread := list }}
 {{- range $.Values.topologySpreadConstraints }}
   {{- $spread = append $spread (mergeOverwrite (ternary dict (dict "labelSelector" (dict "matchLabels" $selector)) (hasKey . "labelSelector")) .) }}
