@@ -40,7 +40,7 @@ COLOURS: Final = {"problem": "red", "advice": "yellow", "unchecked": "cyan"}
     multiple=True,
     envvar="OUTBOX_RELAY_DOCTOR_SINKS",
     metavar="NAME",
-    help="Check the brokers and jobs of only these sinks, as for a relay that serves only them.",
+    help="Check only this sink's broker and jobs, as for a relay that serves only it. May be repeated.",
 )
 @click.pass_obj
 def doctor(

@@ -92,8 +92,9 @@ def share_with_faults(drill: Drill, postgres: Postgres) -> None:
     journal = drill.journal
     for name in ("killed", "frozen", "steady"):
         drill.start_worker(name)
-    drill.set_trap(4 * PERCENT)
     drill.cutover("start")
+    drill.outbox.sql("alter sequence moves_nth_seq restart")  # The rehearsal has drawn numbers.
+    drill.set_trap(4 * PERCENT)
     drill.cutover("set", "50")
     drill.wait("all workers at work", lambda: all(map(journal.running, drill.workers)))
     for name in ("killed", "frozen"):

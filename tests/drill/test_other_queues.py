@@ -125,6 +125,10 @@ def test_half_of_the_jobs_move_and_a_rollback_returns_them(queue, relay_database
         added = "".join(f'{key} = {{ sql = "{text}" }}\n' for key, text in ADDED_KEYS[queue].items())
         # Its due time is in the payload, so no trigger can delay a job.
         added += 'head_start_by = "reservation"\n' if queue is other_queues.dramatiq_pg else ""
+        if queue in (other_queues.db_scheduler, other_queues.prisma):
+            # The application chooses its ids, so it could upsert a job. These two do not.
+            assert "upsert" in " ".join(plan["questions"])
+            added += 'head_start_by = "delay"\n'
         configuration = plan["configuration"].replace("\n[cutover.", f"{added}\n[cutover.")
         shop.owner.configure(configuration.replace("${REDIS_URL}", proxy.url(redis_url)))
         assert "head start" not in shop.start(50)
@@ -186,6 +190,7 @@ def test_half_of_the_jobs_of_a_table_with_only_a_lease_move(relay_database_url, 
             kind_is = "send_receipt"
             otherwise = "raw"
             locked_until = "lock"
+            head_start_by = "delay"
             [cutover.jobs]
         """)
         assert "head start" not in shop.start(50)

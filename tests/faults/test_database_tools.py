@@ -83,9 +83,10 @@ def test_an_event_trigger_that_fails_stops_no_sink_and_is_named(outbox, body):
     cutover.drain()
     # As if days had passed: no table is there for today, and one is overdue.
     recent = outbox.sql(DAILY_TABLES)
+    outbox.sql("select relay.make_history_table('main', (now() at time zone 'UTC')::date - 9)")
     outbox.sql(
         "create temp table old as table relay.history_batches; update old set delivered_at = now() - interval '9 days';"
-        " insert into relay.history_batches table old"
+        " delete from relay.history_batches; insert into relay.history_batches table old"
     )
     outbox.sql(f"drop table {', '.join(table for (table,) in recent)}")
     outbox.sql(EVENT_TRIGGER.format(body=body))
@@ -110,7 +111,7 @@ def test_an_event_trigger_that_fails_stops_no_sink_and_is_named(outbox, body):
 
     outbox.sql("drop event trigger log_ddl")
     outbox.sql("select relay.keep_history(), relay.keep_ledger()")
-    assert len(outbox.sql(DAILY_TABLES)) == 3, "the history's"
+    assert outbox.sql(DAILY_TABLES) == []
     assert (outbox.count(table="history"), outbox.count(table="ledger")) == (5, 5)
 
 

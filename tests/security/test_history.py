@@ -14,11 +14,12 @@ insert into relay.history_batches (sink, claimed_at, delivered_at, worker, bytes
                                    payloads, bodies, headers, max_attempts, created_ats, transactions)
 values (%s, now(), now() - interval '3 days', '', 0, '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}')
 """
+MAKE_DAY = "select relay.make_history_table(%s, (now() at time zone 'UTC')::date - 3)"
 DAYS = "select inhrelid::regclass::text from pg_inherits where inhparent = 'relay.history_batches'::regclass"
 
 
 def test_a_writer_reaches_neither_history_nor_replays(world: World) -> None:
-    world.owner.execute(BATCH, ["a"])
+    world.owner.execute(MAKE_DAY, ["a"])
     ((day,),) = world.rows(DAYS)
     tables = ("relay.history", "relay.history_batches", day, "relay.replays")
     with world.connect("writer") as conn:
@@ -29,8 +30,11 @@ def test_a_writer_reaches_neither_history_nor_replays(world: World) -> None:
 
 def test_a_worker_gets_no_code_run_and_no_other_table_dropped(world: World) -> None:
     own = f"{world.names['worker']}.history_20000101_a_0cc175b9"
+    sink = "x\"'); create table public.owned (); --"
+    world.owner.execute(MAKE_DAY, [sink])
     with world.connect("worker") as conn:
-        conn.execute(BATCH, ["x\"'); create table public.owned (); --"])
+        conn.execute(BATCH, [sink])
+        conn.execute(BATCH, [f"{sink} without a table"])
         ((day,),) = world.rows(DAYS)
         for text in (
             f"drop table {day}",

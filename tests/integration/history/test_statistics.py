@@ -30,6 +30,8 @@ select id, sink, shard, kind, key, payload, body, headers, message_id, 1, dedupe
 insert into relay.stuck_keys (sink, key_hash, key, upto, reason, destination)
 select sink, id, key, id, key, key from relay.outbox
     on conflict do nothing;
+select relay.make_history_table('day' || (select count(*) from relay.history_batches),
+                                (now() at time zone 'UTC')::date);
 insert into relay.history_batches (sink, claimed_at, worker, bytes, ids, message_ids, kinds, keys, payloads, bodies,
                                    headers, max_attempts, created_ats, transactions, destinations, failures)
 select 'day' || (select count(*) from relay.history_batches), now(), 'w', 1, array[id], array[message_id], array[kind],

@@ -46,7 +46,7 @@ TIMES = {
         "coalesce(due, made)",
     ),
     "in where": ("timestamptz(0) default now()", 'run_at = "due"\nwhere = "due <= now()"', "due"),
-    "lease": ("timestamptz", 'locked_until = "due"\nkey = { sql = "id % 2" }', "due"),
+    "lease": ("timestamptz", 'head_start_by = "delay"\nlocked_until = "due"\nkey = { sql = "id % 2" }', "due"),
 }
 """A column, its keys, and the time that a worker reads from it."""
 
