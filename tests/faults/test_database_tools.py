@@ -91,9 +91,6 @@ def test_an_event_trigger_that_fails_stops_no_sink_and_is_named(outbox, body):
     outbox.sql(f"drop table {', '.join(table for (table,) in recent)}")
     outbox.sql(EVENT_TRIGGER.format(body=body))
     with outbox.relay() as relay:
-        cutover.add(5)
-        wait_until(lambda: outbox.count(table="ledger") == 5 and outbox.is_empty(), timeout=60)
-        wait_until(lambda: outbox.count(table="history") == 5, what="five new messages, and not the old one")
 
         def is_named():
             findings = json.loads(outbox.run_relay("doctor", "--json").stdout)["findings"]
@@ -101,6 +98,9 @@ def test_an_event_trigger_that_fails_stops_no_sink_and_is_named(outbox, body):
 
         # After a failed statement, the relay is not listed until it has registered its new connection.
         wait_until(is_named, timeout=60, what="the doctor naming the trigger")
+        cutover.add(5)
+        wait_until(lambda: outbox.count(table="ledger") == 5 and outbox.is_empty(), timeout=60)
+        wait_until(lambda: outbox.count(table="history") == 5, what="five new messages, and not the old one")
         wait_until(lambda: all(relay.events(f"{name}_upkeep_failed") for name in ("history", "ledger")))
         reasons = [relay.events(f"{name}_upkeep_failed")[0]["reason"] for name in ("history", "ledger")]
     outbox.configure({"other": {}, "main": {"history": "1d"}}, applied=False)
