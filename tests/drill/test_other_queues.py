@@ -125,8 +125,8 @@ def test_half_of_the_jobs_move_and_a_rollback_returns_them(queue, relay_database
         added = "".join(f'{key} = {{ sql = "{text}" }}\n' for key, text in ADDED_KEYS[queue].items())
         # Its due time is in the payload, so no trigger can delay a job.
         added += 'head_start_by = "reservation"\n' if queue is other_queues.dramatiq_pg else ""
-        if queue in (other_queues.db_scheduler, other_queues.prisma):
-            # The application chooses its ids, so it could upsert a job. These two do not.
+        if queue is not other_queues.dramatiq_pg:
+            # The application chooses its ids, so it could upsert a job. These ones use each id once.
             assert "upsert" in " ".join(plan["questions"])
             added += 'head_start_by = "delay"\n'
         configuration = plan["configuration"].replace("\n[cutover.", f"{added}\n[cutover.")
