@@ -1,27 +1,29 @@
 -- Claims: how a worker takes messages. Run by relay/claims/. The other half is settle.sql.
 --
--- The functions relay.claim_rows and relay.claim_shards do the work; functions/claim.sql explains them. Each call first settles the
--- claim with the token `ended`, unless that is null.
+-- The functions relay.take_rows and relay.take_shards do the work; functions/take.sql explains them. claim_rows and claim_shards
+-- first settle the claim with the token `ended`, unless that is null.
 
--- name: settle_and_bounds
-json_build_object('settled', ({settle/settle_delivered}), 'returned_after', %(returned_after)s::bigint, 'stuck_since', %(stuck_since)s::bigint)
+-- name: first_arguments
+%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s, %(stop_if_prioritized)s,
+%(server)s::timestamptz, %(since)s::bigint, %(older_xids)s::bigint[], %(returned_after)s::bigint
 
 -- name: claim_rows
-select *
-  from relay.claim_rows(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s,
-                        %(stop_if_prioritized)s, %(server)s::timestamptz, %(since)s::bigint, %(older_xids)s::bigint[],
-                        {claims/settle_and_bounds}, %(after)s::bigint, %(with_returned)s, %(chosen)s::tid[])
+select * from relay.take_rows({claims/first_arguments}, %(after)s::bigint, %(chosen)s::tid[], settled => ({settle/settle_delivered}))
 
 -- name: claim_shards
 select *
-  from relay.claim_shards(%(token)s, %(sink)s, %(worker)s, %(lease)s::float8, %(messages)s::integer, %(bytes)s::bigint, %(without_data)s,
-                          %(stop_if_prioritized)s, %(server)s::timestamptz, %(since)s::bigint, %(older_xids)s::bigint[],
-                          {claims/settle_and_bounds}, %(watermarks)s, %(watermarks_of)s::float8, %(wanted)s::integer,
-                          %(skip_shards)s::smallint[], %(shards)s::smallint[], %(max_ids)s::bigint[],
-                          %(max_id_by_key)s::jsonb)
+  from relay.take_shards({claims/first_arguments}, %(stuck_since)s::bigint, %(watermarks)s, %(watermarks_of)s::float8,
+                         %(max_shards)s::integer, %(skip_shards)s::smallint[], %(shared_claims)s::uuid[], %(skip_keys)s::jsonb,
+                         %(skip_ids)s::bigint[], settled => ({settle/settle_delivered}))
+
+-- name: claim_given_shards
+select *
+  from relay.take_shards({claims/first_arguments}, %(stuck_since)s::bigint, %(watermarks)s, %(watermarks_of)s::float8,
+                         only_shards => %(shards)s::smallint[], max_ids => %(max_ids)s, max_id_by_key => %(max_id_by_key)s::jsonb,
+                         only_max_ids => %(only_max_ids)s)
 
 -- name: claim_rows_regrouped
--- The same two, if the settled messages are parts of claims. See settle_delivered_regrouped in settle.sql.
+-- As claim_rows, if the settled messages are parts of claims. See settle_delivered_regrouped in settle.sql.
 {settle/regrouping}
 {claims/claim_rows} where (table regrouped)
 
@@ -83,7 +85,7 @@ select least((select o.id - 1
  order by slice.nth
 
 -- name: lock_shards
--- Lock shards until the transaction ends, as relay.claim_shards does. The start time identifies the server.
+-- Lock shards until the transaction ends, as relay.take_shards does. The start time identifies the server.
 select shard, pg_try_advisory_xact_lock(hashtext('relay shard of ' || %(sink)s), shard) as is_locked,
        date_part('epoch', pg_postmaster_start_time())
   from unnest(%(shards)s::integer[]) as shard

@@ -47,7 +47,7 @@ with found as materialized (
 )
 select found.nth, m.*
   from found
- cross join lateral relay.read_claimed(%(sink)s, array[found.place], null, %(ordered)s) m
+ cross join lateral relay.read_batch(%(sink)s, array[found.place], false, false, %(ordered)s, %(ordered)s) m
  order by found.id
 
 -- name: waiting

@@ -801,6 +801,12 @@ begin
 end
 $$;
 
+CREATE FUNCTION relay.common_length(ids bigint[], other_ids bigint[]) RETURNS integer
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN (SELECT (min(pair.nth) - 1) FROM UNNEST(common_length.ids, common_length.other_ids) WITH ORDINALITY pair(id, other_id, nth) WHERE (pair.id IS DISTINCT FROM pair.other_id));
+
+COMMENT ON FUNCTION relay.common_length(ids bigint[], other_ids bigint[]) IS 'The number of ids before two lists first differ; null if they are equal.';
+
 CREATE FUNCTION relay.compile_routes() RETURNS void
     LANGUAGE plpgsql SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -946,6 +952,12 @@ $route$, v_bucket, v_sinks, coalesce(v_shards, '0'),
 end
 $_$;
 
+CREATE FUNCTION relay.cut_by_size(weights double precision[], max_bytes bigint) RETURNS integer
+    LANGUAGE sql IMMUTABLE PARALLEL SAFE
+    RETURN (SELECT GREATEST(count(*), (1)::bigint) AS "greatest" FROM (SELECT sum(weight.weight) OVER (ROWS UNBOUNDED PRECEDING) AS total FROM unnest(cut_by_size.weights) weight(weight)) so_far WHERE (so_far.total <= (cut_by_size.max_bytes)::double precision));
+
+COMMENT ON FUNCTION relay.cut_by_size(weights double precision[], max_bytes bigint) IS 'How many of the first messages with these weights make a batch; at least one.';
+
 CREATE FUNCTION relay.dedupe_kind(kind text, headers jsonb) RETURNS text
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN CASE WHEN ((headers ->> 'relay.dedupe'::text) = 'kind'::text) THEN kind ELSE NULL::text END;
@@ -1080,6 +1092,18 @@ CREATE FUNCTION relay.first_delivery(consumer text, message_id text) RETURNS boo
     RETURN relay.first_delivery(consumer, message_id, '30 days'::interval);
 
 COMMENT ON FUNCTION relay.first_delivery(consumer text, message_id text) IS 'Record a message id for a consumer in the caller''s transaction, for at least 30 days. False: it is a duplicate.';
+
+CREATE FUNCTION relay.first_prioritized(sink text) RETURNS TABLE(id bigint)
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ SELECT o.id
+    FROM relay.outbox o
+   WHERE ((o.run_at IS NULL) AND ((o.priority <> 'normal'::text) OR (o.fair_group IS NOT NULL)) AND ((o.sink COLLATE "C") = first_prioritized.sink))
+   ORDER BY (COALESCE(o.priority, 'normal'::text) COLLATE "C")
+  LIMIT 1;
+END;
+
+COMMENT ON FUNCTION relay.first_prioritized(sink text) IS 'One ready message of the sink that has a priority or a group; no row if none has.';
 
 CREATE TABLE relay.stuck_keys (
     sink text NOT NULL,
@@ -1274,6 +1298,33 @@ end
 $_$;
 
 COMMENT ON FUNCTION relay.hold_of(sink text, kind text, key text, headers jsonb) IS 'A hold in force that matches a message, found by index; null = there is none.';
+
+CREATE FUNCTION relay.holds_of(sink text, ctids tid[]) RETURNS jsonb
+    LANGUAGE plpgsql STABLE
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+#variable_conflict use_variable
+begin
+  return (
+    with holds as materialized (
+      select h.id, relay.like_of(h.kind) as kind_like, h.key, h.header, h.header_values
+        from relay.holds h
+       where h.until > statement_timestamp() and coalesce(h.sink, sink) = sink
+       limit 100
+    )
+    select jsonb_object_agg(message.id, message.hold)
+      from (select o.id, case when (select count(*) = 100 from holds) then relay.hold_of(sink, o.kind, o.key, o.headers)
+                              else (select h.id from holds h
+                                     where relay.matches(o.kind, o.key, o.headers, h.kind_like, h.key, h.header, h.header_values)
+                                     limit 1) end as hold
+              from relay.outbox o
+             where o.ctid = any(ctids)
+            offset 0) message
+     where message.hold is not null);
+end
+$$;
+
+COMMENT ON FUNCTION relay.holds_of(sink text, ctids tid[]) IS 'By the id of each message at these ctids that is on hold, the id of one of its holds.';
 
 CREATE TABLE relay.claims (
     token uuid NOT NULL,
@@ -2101,6 +2152,22 @@ $_$;
 
 COMMENT ON FUNCTION relay.publish_with_priority(kind text, payload json, priority text, key text, headers jsonb, message_id uuid, sink text, expires_at timestamp with time zone) IS 'As relay.publish, with the priority as its third argument.';
 
+CREATE FUNCTION relay.send_limit(sink text, key text) RETURNS TABLE(id bigint)
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ SELECT k.upto
+    FROM relay.stuck_keys k
+   WHERE ((k.sink = send_limit.sink) AND (k.key_hash = relay.hash_of(send_limit.key, NULL::uuid)) AND (k.key = send_limit.key));
+END;
+
+COMMENT ON FUNCTION relay.send_limit(sink text, key text) IS 'The id up to which a stuck key may be sent; no row if the key is not stuck.';
+
+CREATE FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) RETURNS bigint
+    LANGUAGE sql STABLE PARALLEL SAFE
+    RETURN (CASE WHEN stored THEN ((COALESCE(octet_length(body), pg_column_size(payload)))::bigint + COALESCE(pg_column_size(headers), 0)) ELSE ((COALESCE(octet_length(body), CASE WHEN (pg_column_compression(payload) IS NULL) THEN pg_column_size(payload) ELSE octet_length((payload)::text) END))::bigint + COALESCE(octet_length((headers)::text), 0)) END + COALESCE(octet_length(key), 0));
+
+COMMENT ON FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) IS 'The bytes of a message. With "stored", as it is stored: that needs no decompression.';
+
 CREATE TABLE relay.holds (
     id bigint NOT NULL,
     sink text,
@@ -2139,6 +2206,73 @@ COMMENT ON COLUMN relay.holds.role IS 'Who made it.';
 COMMENT ON COLUMN relay.holds.since IS 'Since when.';
 
 COMMENT ON COLUMN relay.holds.until IS 'When it ends. Relays then release its messages, and delete this row.';
+
+CREATE FUNCTION relay.read_batch(sink text, ctids tid[], is_unread boolean, without_data boolean, is_ordered boolean, has_stuck_keys boolean) RETURNS SETOF relay.claimed_message
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ SELECT o.ctid,
+     o.id,
+         CASE
+             WHEN (NOT read_batch.is_unread) THEN o.kind
+             ELSE NULL::text
+         END AS "case",
+         CASE
+             WHEN (NOT read_batch.is_unread) THEN o.key
+             ELSE NULL::text
+         END AS "case",
+         CASE
+             WHEN (NOT read_batch.is_unread) THEN o.payload
+             ELSE NULL::json
+         END AS "case",
+         CASE
+             WHEN (NOT read_batch.is_unread) THEN o.body
+             ELSE NULL::bytea
+         END AS "case",
+         CASE
+             WHEN (NOT read_batch.is_unread) THEN o.headers
+             ELSE NULL::jsonb
+         END AS "case",
+     o.message_id,
+         CASE
+             WHEN (o.attempts > 0) THEN (LEAST(o.attempts, 2147483646) + 1)
+             ELSE NULL::integer
+         END AS "case",
+     o.created_at,
+     o.prior_tokens,
+     o.max_attempts,
+     o.deaths,
+         CASE
+             WHEN read_batch.is_unread THEN relay.size_of(o.key, o.payload, o.body, o.headers, read_batch.without_data)
+             ELSE NULL::bigint
+         END AS "case",
+     o.destination,
+     ((( SELECT relay.holds_of(read_batch.sink, read_batch.ctids) AS holds_of
+            FROM relay.holds h
+           WHERE ((h.until > statement_timestamp()) AND (COALESCE(h.sink, read_batch.sink) = read_batch.sink))
+          LIMIT 1) ->> (o.id)::text))::bigint AS int8,
+         CASE
+             WHEN (o.expires_at <= ( SELECT clock_timestamp() AS clock_timestamp)) THEN true
+             ELSE NULL::boolean
+         END AS "case",
+         CASE
+             WHEN ((o.due_at > o.created_at) AND (o.last_error IS NULL)) THEN o.due_at
+             ELSE NULL::timestamp with time zone
+         END AS "case",
+         CASE
+             WHEN read_batch.is_ordered THEN o.shard
+             ELSE NULL::smallint
+         END AS "case",
+         CASE
+             WHEN (read_batch.has_stuck_keys AND (o.key IS NOT NULL)) THEN ( SELECT k.id
+                FROM relay.send_limit(read_batch.sink, o.key) k(id))
+             ELSE NULL::bigint
+         END AS "case",
+     NULL::json AS "json"
+    FROM relay.outbox o
+   WHERE (o.ctid = ANY (read_batch.ctids));
+END;
+
+COMMENT ON FUNCTION relay.read_batch(sink text, ctids tid[], is_unread boolean, without_data boolean, is_ordered boolean, has_stuck_keys boolean) IS 'The messages at these ctids, as a claim returns them.';
 
 CREATE FUNCTION relay.read_messages(sink text, places tid[], unread bigint, ordered boolean, has_stuck_keys boolean) RETURNS SETOF relay.claimed_message
     LANGUAGE sql STABLE
@@ -2696,7 +2830,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 44$$;
+    AS $$select 45$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -2866,11 +3000,15 @@ CREATE FUNCTION relay.shard_of(key text, message_id uuid, shards integer) RETURN
 
 COMMENT ON FUNCTION relay.shard_of(key text, message_id uuid, shards integer) IS 'Shard of a message in a sink with so many shards; 0 in an unordered sink.';
 
-CREATE FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) RETURNS bigint
-    LANGUAGE sql STABLE PARALLEL SAFE
-    RETURN (CASE WHEN stored THEN ((COALESCE(octet_length(body), pg_column_size(payload)))::bigint + COALESCE(pg_column_size(headers), 0)) ELSE ((COALESCE(octet_length(body), CASE WHEN (pg_column_compression(payload) IS NULL) THEN pg_column_size(payload) ELSE octet_length((payload)::text) END))::bigint + COALESCE(octet_length((headers)::text), 0)) END + COALESCE(octet_length(key), 0));
+CREATE FUNCTION relay.shards_if_running(sink text) RETURNS TABLE(shards integer)
+    LANGUAGE sql STABLE
+    BEGIN ATOMIC
+ SELECT s.shards
+    FROM relay.sinks s
+   WHERE ((s.name = shards_if_running.sink) AND (s.paused_at IS NULL) AND (NOT s.resharding));
+END;
 
-COMMENT ON FUNCTION relay.size_of(key text, payload json, body bytea, headers jsonb, stored boolean) IS 'The bytes of a message. With "stored", as it is stored: that needs no decompression.';
+COMMENT ON FUNCTION relay.shards_if_running(sink text) IS 'The number of shards of a sink, 0 if it is unordered; no row while it is paused or resharded.';
 
 CREATE FUNCTION relay.stamp_returned() RETURNS trigger
     LANGUAGE plpgsql SECURITY DEFINER
@@ -3082,6 +3220,282 @@ $$;
 
 COMMENT ON FUNCTION relay.take_allowance(sink text, messages integer, rate double precision, burst double precision, slow_start double precision, has_window boolean, depth integer, shares json, after bigint) IS 'Charge a claimed batch to the rate and the window of its sink. False if it does not fit.';
 
+CREATE FUNCTION relay.take_rows(token uuid, sink text, worker text, lease_seconds double precision, max_messages integer, max_bytes bigint, without_data boolean, stop_if_prioritized boolean, server timestamp with time zone, since bigint, older_xids bigint[], returned_after bigint, after bigint, chosen tid[] DEFAULT NULL::tid[], settled json DEFAULT NULL::json) RETURNS SETOF relay.claimed_message
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    SET enable_sort TO 'off'
+    SET jit TO 'off'
+    SET extra_float_digits TO '1'
+    SET plan_cache_mode TO 'force_generic_plan'
+    SET work_mem TO '64MB'
+    AS $$
+#variable_conflict use_variable
+declare
+  v_at constant timestamptz := clock_timestamp();
+  v_first bigint;
+  v_is_running boolean;
+  v_has_turns boolean;
+  v_known uuid[];
+  v_claimed bigint[];
+  v_ctids tid[];
+  v_ids bigint[];
+  v_weights float8[];
+  v_bytes float8;
+  v_length integer;
+  v_last relay.claimed_message;
+begin
+  -- A try is repeated if other workers took all its rows first.
+  for v_try in 1 .. 10 loop
+    exit when settled ->> 'ended' = 'false';
+
+    -- 1. See whether anything is ready. In a steady flow, most calls end here.
+    if chosen is null then
+      select r.id, (select o.id from relay.outbox o
+                     where o.sink = sink and o.shard = 0 and o.run_at is null and o.id > after
+                     order by o.id
+                     limit 1)
+        into returned_after, v_first
+        from relay.returned_after(sink, server, since, older_xids, returned_after) r;
+      exit when v_first is null and returned_after >= after;
+    end if;
+    if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+      raise exception using errcode = 'active_sql_transaction',
+        message = 'relay.take_rows: expected isolation level read committed, got ' || current_setting('transaction_isolation');
+    end if;
+
+    -- 2. Read which messages are in claims. Whoever pauses the sink sees by the lock that a claim is under way, and waits for it.
+    lock table relay.claims in row exclusive mode;
+    with claims as materialized (
+      select c.token, c.ids from relay.open_claims(server, since, older_xids) c where c.sink = sink collate "C"
+    )
+    select array(select c.token from claims c),
+           array(select id from (select unnest(c.ids) as id from claims c) claimed where id > least(after, returned_after)),
+           (select s.shards = 0 from relay.shards_if_running(sink) s),
+           stop_if_prioritized and exists (select from relay.first_prioritized(sink))
+      into v_known, v_claimed, v_is_running, v_has_turns;
+    exit when v_has_turns or v_is_running is not true;
+
+    -- 3. Lock the rows of free messages. The planner takes an array for small, and so hashes the claimed ids.
+    v_ctids := '{}';
+    if chosen is not null then
+      v_ctids := array(
+        select o.ctid
+          from unnest(chosen) as wanted (ctid)
+         cross join lateral (select r.ctid from relay.outbox r
+                              where r.ctid = wanted.ctid and case when r.run_at is null then r.sink = sink and r.shard = 0 end
+                                and r.id not in (select unnest(v_claimed))
+                                for update skip locked) o
+         limit max_messages);
+    elsif returned_after < after then
+      v_ctids := array(
+        select r.ctid from relay.outbox r
+         where r.sink = sink and r.shard = 0 and r.run_at is null and r.due_at is not null and r.id > returned_after and r.id <= after
+           and r.id not in (select unnest(v_claimed))
+         order by r.id
+         limit max_messages
+           for update skip locked);
+    end if;
+    if v_first is not null then
+      v_ctids := v_ctids || array(
+        select r.ctid from relay.outbox r
+         where r.sink = sink and r.shard = 0 and r.run_at is null and r.id >= v_first and r.id not in (select unnest(v_claimed))
+         order by r.id
+         limit max_messages - cardinality(v_ctids)
+           for update skip locked);
+    end if;
+    exit when v_ctids = '{}';
+
+    -- 4. Look again. Another claim of these rows held their locks until it was visible, so this younger snapshot shows it.
+    select array_agg(free.ctid), array_agg(free.id), array_agg(free.weight), sum(free.weight)
+      into v_ctids, v_ids, v_weights, v_bytes
+      from unnest(v_ctids) as locked (ctid)
+     cross join lateral (
+           select o.ctid, o.id, relay.weight_of(o.key, o.payload, o.body, o.headers, o.deaths, without_data) as weight
+             from relay.outbox o
+            where o.ctid = locked.ctid
+           offset 0) free
+     where free.id not in (select unnest(c.ids) from relay.open_claims(server, since, older_xids) c
+                            where c.sink = sink collate "C" and c.token <> all (v_known))
+       and (select s.shards = 0 from relay.shards_if_running(sink) s);
+    continue when v_ids is null;
+
+    -- 5. Cut the batch, claim it, and return it.
+    if v_bytes > max_bytes then
+      v_length := relay.cut_by_size(v_weights, max_bytes);
+      v_ctids := v_ctids[:v_length];
+      v_ids := v_ids[:v_length];
+    end if;
+    insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
+    values (token, sink, worker, v_at, clock_timestamp() + make_interval(secs => lease_seconds), v_ids);
+    return query select * from relay.read_batch(sink, v_ctids, v_weights[1] > max_bytes, without_data, false, false);
+    exit;
+  end loop;
+  v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns is true,
+                                    'seconds', date_part('epoch', clock_timestamp() - v_at),
+                                    'server', date_part('epoch', pg_postmaster_start_time()),
+                                    'last_id', coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0));
+  return next v_last;
+end
+$$;
+
+COMMENT ON FUNCTION relay.take_rows(token uuid, sink text, worker text, lease_seconds double precision, max_messages integer, max_bytes bigint, without_data boolean, stop_if_prioritized boolean, server timestamp with time zone, since bigint, older_xids bigint[], returned_after bigint, after bigint, chosen tid[], settled json) IS 'Claim messages of an unordered sink, and return them.';
+
+CREATE FUNCTION relay.take_shards(token uuid, sink text, worker text, lease_seconds double precision, max_messages integer, max_bytes bigint, without_data boolean, stop_if_prioritized boolean, server timestamp with time zone, since bigint, older_xids bigint[], returned_after bigint, stuck_since bigint, watermarks bigint[], watermarks_of double precision, max_shards integer DEFAULT NULL::integer, skip_shards smallint[] DEFAULT '{}'::smallint[], shared_claims uuid[] DEFAULT '{}'::uuid[], skip_keys jsonb DEFAULT NULL::jsonb, skip_ids bigint[] DEFAULT NULL::bigint[], only_shards smallint[] DEFAULT NULL::smallint[], max_ids bigint[] DEFAULT NULL::bigint[], max_id_by_key jsonb DEFAULT NULL::jsonb, only_max_ids boolean DEFAULT false, settled json DEFAULT NULL::json) RETURNS SETOF relay.claimed_message
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'off'
+    SET enable_sort TO 'off'
+    SET jit TO 'off'
+    SET extra_float_digits TO '1'
+    SET plan_cache_mode TO 'force_generic_plan'
+    SET work_mem TO '64MB'
+    AS $$
+#variable_conflict use_variable
+declare
+  v_at constant timestamptz := clock_timestamp();
+  v_server constant float8 := date_part('epoch', pg_postmaster_start_time());
+  v_last_id constant bigint := coalesce(pg_sequence_last_value('relay.outbox_id_seq'), 0);
+  v_free smallint[] := only_shards;
+  v_has_turns boolean;
+  v_next integer := 1;
+  v_locked smallint[];
+  v_each integer;
+  v_has_switch boolean;
+  v_last relay.claimed_message;
+begin
+  if watermarks_of <> v_server or v_last_id < any (watermarks) then
+    watermarks := '{}';
+  end if;
+
+  -- 1. List the free shards that have messages, the oldest first. In a steady flow, most calls find none.
+  if settled ->> 'ended' = 'false' then
+    v_free := null;
+  elsif only_shards is null then
+    with returned (after) as materialized (select r.id from relay.returned_after(sink, server, since, older_xids, returned_after) r)
+    select array_agg(ready.shard order by ready.id) into v_free
+      from (select slice.shard,
+                   least((select o.id from relay.outbox o
+                           where o.sink = sink and o.shard = slice.shard and o.run_at is null
+                             and o.id > coalesce(watermarks[slice.shard + 1], 0)
+                             and (skip_keys is null or not coalesce(skip_keys ? o.key, o.id = any(skip_ids)))
+                           order by o.id
+                           limit 1),
+                         case when (table returned) < watermarks[slice.shard + 1]
+                              then (select o.id from relay.outbox o
+                                     where o.sink = sink and o.shard = slice.shard and o.run_at is null and o.due_at is not null
+                                       and o.id > (table returned)
+                                       and (skip_keys is null or not coalesce(skip_keys ? o.key, o.id = any(skip_ids)))
+                                     order by o.id
+                                     limit 1) end) as id
+              from generate_series(0, (select s.shards - 1 from relay.shards_if_running(sink) s)) as slice (shard)
+             where slice.shard <> all (skip_shards)
+               and slice.shard <> all (array(select unnest(c.shards) from relay.open_claims(server, since, older_xids) c
+                                              where c.sink = sink collate "C" and c.token <> all (shared_claims)))
+            offset 0) ready
+     where ready.id is not null;
+  end if;
+  if v_free is not null and stop_if_prioritized then
+    v_has_turns := exists (select from relay.first_prioritized(sink));
+  end if;
+
+  -- The following steps are repeated with further shards if other workers took all these first.
+  while v_next <= cardinality(v_free) and v_has_turns is not true loop
+    if current_setting('transaction_isolation') not in ('read committed', 'read uncommitted') then
+      raise exception using errcode = 'active_sql_transaction',
+        message = 'relay.take_shards: expected isolation level read committed, got ' || current_setting('transaction_isolation');
+    end if;
+
+    -- 2. Lock shards. One that another worker is claiming is skipped, so there is no deadlock.
+    v_locked := '{}';
+    while v_next <= cardinality(v_free) and cardinality(v_locked) is distinct from max_shards loop
+      if pg_try_advisory_xact_lock(hashtext('relay shard of ' || sink), v_free[v_next]) then
+        v_locked := v_locked || v_free[v_next];
+      elsif only_shards is not null then
+        v_locked := v_locked || null::smallint;  -- It keeps its place, as its id does in `max_ids`.
+      end if;
+      v_next := v_next + 1;
+    end loop;
+    exit when v_locked = '{}';
+    v_each := case when only_max_ids then 1 when only_shards is not null then max_messages
+                   else max_messages / cardinality(v_locked) + 1 end;
+
+    -- 3. Read, claim and return their first messages. Another worker holds a shard's lock until its claim is visible, and this
+    -- snapshot is younger than our lock. So a shard that is in no claim by now is ours, and what its last owner delivered is gone.
+    -- It must be one statement: the rows are not locked, and the same snapshot must show how far a stuck key may be sent.
+    return query
+    with returned (after) as materialized (
+      select r.id from relay.returned_after(sink, server, since, older_xids, returned_after) r
+    ), stuck (has_keys) as materialized (
+      select exists (select from relay.first_stuck_keys(sink, server, stuck_since, older_xids))
+    ), oldest as materialized (
+      select o.ctid, o.id, slice.shard, relay.weight_of(o.key, o.payload, o.body, o.headers, o.deaths, without_data) as weight,
+             -- Such a message is returned, to be parked, but is not part of the claim. `Row.must_wait` repeats this comparison.
+             case when o.key is not null and (table stuck) then (select o.id > k.id from relay.send_limit(sink, o.key) k) end as must_wait
+        from (select given.shard, coalesce(max_ids[given.nth], 9223372036854775807) as max_id,
+                     case when only_max_ids then max_ids[given.nth] - 1 else coalesce(watermarks[given.shard + 1], 0) end as watermark
+                from unnest(v_locked) with ordinality as given (shard, nth)
+               where given.shard < (select s.shards from relay.shards_if_running(sink) s)
+                 and given.shard <> all (array(select unnest(c.shards) from relay.open_claims(server, since, older_xids) c
+                                                where c.sink = sink collate "C" and c.token <> all (shared_claims)))
+              offset 0) slice
+       cross join lateral (
+             (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
+                from relay.outbox r
+               where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.due_at is not null
+                 and r.id > (table returned) and r.id <= least(slice.watermark, slice.max_id)
+                 and not only_max_ids and (table returned) < slice.watermark
+                 and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id = any(skip_ids)))
+                 and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
+               order by r.id
+               limit v_each)
+             union all
+             (select r.ctid, r.id, r.key, r.payload, r.body, r.headers, r.deaths
+                from relay.outbox r
+               where r.sink = sink and r.shard = slice.shard and r.run_at is null and r.id > slice.watermark and r.id <= slice.max_id
+                 and (skip_keys is null or not coalesce(skip_keys ? r.key, r.id = any(skip_ids)))
+                 and (max_id_by_key is null or r.id <= (max_id_by_key ->> relay.hash_of(r.key, r.message_id)::text)::bigint)
+               order by r.id
+               limit v_each)
+             order by id
+             limit v_each) o
+       limit max_messages
+    ), batch as materialized (
+      select kept.shard, array_agg(kept.ctid) as ctids, array_agg(kept.id) filter (where kept.must_wait is not true) as ids,
+             bool_or(kept.weight > max_bytes) as is_unread
+        from (select * from oldest
+               limit (select least(case when sum(f.weight) > max_bytes then relay.cut_by_size(array_agg(f.weight), max_bytes) end,
+                                   case when only_max_ids then relay.common_length(array_agg(f.id), max_ids) end)
+                        from oldest f)) kept
+       group by kept.shard
+    ), claim as (
+      insert into relay.claims (token, sink, shards, counts, worker, claimed_at, locked_until, ids)
+      select token, sink, array_agg(b.shard), array_agg(coalesce(cardinality(b.ids), 0)), worker, v_at,
+             clock_timestamp() + make_interval(secs => lease_seconds), array(select unnest(part.ids) from batch part)
+        from batch b
+      having count(*) > 0
+    )
+    select m.*
+      from (select array(select unnest(b.ctids) from batch b) as ctids, (select b.is_unread from batch b limit 1) as is_unread,
+                   (table stuck) as has_stuck_keys
+            offset 0) taken
+     cross join lateral relay.read_batch(sink, taken.ctids, taken.is_unread, without_data, true, taken.has_stuck_keys) m;
+    if found then
+      -- This snapshot is younger than the messages, and they are younger than their routes, so it cannot miss a sink switch.
+      v_has_switch := exists (select from relay.handovers h where h.new_sink = sink);
+      exit;
+    end if;
+  end loop;
+  v_last.facts := json_build_object('settled', settled, 'at', date_part('epoch', v_at), 'has_turns', v_has_turns is true,
+                                    'server', v_server, 'last_id', v_last_id, 'each', v_each, 'has_switch', v_has_switch);
+  return next v_last;
+end
+$$;
+
+COMMENT ON FUNCTION relay.take_shards(token uuid, sink text, worker text, lease_seconds double precision, max_messages integer, max_bytes bigint, without_data boolean, stop_if_prioritized boolean, server timestamp with time zone, since bigint, older_xids bigint[], returned_after bigint, stuck_since bigint, watermarks bigint[], watermarks_of double precision, max_shards integer, skip_shards smallint[], shared_claims uuid[], skip_keys jsonb, skip_ids bigint[], only_shards smallint[], max_ids bigint[], max_id_by_key jsonb, only_max_ids boolean, settled json) IS 'Claim shards of an ordered sink, and return their first messages.';
+
 CREATE FUNCTION relay.unclaimed(places tid[], wait boolean) RETURNS tid[]
     LANGUAGE plpgsql
     SET search_path TO 'pg_catalog', 'pg_temp'
@@ -3156,6 +3570,12 @@ end
 $$;
 
 COMMENT ON FUNCTION relay.wake_adoption() IS 'Trigger for an adopted table: tells the relays of new rows at the commit.';
+
+CREATE FUNCTION relay.weight_of(key text, payload json, body bytea, headers jsonb, deaths integer, without_data boolean) RETURNS double precision
+    LANGUAGE sql STABLE PARALLEL SAFE
+    RETURN CASE WHEN (without_data OR (deaths >= 2)) THEN 'Infinity'::double precision ELSE (relay.size_of(key, payload, body, headers, false))::double precision END;
+
+COMMENT ON FUNCTION relay.weight_of(key text, payload json, body bytea, headers jsonb, deaths integer, without_data boolean) IS 'The bytes that a message takes of its batch; infinity if it must come alone.';
 
 CREATE FUNCTION relay.withdraw(places tid[]) RETURNS void
     LANGUAGE plpgsql

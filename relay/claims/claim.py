@@ -91,7 +91,7 @@ class Row(NamedTuple):
 
     @property
     def must_wait(self) -> bool:
-        """True if the key is stuck at an earlier message. `relay.claim_shards` leaves such a row unclaimed."""
+        """True if the key is stuck at an earlier message. `relay.take_shards` leaves such a row unclaimed."""
         return self.send_limit is not None and self.id > self.send_limit
 
     def is_exhausted(self, max_attempts: int) -> bool:
@@ -115,7 +115,7 @@ class Settled(TypedDict):
 
 
 class ClaimInfo(TypedDict):
-    """The last row of a claim function's result. Only `relay.claim_shards` gives `each` and `has_switch`."""
+    """The last row of a claim function's result. Only `relay.take_shards` gives `each` and `has_switch`."""
 
     settled: Settled | None
     """The result of a settle in the same call."""
@@ -124,7 +124,7 @@ class ClaimInfo(TypedDict):
     has_turns: bool
     """True if nothing was claimed because a message has a priority or a group."""
     seconds: NotRequired[float]
-    """The time that `relay.claim_rows` took."""
+    """The time that `relay.take_rows` took."""
     server: float
     last_id: int
     """The last message id that was drawn."""
@@ -134,7 +134,7 @@ class ClaimInfo(TypedDict):
 
 
 class ClaimResult(NamedTuple):
-    """The result of `relay.claim_rows` or `relay.claim_shards`."""
+    """The result of `relay.take_rows` or `relay.take_shards`."""
 
     rows: list[Row]
     """The claimed rows, in id order. There is no claim if there are none."""

@@ -47,7 +47,7 @@ class RowQueue(Queue):
         self._watermarks.follow(self._database)
         snapshot = self._watermarks.snapshot
         scan = self._hint.start(snapshot.after[0])
-        start = {"after": scan.after, "with_returned": True, "stop_if_prioritized": self._chooser.stop_if_prioritized}
+        start = {"after": scan.after, "stop_if_prioritized": self._chooser.stop_if_prioritized}
         try:
             answer = self._claim_rows(limit, token, **start, **settle)
         except BaseException:
@@ -63,7 +63,7 @@ class RowQueue(Queue):
         return answer
 
     def _claim_rows(self, limit: int, token: UUID, **params: Any) -> ClaimResult:
-        usual = {"token": token, "messages": limit, "after": 0, "with_returned": False, "chosen": None}
+        usual = {"token": token, "messages": limit, "after": 0, "chosen": None}
         return self._call("claims/claim_rows", usual | params)
 
     def abandon(self, token: UUID) -> None:

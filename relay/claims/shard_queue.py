@@ -65,9 +65,10 @@ class ShardQueue(Queue):
         for one in found:  # The newest comes first.
             shards.setdefault(one.shard, one.id)
             keys.setdefault(one.key_hash, one.id)
-        only = {"shards": list(shards), "max_ids": Ids(shards.values()), "max_id_by_key": json.dumps(keys)}
+        only: dict[str, Any] = {"token": token, "messages": len(found), "only_max_ids": False}
+        only |= {"shards": list(shards), "max_ids": Ids(shards.values()), "max_id_by_key": json.dumps(keys)}
         self._watermarks.follow(self._database)
-        answer = self._claim_shards(len(found), token, self._watermarks.snapshot, only)
+        answer = self._claim_shards("claims/claim_given_shards", self._watermarks.snapshot, only)
         return self._claim_of(answer, token) if answer.rows else None
 
     def until_recheck(self, since: float) -> float | None:
@@ -94,8 +95,14 @@ class ShardQueue(Queue):
 
     def _claim_chosen(self, limit: int, token: UUID) -> ClaimResult | None:
         def claim_ids(wanted: Sequence[Candidate]) -> ClaimResult:
-            only = {"shards": [one.shard for one in wanted], "max_ids": Ids([one.id for one in wanted])}
-            return self._claim_shards(len(wanted), token, self._watermarks.snapshot, only, conn)
+            only: dict[str, Any] = {
+                "token": token,
+                "messages": len(wanted),
+                "only_max_ids": True,
+                "max_id_by_key": None,
+            }
+            only |= {"shards": [one.shard for one in wanted], "max_ids": Ids([one.id for one in wanted])}
+            return self._claim_shards("claims/claim_given_shards", self._watermarks.snapshot, only, conn)
 
         self._busy_shards = set()
         for _ in range(0 if self._sizer.without_data else CHOICES):
@@ -117,7 +124,9 @@ class ShardQueue(Queue):
             # The settled messages can be skipped, because the claim is made only if their settle succeeds.
             snapshot = snapshot.raised(delivered.snapshot, _last_ids(delivered))
         which = {
-            "wanted": min(self._shards_per_claim, limit),
+            "token": token,
+            "messages": limit,
+            "max_shards": min(self._shards_per_claim, limit),
             "skip_shards": list(self._busy_shards),
             "stop_if_prioritized": self._chooser.stop_if_prioritized,
         }
@@ -126,8 +135,8 @@ class ShardQueue(Queue):
             self.look_for_narrowed()  # Their keys must not be skipped for longer than they run.
         own = self._running(delivered) | self._narrowed
         # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
-        skipped = _describe(own) if own and not self._chooser.is_choosing else None
-        answer = self._claim_shards(limit, token, snapshot, settle | which | {"max_id_by_key": skipped})
+        shared = {} if self._chooser.is_choosing else own
+        answer = self._claim_shards("claims/claim_shards", snapshot, settle | which | _sharing(shared))
         has_left_shards = self._shards_per_claim < self._settings.shards and bool(own and answer.rows)
         deep = sum(count >= answer.info["each"] for count in Counter([row.shard for row in answer.rows]).values())
         if not deep:
@@ -138,7 +147,7 @@ class ShardQueue(Queue):
                 share(self._settings.shards, self._settings.workers) if 2 * len(answer.rows) > limit else deep
             )
         self._chooser.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
-        return answer._replace(snapshot=None if skipped else snapshot)
+        return answer._replace(snapshot=None if shared else snapshot)
 
     def _running(self, delivered: Claim | None) -> dict[UUID, list[_Held]]:
         """Return the messages of this worker's claims, by token, as they are once `delivered` is settled."""
@@ -151,17 +160,10 @@ class ShardQueue(Queue):
         return {token: left for token, left in rows.items() if left}
 
     def _claim_shards(
-        self,
-        limit: int,
-        token: UUID,
-        snapshot: Snapshot,
-        params: dict[str, Any],
-        conn: psycopg.Connection[Any] | None = None,
+        self, name: str, snapshot: Snapshot, params: dict[str, Any], conn: psycopg.Connection[Any] | None = None
     ) -> ClaimResult:
-        usual = {"token": token, "messages": limit, "wanted": 0, "skip_shards": None}
-        usual |= dict.fromkeys(("shards", "max_ids", "max_id_by_key"))
         watermarks = {"watermarks": Ids(snapshot.after), "watermarks_of": snapshot.server}
-        answer = self._call("claims/claim_shards", usual | watermarks | params, conn)
+        answer = self._call(name, watermarks | params, conn)
         self._watermarks.check(snapshot, answer.info["server"], answer.info["last_id"])
         return answer
 
@@ -198,13 +200,15 @@ def share(shards: int, workers: int) -> int:
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
 
 
-def _describe(claims: Mapping[UUID, Sequence[_Held]]) -> str:
-    """Return the JSON with which `relay.claim_shards` takes the shards of these claims again, without their keys."""
+def _sharing(claims: Mapping[UUID, Sequence[_Held]]) -> dict[str, Any]:
+    """Return the arguments of `relay.take_shards` that free the shards of these claims, but not their keys."""
     rows = [row for of_claim in claims.values() for row in of_claim]
     keys = {key: None for _, key in rows if key is not None}
-    ids = [number for number, key in rows if key is None]
-    tokens = [str(token) for token in claims]
-    return json.dumps({"tokens": tokens, "keys": keys, "ids": ids}, ensure_ascii=False)
+    return {
+        "shared_claims": "{" + ",".join(map(str, claims)) + "}",
+        "skip_keys": json.dumps(keys, ensure_ascii=False) if claims else None,
+        "skip_ids": Ids([number for number, key in rows if key is None]),
+    }
 
 
 def _last_ids(claim: Claim) -> dict[int, int]:

@@ -22,13 +22,13 @@ from relay.config.schedules import Schedule
 from relay.config.sources import Sources
 from relay.config.types import Bucket, Count, Frozen, Lower, Seconds, Shards, Size, Url
 from relay.config.watchdog import WatchdogSettings
+from sinks import quantities
 from sinks.base import Sink, SinkConfig, SinkOptions
 from sinks.basics.patterns import covers
 from sinks.contract.concurrency import Concurrent
 from sinks.contract.sources import Consume, Subscription
 from sinks.large_payloads.options import LargePayloads
 from sinks.large_payloads.sink import LargePayloadSink
-from sinks.quantities import format_duration
 from sinks.receipts import Consumed
 
 BUCKETS: Final = 100
@@ -115,7 +115,7 @@ class Backoff(Frozen):
     def _not_below_base(cls, longest: float, info: ValidationInfo) -> float:
         base = info.data.get("base", 0.0)
         if longest < base:
-            raise ValueError(f"at least base ({format_duration(base)})")
+            raise ValueError(f"at least base ({quantities.format_duration(base)})")
         return longest
 
 
@@ -145,6 +145,12 @@ class SinkKeys(Frozen):
 
     If it also exceeds `batch_bytes`, it is not even read, as that might exhaust the relay's memory. Brokers often allow
     less: SQS and NATS 1 MiB, Kafka 1 MB, RabbitMQ 16 MiB. Redis allows 512 MiB.
+    """
+    linger: Annotated[quantities.Seconds, Field(le=60)] = 0.0
+    """The least time between two claims of a worker, unless there is a backlog.
+
+    It trades latency for load, as `linger.ms` does in Kafka: a message waits up to this long, and a steady flow takes
+    fewer transactions. It must be at most a minute.
     """
     send_timeout: Seconds = 10.0
     """The time limit for sending one batch.
@@ -231,7 +237,7 @@ class SinkKeys(Frozen):
     def _twice_the_send_timeout(cls, lease: float, info: ValidationInfo) -> float:
         timeout = info.data.get("send_timeout", 0.0)
         if lease < 2 * timeout:
-            raise ValueError(f"at least twice send_timeout ({format_duration(2 * timeout)})")
+            raise ValueError(f"at least twice send_timeout ({quantities.format_duration(2 * timeout)})")
         return lease
 
     def ignored_keys(self) -> Mapping[str, str]:

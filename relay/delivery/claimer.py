@@ -52,19 +52,21 @@ class Claimer:
         self._unconfirmed: UUID | None = None
         """The token of a claim that was requested, and whose response was lost."""
         self._pause = Interval(0.0)
+        self._linger = Interval(queue.shared.settings.linger)
+        """It runs from a claim that has left no backlog, and no claim is made meanwhile."""
         self._took_s = 0.0
         """The seconds that the last claim took."""
 
     def claim(self, room: int) -> ActiveClaim | float | None:
         """Claim up to `room` messages, unless a settle has done that. Return None if nothing is due. If the lack of
-        room, the circuit, a rate, a window or a database error prevents the claim, return the seconds to wait.
+        room, `linger`, the circuit, a rate, a window or a database error prevents it, return the seconds to wait.
         """
         if self.knows_next:
             known, self._next, self.knows_next = self._next, None, False
             return known
         if not room:
             return LONGEST_WAIT_S
-        if self._queue.in_flight and (pause_s := self._pause.remaining):
+        if pause_s := max(self._linger.remaining, self._pause.remaining if self._queue.in_flight else 0.0):
             return pause_s
         purpose = self._recovery.next_purpose()
         continues_probe = purpose.search is not None and purpose.search.is_probe
@@ -155,6 +157,8 @@ class Claimer:
     def _received(self, claim: Claim | None, purpose: Purpose, asked_at: float) -> ActiveClaim | None:
         if claim is not None:
             self._queue.ask_for_receipts(claim)
+            if not self._queue.has_backlog:
+                self._linger.restart()
         self._unconfirmed, self._took_s = None, time.monotonic() - asked_at
         return None if claim is None else self.begin(claim, purpose, asked_at)
 
@@ -167,6 +171,6 @@ class Claimer:
     def _may_claim_ahead(self, claim: Claim, settlement: Settlement) -> bool:
         is_troubled = self._shared.unavailable or self._recovery.is_testing or self._unconfirmed is not None
         is_slow = self._took_s > SLOW_CLAIM_SHARE * self._shared.settings.lease
-        if is_troubled or is_slow or self._sender.limiter or self._next is not None:
+        if is_troubled or is_slow or self._sender.limiter or self._next is not None or self._linger.remaining:
             return False
         return self._queue.can_claim_ahead and self._queue.is_one_call(claim, settlement)

@@ -153,7 +153,7 @@ def test_a_role_that_claims_with_grants_of_its_own_keeps_claiming(release, relea
     functions = "relay.claimed_since, relay.claim_rows" if release.schema >= 35 else "relay.claimed_since"
     released.sql(f"create role {role}; grant execute on function {functions} to {role}")
     released.must(TREE, "migrate")
-    may_call = f"select has_function_privilege('{role}', 'relay.claim_rows'::regproc, 'execute')"
+    may_call = f"select has_function_privilege('{role}', 'relay.take_rows'::regproc, 'execute')"
     assert released.sql(may_call) == [(True,)]
 
 

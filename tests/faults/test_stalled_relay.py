@@ -35,7 +35,7 @@ def test_another_relay_takes_over(outbox, way, order):
     outbox.configure(order=order, batch_messages=3000, batch_bytes="32MB")
     ids = outbox.insert(3000, payload=CLOUD.padded("[1]"))
     gate = ("  return next v_last;", "  perform pg_advisory_xact_lock_shared(7); return next v_last;")
-    rewrite(outbox.url, "claim_shards" if order == "key" else "claim_rows", gate)
+    rewrite(outbox.url, "take_shards" if order == "key" else "take_rows", gate)
     with FaultProxy.before(outbox.url) as proxy, psycopg.connect(outbox.url) as holder:
         holder.execute("select pg_advisory_xact_lock(7)")
         named = {"application_name": "shop"} if "renamed" in way else {}

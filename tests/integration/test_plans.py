@@ -59,7 +59,7 @@ insert into other select generate_series(1, 100)
 HOT = {
     *("claim_rows", "lock_shards", "claim_shards", "watermarks", "sink_bounds", "raise", "poll", "regroup", "shares"),
     *("claim_rows_regrouped", "claim_shards_regrouped", "settle_delivered_regrouped"),
-    *("narrow_to_keys", "narrowed_claims"),
+    *("claim_given_shards", "narrow_to_keys", "narrowed_claims"),
     *("writers", "read_head", "read_size", "read_message", "extend_claims"),
     *("end_claim", "settle_delivered", "lock_rows", "retry", "release", "dead", "note_arrived"),
     *("stick_keys", "wait_messages", "lock_stuck_keys", "lock_due_keys", "lock_waiting", "unpark_waiting"),
@@ -140,7 +140,7 @@ def test_nor_does_a_statement_inside_a_function(relay_database_url: str, setting
         database.nested = True
         walk(database, settings)
     names = [plan.name for plan in database.plans]
-    assert names.count("claim_shards") > 3 * names.count("lock_shards") > 0
+    assert names.count("claim_given_shards") > 3 * names.count("lock_shards") > 0
     check_ways(database.plans)
     check_amounts(database.plans)
 

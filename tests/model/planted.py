@@ -40,8 +40,8 @@ END_ANY = """delete from relay.claims c where c.token = (
    order by a.token = token desc limit 1)
 """
 
-ROUTE, CLAIM, SETTLE, CANCEL, DEDUPE = (
-    f"sql/functions/{name}.sql" for name in ("route", "claim", "settle", "cancel", "dedupe")
+ROUTE, TAKE, SETTLE, CANCEL, DEDUPE = (
+    f"sql/functions/{name}.sql" for name in ("route", "take", "settle", "cancel", "dedupe")
 )
 SCHEDULER = "sinks/runtime/scheduling/scheduler.py"
 
@@ -54,7 +54,7 @@ PLANTS: Mapping[str, Plant] = {
         {"lease": "2s", "send_timeout": "1s"},
     ),
     "no second look": Plant(
-        [(CLAIM, "if v_taken <> '{}' then", "if false then")],
+        [(TAKE, "and c.token <> all (v_known)", "and false")],
         frozenset({"second copies"}),
         ("stream", "jobs"),
         ("look",),
@@ -133,14 +133,14 @@ PLANTS: Mapping[str, Plant] = {
         parts=("waiting",),
     ),
     "hold only at the command": Plant(
-        [(CLAIM, "when not exists (table holds)", "when true")],
+        [(TAKE, "where message.hold is not null", "where false")],
         frozenset({"held and sent"}),
         ("stream", "jobs_keys"),
         ("hold",),
         parts=("waiting",),
     ),
     "expiry only by the sweep": Plant(
-        [(CLAIM, "expires_at <= (select clock_timestamp())", "id < 0")],
+        [(TAKE, "expires_at <= (select clock_timestamp())", "id < 0")],
         frozenset({"expiry"}),
         ("stream", "jobs_keys"),
         ("look",),

@@ -50,7 +50,7 @@ begin
 end
 $$
 """
-NO_SECOND_LOOK = ("if v_taken <> '{}' then", "if false then")
+NO_SECOND_LOOK = ("and c.token <> all (v_known)", "and false")
 
 TWICE = "select id from (select unnest(ids) as id from relay.claims) claimed group by id having count(*) > 1"
 
@@ -96,8 +96,8 @@ class Race:
 def race(relay_database_url: str, tmp_path: Path) -> Iterator[Race]:
     rewrite(
         relay_database_url,
-        "claim_rows",
-        ("(select s.paused_at", "(select public.wait_after_the_snapshot() and s.paused_at"),
+        "take_rows",
+        ("and r.id >= v_first and", "and r.id >= v_first and (select public.wait_after_the_snapshot()) and"),
     )
     with psycopg.connect(relay_database_url, autocommit=True) as holder:
         holder.execute(WAIT.encode())
@@ -138,7 +138,7 @@ def test_who_waits_for_the_claims_of_a_paused_sink_sees_one_that_is_under_way(ra
 
 def test_without_the_second_look_both_claim_it(race: Race) -> None:
     """So the test above does force what it is about."""
-    rewrite(race.url, "claim_rows", NO_SECOND_LOOK)
+    rewrite(race.url, "take_rows", NO_SECOND_LOOK)
     race.insert(5)
     with closing(race.claims()) as quick:
         with race.held_up() as slow:
@@ -195,13 +195,31 @@ def test_a_row_that_was_claimed_and_changed_meanwhile_is_claimed_as_it_is_now(
     assert all((messages[id].payload == b'"new"') == (change is change_payload) for id in messages if id <= 2)
 
 
-def test_only_where_each_look_sees_what_was_committed_before(race: Race) -> None:
+def test_a_pause_during_a_claim_stops_it(race: Race) -> None:
+    race.insert(5)
+    with race.held_up() as slow:
+        race.sql("update relay.sinks set paused_at = now(), paused_reason = 'a test'")
+    assert race.claimed() == ids_of(slow.result()) == []
+
+
+TAKE = "select relay.take_{}(gen_random_uuid(), 'main', 'w', 30, 5, 1000, false, false, null, 0, '{{}}', 0, 0{})"
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "select relay.newly_claimed('main', '{}')",
+        TAKE.format("rows", ""),
+        TAKE.format("shards", ", '{}', 0, only_shards => '{0}'"),
+    ],
+)
+def test_only_where_each_look_sees_what_was_committed_before(race: Race, call: str) -> None:
     """A session with another isolation level would find nothing new: it is refused."""
     race.insert(1)
     with psycopg.connect(race.url) as conn:
         conn.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
         with pytest.raises(psycopg.errors.ActiveSqlTransaction, match="expected isolation level read committed"):
-            conn.execute("select relay.newly_claimed('main', '{}')")
+            conn.execute(call)
 
 
 @pytest.mark.parametrize("pooler", [False, pytest.param(True, marks=pytest.mark.system)])

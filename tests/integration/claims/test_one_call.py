@@ -71,7 +71,7 @@ def test_a_lost_claim_does_not_end_the_claim_that_has_its_messages_now(worker):
 def test_a_next_claim_that_fails_undoes_the_settle_which_is_then_made_alone(worker):
     worker.insert(1, 2, 3)
     claim = worker.claim(2)
-    name = "claim_shards" if worker.sink.settings.ordered else "claim_rows"
+    name = "take_shards" if worker.sink.settings.ordered else "take_rows"
     rewrite(worker.sink.url, name, ("  return next v_last;", "  raise serialization_failure;"))
     with pytest.raises(DatabaseUnavailable):
         settle(worker, claim)

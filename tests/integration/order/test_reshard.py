@@ -120,7 +120,7 @@ def test_it_waits_for_who_is_just_claiming(ordered: MakeSink) -> None:
     sink = ordered(shards=2)
     sink.insert(*[f"key-{number}" for number in range(20)])
     worker = sink.worker()
-    rewrite(sink.url, "claim_shards", ("    v_each := ", "    perform pg_advisory_xact_lock_shared(1); v_each := "))
+    rewrite(sink.url, "take_shards", ("    v_each := ", "    perform pg_advisory_xact_lock_shared(1); v_each := "))
     with ExitStack() as stack, ThreadPoolExecutor(1) as pool:
         with sink.transaction() as holder:
             holder.execute("select pg_advisory_xact_lock(1)")

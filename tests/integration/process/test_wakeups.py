@@ -136,7 +136,7 @@ def test_a_message_costs_two_calls_and_none_for_other_sinks_or_workers(outbox: O
     outbox.configure({"main": {"workers": 3, "order": "key"}, "other": {}}, routes=[{"kind": "*", "sink": "main"}])
     outbox.stop_polling()
     outbox.sql("create sequence public.calls")
-    for name in ("claim_rows", "claim_shards"):
+    for name in ("take_rows", "take_shards"):
         rewrite(outbox.url, name, ("  return next v_last;", "  perform nextval('public.calls'); return next v_last;"))
 
     def calls() -> int:

@@ -625,7 +625,7 @@ def test_a_claim_that_came_with_a_lost_response_is_given_back_at_once(worker: Ma
 
 def test_after_a_slow_claim_the_settle_commits_before_the_next_claim(worker: Make) -> None:
     one = worker(lease="2s", send_timeout="1s", batch_messages=1)
-    rewrite(one.here.url, "claim_rows", ("  return next v_last;", "  perform pg_sleep(0.25); return next v_last;"))
+    rewrite(one.here.url, "take_rows", ("  return next v_last;", "  perform pg_sleep(0.25); return next v_last;"))
     one.insert(2)
     assert one.engine.run_once() == 0.0
     assert (one.state(), one.claimed()) == ([(0, 0, 0)], 0)
