@@ -10,21 +10,23 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from benchmarks.peers.contestants import CONTESTANTS, Contestant, Servers
-from benchmarks.peers.destinations import PARTITIONS
+from benchmarks.peers.contestants import CONTESTANTS, WITH_BACKLOG, WITH_STEADY_FLOW, Contestant, Servers
+from benchmarks.peers.destinations import PARTITIONS, Topic
 from benchmarks.peers.meters import resume, suspend
 from benchmarks.peers.results import Results
 from benchmarks.peers.rounds import Backlog, Steady, backlog_round, steady_round
 from benchmarks.report import RESULTS, Report, arguments
 
-WITH_LATENCY = ("relay-kafka", "debezium")
 WAKE_UP_MESSAGES = 1000
 """The size of an untimed round after each suspension, in which a contestant can renew what has timed out."""
-WARM_UP_ROUNDS = 8
-"""The length of the warm-up at the steady rate, in rounds. The broker's JVM compiles for about half a minute."""
+WARM_UP_MESSAGES = 20_000
+"""The size of a round by which a contestant without a timed backlog is warmed up."""
+JVM_WARM_UP_S = 15
+"""The seconds of each warm-up at a steady rate to Kafka. Its JVM compiles for about half a minute in all."""
 STARTED = time.monotonic()
 
 Result = TypeVar("Result", Backlog, Steady)
@@ -35,22 +37,30 @@ def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # Leave no suspended process behind.
     report = Report("peers", check=options.check)
     report.versions["postgresql"] = str(options.postgres)
-    messages = {name: max(1, round(options.messages * CONTESTANTS[name].share)) for name in options.only}
+    with_backlog = [one for one in WITH_BACKLOG if one.name in options.only and options.messages]
+    by_rate = {rate: [one for one in WITH_STEADY_FLOW[rate] if one.name in options.only] for rate in options.rates}
+    with_flow = dict.fromkeys(one for ones in by_rate.values() for one in ones if options.seconds)
+    messages = {one.name: max(1, round(options.messages * one.share)) for one in with_backlog}
+    steady: dict[int, dict[str, Steady]] = {}
     with tempfile.TemporaryDirectory(prefix="relay-peers-") as folder, ExitStack() as stack:
         servers = Servers(stack, Path(folder), options.postgres, options.partitions)
-        contestants = []
-        for name in options.only:
-            contestants.append(contestant := CONTESTANTS[name](servers))
+        running = {}
+        for kind in dict.fromkeys((*with_backlog, *with_flow)):
+            running[kind] = contestant = kind(servers)
             report.versions |= contestant.versions
             with turn(contestant):
-                say(name, "warm-up", backlog_round(contestant, max(1, round(messages[name] * contestant.warm_up))))
+                size = max(1, round(messages.get(kind.name, WARM_UP_MESSAGES) * kind.warm_up))
+                say(kind.name, "warm-up", backlog_round(contestant, size))
+        contestants = [running[kind] for kind in with_backlog]
         backlog = medians(contestants, options.rounds, lambda one: backlog_round(one, messages[one.name]))
-        contestants = [one for one in contestants if one.name in WITH_LATENCY and options.seconds]
-        for contestant in contestants:
+        for contestant in map(running.__getitem__, with_flow):
             with turn(contestant):
                 contestant.tune_for_latency()
-                say(contestant.name, "warm-up", steady_round(contestant, WARM_UP_ROUNDS * options.seconds))
-        steady = medians(contestants, options.rounds, lambda one: steady_round(one, options.seconds))
+                seconds = JVM_WARM_UP_S if isinstance(contestant.destination, Topic) else 1
+                say(contestant.name, "warm-up", steady_round(contestant, seconds, 1000))
+        for rate, kinds in by_rate.items() if options.seconds else ():
+            measure = partial(steady_round, seconds=options.seconds, rate=rate)
+            steady[rate] = medians([running[kind] for kind in kinds], options.rounds, measure)
     results = Results(messages, backlog, steady)
     results.add_to(report)
     try:
@@ -58,7 +68,8 @@ def main() -> None:
     finally:
         print(f"\n{results.markdown()}")
         (RESULTS / "peers.md").write_text(results.markdown(), encoding="utf-8")
-        results.draw(options.picture)
+        if backlog:
+            results.draw(options.picture)
 
 
 def parse() -> argparse.Namespace:
@@ -66,15 +77,15 @@ def parse() -> argparse.Namespace:
     add = parser.add_argument
     add("--only", nargs="+", choices=CONTESTANTS, default=CONTESTANTS, metavar="NAME", help=", ".join(CONTESTANTS))
     add("--rounds", type=int, default=3, help="rounds of each contestant (default: 3)")
-    add("--messages", type=int, default=300_000, help="size of the backlog (default: 300000)")
+    add("--messages", type=int, default=300_000, help="size of the backlog; 0 omits it (default: 300000)")
+    add("--rates", type=int, nargs="+", choices=WITH_STEADY_FLOW, default=WITH_STEADY_FLOW, help="steady rates")
     add("--seconds", type=int, default=5, help="length of a round at the steady rate; 0 omits them (default: 5)")
     add("--postgres", type=int, default=15, help="major version of PostgreSQL (default: 15)")
     add("--partitions", type=int, default=PARTITIONS, help=f"partitions of each Kafka topic (default: {PARTITIONS})")
     add("--picture", type=Path, default=RESULTS / "peers.svg", metavar="FILE", help="where to write the chart")
     options = parser.parse_args()
-    if options.rounds < 1 or options.messages < 1 or options.seconds < 0:
-        parser.error("expected --rounds and --messages of at least 1, and --seconds of at least 0")
-    options.only = [name for name in CONTESTANTS if name in options.only]
+    if options.rounds < 1 or options.messages < 0 or options.seconds < 0:
+        parser.error("expected --rounds of at least 1, and --messages and --seconds of at least 0")
     return options
 
 

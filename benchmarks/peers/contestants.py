@@ -123,6 +123,7 @@ class Relay(Contestant):
 
     sink: str
     unfinished = "select from relay.outbox limit 1"
+    latency_settings: Mapping[str, str] = {}
 
     def serve(self, **brokers: str) -> None:
         self.insert = (
@@ -137,7 +138,7 @@ class Relay(Contestant):
 
     def tune_for_latency(self) -> None:
         self._programs.pop().stop()
-        self._start("--processes", "1", KAFKA_COMPRESSION="none")
+        self._start("--processes", "1", KAFKA_COMPRESSION="none", **self.latency_settings)
 
     def _start(self, *options: str, **env: str) -> None:
         port = free_port()
@@ -155,7 +156,12 @@ class RelayToKafka(Relay):
     def start(self) -> None:
         self.destination = Topic(self.servers.kafka, self.name, self.servers.partitions)
         self.versions["kafka"] = kafka.VERSION
-        self.serve(KAFKA_SERVERS=self.servers.kafka.bootstrap, KAFKA_COMPRESSION="lz4")
+        self.serve(KAFKA_SERVERS=self.servers.kafka.bootstrap, KAFKA_COMPRESSION="lz4", KAFKA_TOPIC=self.name)
+
+
+class LingeringRelay(RelayToKafka):
+    name, title = "relay-kafka-linger", 'Outbox Relay to Kafka, in order, `linger = "20ms"`'
+    latency_settings: Mapping[str, str] = {"RELAY_SINKS__KAFKA__LINGER": "20ms"}
 
 
 class RelayToStream(Relay):
@@ -164,6 +170,34 @@ class RelayToStream(Relay):
     def start(self) -> None:
         self.destination = RedisKey(self.servers.redis, "events", stream=True)
         self.serve(REDIS_URL=self.servers.redis.url)
+
+
+class RelayToOrderedStream(Relay):
+    name, title, sink, ordered = "relay-ordered", "Outbox Relay to a Redis stream, in order", "ordered", True
+
+    def start(self) -> None:
+        self.destination = RedisKey(self.servers.redis, "ordered", stream=True)
+        self.serve(REDIS_URL=self.servers.redis.url)
+
+
+class Floor(Contestant):
+    """The least that a relay with leases can do: `floor.py`."""
+
+    name, title = "floor", "floor to a Redis stream"
+    insert = (
+        f"with new as (insert into outbox (key, payload) select {KEY}, ({PAYLOAD})::json from {NUMBERS})"
+        " select pg_notify('outbox', '')"
+    )
+    unfinished = "select from outbox limit 1"
+
+    def start(self) -> None:
+        self.destination = RedisKey(self.servers.redis, "floor", stream=True)
+        self.conn.execute(
+            "create table outbox (id bigint generated always as identity primary key,"
+            " message_id uuid not null default gen_random_uuid(), key text, payload json);"
+            " create table lease as select null::bigint[] as ids, now() as until"
+        )
+        self.run(sys.executable, "-P", HERE / "floor.py", self.url, self.servers.redis.url)
 
 
 class RelayToSidekiq(Relay):
@@ -314,7 +348,8 @@ class PgQueuer(JobQueue):
         self.work(sys.executable, "-P", HERE / "pgqueuer_worker.py")
 
 
-CONTESTANTS = {
-    one.name: one
-    for one in (RelayToKafka, Debezium, BareLoop, RelayToStream, RelayToSidekiq, GraphileWorker, PgBoss, PgQueuer)
-}
+WITH_BACKLOG = (RelayToKafka, Debezium, BareLoop, RelayToStream, RelayToSidekiq, GraphileWorker, PgBoss, PgQueuer)
+_TO_STREAM = (Floor, RelayToStream, RelayToOrderedStream)
+WITH_STEADY_FLOW = {20: _TO_STREAM, 200: (*_TO_STREAM, Debezium, RelayToKafka, LingeringRelay), 1000: _TO_STREAM}
+"""The contestants of each steady rate, in messages a second."""
+CONTESTANTS = {one.name: one for one in (*WITH_BACKLOG, *_TO_STREAM, LingeringRelay)}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Protocol
@@ -77,6 +77,12 @@ class Topic:
             yield consumer
         self._taken = self._ends()
 
+    @contextmanager
+    def arrivals(self, wait_s: float) -> Iterator[Callable[[], list[int]]]:
+        """A function that waits up to `wait_s` seconds for new messages, and returns their numbers."""
+        with self.consumer() as consumer:
+            yield lambda: [number_of(record) for record in [consumer.poll(wait_s)] if record is not None]
+
     def _ends(self) -> dict[int, int]:
         latest = {TopicPartition(self.name, number): OffsetSpec.latest() for number in self._taken}
         return {one.partition: end.result(30).offset for one, end in self._admin.list_offsets(latest).items()}
@@ -86,7 +92,10 @@ def number_of(record: Message) -> int:
     """Return `n` of a record's payload."""
     if record.error():
         raise KafkaException(record.error())
-    value = record.value()
+    return _number(record.value())
+
+
+def _number(value: bytes) -> int:
     assert len(value) == PAYLOAD_BYTES, value
     return int(value[5 : value.index(b",")])
 
@@ -108,6 +117,22 @@ class RedisKey:
         while self.count():
             numbers += map(int, self._client.eval(self._read, 1, self._key).split())
         return numbers
+
+    @contextmanager
+    def arrivals(self, wait_s: float) -> Iterator[Callable[[], list[int]]]:
+        """As `Topic.arrivals`, for a stream."""
+        last = b"0"
+
+        def read() -> list[int]:
+            nonlocal last
+            numbers = []
+            for _, entries in self._client.xread({self._key: last}, block=round(1000 * wait_s)):
+                last = entries[-1][0]
+                numbers = [_number(fields[b"payload"]) for _, fields in entries]
+            return numbers
+
+        yield read
+        self._client.xtrim(self._key, 0, approximate=False)
 
 
 class Journal:

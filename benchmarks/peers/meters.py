@@ -26,6 +26,13 @@ def cpu_seconds(processes: Iterable[psutil.Process]) -> float:
     return total
 
 
+def exact_cpu_seconds(process: psutil.Process) -> float:
+    """Return the CPU time so far of a process with one thread, to the nanosecond. The usual steps are 10 ms."""
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return int(Path(f"/proc/{process.pid}/schedstat").read_text().split()[0]) / 1e9
+    return 0.0
+
+
 def memory_mib(processes: Iterable[psutil.Process]) -> float:
     """Return the proportional set size (PSS) that these processes of one program would have alone on the machine.
 

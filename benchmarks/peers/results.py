@@ -14,7 +14,7 @@ from pygal.style import Style
 
 from benchmarks.peers.contestants import CONTESTANTS, Relay
 from benchmarks.peers.destinations import PAYLOAD_BYTES
-from benchmarks.peers.rounds import RATE, Backlog, Steady
+from benchmarks.peers.rounds import Backlog, Steady
 from benchmarks.report import Report
 
 RELAY_COLOR, PEER_COLOR = "#0072b2", "#a6adb4"
@@ -36,8 +36,8 @@ class Target(NamedTuple):
     """A bound for the ratio of one field between two contestants."""
 
     title: str
-    round: str
-    """`backlog` or `steady`."""
+    rate: int | None
+    """The messages a second of a steady flow; None for the backlog."""
     field: str
     ours: str
     theirs: str
@@ -46,18 +46,26 @@ class Target(NamedTuple):
 
 
 _KAFKA = ("relay-kafka", "debezium")
-_THROUGHPUT = ("backlog", "messages_per_s")
+_THROUGHPUT = (None, "messages_per_s")
 TARGETS = (
     Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=2.0),
-    Target("peak memory, against Debezium", "backlog", "memory_mib", *_KAFKA, at_most=0.25),
+    Target("peak memory, against Debezium", None, "memory_mib", *_KAFKA, at_most=0.25),
     Target("throughput to Kafka in order, against the bare loop", *_THROUGHPUT, "relay-kafka", "bare-loop", 0.6),
     Target(
         "throughput to a Redis stream, against Graphile Worker", *_THROUGHPUT, "relay-stream", "graphile-worker", 3.0
     ),
     Target("throughput to Sidekiq, against Graphile Worker", *_THROUGHPUT, "relay-sidekiq", "graphile-worker", 2.5),
-    Target("latency to Kafka, p50, against Debezium", "steady", "p50_ms", *_KAFKA, at_most=1.0),
-    Target("latency to Kafka, p99, against Debezium", "steady", "p99_ms", *_KAFKA, at_most=1.5),
-    Target("PostgreSQL CPU at the steady rate, against Debezium", "steady", "postgres_us", *_KAFKA, at_most=1.15),
+    *(
+        Target(
+            f"{name}, {rate} a second: {FIELDS[field][0]}, against the floor", rate, field, name, "floor", None, most
+        )
+        for name in ("relay-stream", "relay-ordered")
+        for field, most, rates in (("sessions_us", 2.0, (20, 200)), ("p50_ms", 2.5, (20, 200, 1000)))
+        for rate in rates
+    ),
+    Target("200 a second to Kafka: latency, p50, against Debezium", 200, "p50_ms", *_KAFKA, at_most=1.0),
+    Target("200 a second to Kafka: PostgreSQL CPU, against Debezium", 200, "postgres_us", *_KAFKA, at_most=2.0),
+    Target("the same with linger", 200, "postgres_us", "relay-kafka-linger", "debezium", at_most=1.3),
 )
 
 
@@ -67,18 +75,20 @@ class Results:
 
     messages: Mapping[str, int]
     backlog: Mapping[str, Backlog]
-    steady: Mapping[str, Steady]
+    steady: Mapping[int, Mapping[str, Steady]]
+    """By the rate."""
 
     def ratios(self) -> Iterator[tuple[Target, float]]:
         """Yield each target whose two contestants have run, with its ratio."""
         for target in TARGETS:
-            found = getattr(self, target.round)
+            found = self.backlog if target.rate is None else self.steady.get(target.rate, {})
             if target.ours in found and target.theirs in found:
                 yield target, getattr(found[target.ours], target.field) / getattr(found[target.theirs], target.field)
 
     def add_to(self, report: Report) -> None:
-        for name, result in (*self.backlog.items(), *self.steady.items()):
-            load = f"backlog of {self.messages[name]}" if isinstance(result, Backlog) else f"{RATE} a second"
+        backlogs = [(name, f"backlog of {self.messages[name]}", one) for name, one in self.backlog.items()]
+        flows = [(name, f"{rate} a second", one) for rate, found in self.steady.items() for name, one in found.items()]
+        for name, load, result in (*backlogs, *flows):
             for field, value in result._asdict().items():
                 report.add(f"{name}, {load}: {FIELDS[field][0]}", value, FIELDS[field][1])
         for target, ratio in self.ratios():
@@ -96,17 +106,22 @@ class Results:
         steady = [
             (
                 CONTESTANTS[name].title,
+                f"{rate:,}",
                 f"{one.p50_ms:.1f} ms",
                 f"{one.p99_ms:.1f} ms",
                 _cpu(one),
                 f"{one.sessions_us:,.0f} µs",
             )
-            for name, one in self.steady.items()
+            for rate, found in self.steady.items()
+            for name, one in found.items()
         ]
         ratios = [(target.title, f"{ratio:.2f}") for target, ratio in self.ratios()]
         tables = (
             (("backlog", "messages", "messages a second", cpu, "peak memory"), backlog),
-            ((f"{RATE:,} messages a second", "latency, p50", "latency, p99", cpu, FIELDS["sessions_us"][0]), steady),
+            (
+                ("steady flow", "messages a second", "latency, p50", "latency, p99", cpu, FIELDS["sessions_us"][0]),
+                steady,
+            ),
             (("ratio", "result"), ratios),
         )
         return "\n".join(_table(head, rows) for head, rows in tables if rows)

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import random
 import statistics
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import accumulate
 from typing import NamedTuple
 
 import psycopg
 
 from benchmarks.peers.contestants import Contestant
-from benchmarks.peers.destinations import Topic, check, number_of
-from benchmarks.peers.meters import cpu_seconds, memory_mib, suspended, tree
+from benchmarks.peers.destinations import RedisKey, Topic, check
+from benchmarks.peers.meters import cpu_seconds, exact_cpu_seconds, memory_mib, suspended, tree
+from tests.servers.base import wait_until
 
 TRANSACTION_MESSAGES = 1000
 """Messages in each transaction of a backlog. Debezium would get nothing until a single huge one is decoded."""
-RATE = 1000
-"""Messages a second of a steady round, each in a transaction of its own."""
 WRITERS = 4
-"""Connections that write them. It divides the number of keys, so each key has one writer."""
+"""Connections that write the messages of a steady round. It divides the number of keys, so each key has one writer."""
 SETTLE_S = 1
 """The first seconds of a steady round, which do not count."""
 STALL_S = 60.0
@@ -85,35 +86,44 @@ def backlog_round(contestant: Contestant, messages: int, suspension_s: float = S
     return Backlog(messages / (now - started), *costs, memory)
 
 
-def steady_round(contestant: Contestant, seconds: int) -> Steady:
-    """Write `RATE` messages a second, and time each from the return of its commit to its arrival at a consumer."""
-    topic = contestant.destination
-    assert isinstance(topic, Topic)
-    skipped, messages = RATE * SETTLE_S, RATE * (SETTLE_S + seconds)
+def steady_round(contestant: Contestant, seconds: float, rate: int) -> Steady:
+    """Write `rate` messages a second, and time each from the return of its commit to its arrival at a consumer.
+
+    Each message has a transaction of its own. They come evenly for Kafka, and at random times for Redis.
+    """
+    destination = contestant.destination
+    assert isinstance(destination, Topic | RedisKey)
+    skipped, messages = rate * SETTLE_S, round(rate * (SETTLE_S + seconds))
+    chance = random.Random(rate)
+    gaps = [1 / rate if isinstance(destination, Topic) else chance.expovariate(rate) for _ in range(messages)]
+    due = list(accumulate(gaps, initial=0.0))
     committed: dict[int, float] = {}
     arrivals: list[tuple[int, float]] = []
 
     def write(first: int) -> None:
         with psycopg.connect(contestant.url, autocommit=True, options="-c plan_cache_mode=force_generic_plan") as conn:
             for number in range(first, messages + 1, WRITERS):
-                time.sleep(max(0.0, started + number / RATE - time.monotonic()))
+                time.sleep(max(0.0, started + due[number] - time.monotonic()))
                 conn.execute(contestant.insert, [number, number], prepare=True)
                 committed[number] = time.monotonic()
 
-    with topic.consumer() as consumer, ThreadPoolExecutor(WRITERS) as pool:
-        sessions_s = {one: cpu_seconds([one]) for one in contestant.sessions()}
+    with destination.arrivals(STALL_S / 2) as receive, ThreadPoolExecutor(WRITERS) as pool:
+        sessions_s = {one: exact_cpu_seconds(one) for one in contestant.sessions()}
         cpu, started = _cpu_seconds(contestant), time.monotonic() + 0.1
         writers = pool.map(write, range(1, WRITERS + 1))
-        while len(arrivals) < messages and (record := consumer.poll(STALL_S)) is not None:
-            arrivals.append((number_of(record), time.monotonic()))
+        while len(arrivals) < messages and (numbers := receive()):
+            arrivals += [(number, time.monotonic()) for number in numbers]
         list(writers)  # Raises their errors.
+        wait_until(lambda: not _has_unfinished(contestant))
+        used_s = sum(exact_cpu_seconds(one) - sessions_s.get(one, 0) for one in contestant.sessions())
+        # The time of the writers' sessions counts once these have ended.
+        time.sleep(0.05)
         costs = _costs_us(contestant, cpu, messages)
-        sessions_us = sum(cpu_seconds([one]) - sessions_s.get(one, 0) for one in contestant.sessions()) / messages * 1e6
     check(contestant.name, [number for number, _ in arrivals], messages, ordered=contestant.ordered)
     _clean(contestant)
     latencies_ms = [max(0.0, at - committed[number]) * 1000 for number, at in arrivals if number > skipped]
     percentiles = statistics.quantiles(latencies_ms, n=100)
-    return Steady(percentiles[49], percentiles[98], *costs, sessions_us)
+    return Steady(percentiles[49], percentiles[98], *costs, used_s / messages * 1e6)
 
 
 def _has_unfinished(contestant: Contestant) -> bool:
