@@ -1,6 +1,7 @@
 """A broker's long job goes on under a claim of the outbox. Redis stands for all brokers."""
 
 import json
+import math
 from contextlib import closing, contextmanager
 
 import pytest
@@ -9,8 +10,11 @@ from relay.config.consume import open_source
 from relay.config.load import load
 from relay.database.connection import Database
 from relay.delivery.consuming.fetched import FetchedJob
+from relay.delivery.consuming.store import Store
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import DatabaseUnavailable
+from relay.telemetry.metrics import Metrics
+from sinks.contract.sources import BrokerLease
 from tests.harness.consuming import Shop, new_broker, numbered
 from tests.security.test_foreign_schema import role
 from tests.servers.base import wait_until
@@ -122,3 +126,15 @@ def test_a_job_that_the_database_refuses_keeps_no_other_from_its_takeover(shop, 
         shop.touch("go")
         shop.wait_until_finished()
     assert len(shop.notes("begun")) == len(shop.notes()) == 7
+
+
+def test_later_records_of_a_key_that_was_taken_over_ask_the_outbox(shop, outbox):
+    shop = shop(ordered=True)
+    shop.write({"n": 0}, key="k")
+    with fetched(shop) as (settings, job):
+        store = Store(Database(outbox.url), settings, "worker", Metrics(), lambda: None)
+        lease = BrokerLease(math.inf)
+        assert not store.may_wait("k", lease)
+        store.take_over(Takeover({job: None}))
+        store.run(lambda _: bool(store.answers))
+    assert (store.may_wait("k", lease), store.may_wait("other", lease)) == (True, False)

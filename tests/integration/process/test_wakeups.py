@@ -152,3 +152,12 @@ def test_a_message_costs_two_calls_and_none_for_other_sinks_or_workers(outbox: O
             outbox.wait_until_empty()
         # A worker that is not asleep yet looks once more, and so may all four after their start.
         assert 2 * 20 - 2 <= calls() - before < 3 * 20
+
+
+@pytest.mark.parametrize("order", ["none", "key"])
+def test_what_comes_while_a_sink_lingers_needs_no_further_notification(outbox: Outbox, order: str) -> None:
+    outbox.configure(order=order, linger="200ms")
+    outbox.stop_polling()
+    with outbox.relay():
+        wait_until(lambda: is_idle(outbox))
+        deliver_one_by_one(outbox, 5)

@@ -26,7 +26,7 @@ from relay.database.connection import Database
 from relay.delivery.leases import Leases
 from relay.errors import DatabaseUnavailable
 from relay.process.worker import new_engine, new_queue
-from relay.runtime import liveness
+from relay.runtime import liveness, timers
 from relay.runtime.liveness import MonitoredThread, expect_progress_within
 from relay.runtime.shutdown import Shutdown
 from sinks.base import (
@@ -742,3 +742,17 @@ def test_a_job_of_a_cutover_that_may_have_arrived_keeps_a_token_without_a_fence(
     during_a_cutover(one)
     one.engine.run_once()
     assert one.state() == [(0, 1, 0)]
+
+
+@ORDERS
+def test_with_linger_a_steady_flow_shares_a_claim_and_a_backlog_does_not_wait(worker: Make, order: str, monkeypatch):
+    one = worker(order=order, linger="1m", batch_messages=10)
+    one.insert(21)
+    assert [one.engine.run_once() for _ in range(3)] == [0.0] * 3
+    for _ in range(3):
+        one.insert()
+        assert 0 < one.engine.run_once() <= 60
+    assert (one.claimed(), len(one.state())) == (0, 3)
+    replace_time(monkeypatch, timers, monotonic=lambda: time.monotonic() + 60)
+    assert one.engine.run_once() == 0.0
+    assert [len(batch.messages) for batch in one.broker.batches] == [10, 10, 1, 3]
