@@ -32,7 +32,7 @@ ifneq ($(CERTIFICATES),)
 export SSL_CERT_FILE ?= $(CERTIFICATES)
 endif
 
-.PHONY: help venv demo test test-promises test-system test-engine needs compiled test-fast test-long test-touched coverage reference check format docs recording schema release dist constraints crash drill model soak fuzz bench clean
+.PHONY: help venv demo test test-promises test-system test-engine needs compiled test-fast test-long test-touched coverage reference check format docs recording schema release released dist constraints crash drill model soak fuzz bench clean
 .DEFAULT_GOAL := help
 
 help:
@@ -179,6 +179,9 @@ schema: venv
 # Only the command line names the version: many shells have a variable VERSION of their own.
 release:
 	@$(PYTHON) -m release.bump $(if $(filter command line,$(origin VERSION)),'$(VERSION)')
+
+released:
+	@$(PYTHON) -m release.is_released
 
 dist: | $(BIN)/python
 	@command -v gem >/dev/null || { $(call apt_install,ruby); } || { echo 'Install Ruby first: it builds the gem.' >&2; exit 1; }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +15,7 @@ UNRELEASED: Final = "\n## Unreleased\n"
 
 
 def heading(root: Path, version: str) -> str:
-    """Return the changelog's heading for a version with the migrations of this tree."""
+    """Return the changelog's heading for a version with the migrations of this tree, without its date."""
     schema = max(int(file.name[:4]) for file in (root / "sql" / "migrations").glob("*.sql"))
     return f"## {version} (schema {schema})"
 
@@ -33,7 +34,8 @@ def bump(root: Path, version: str | None = None) -> str:
     if UNRELEASED not in changelog:
         raise ValueError(f"CHANGELOG.md: first say what is new, under the heading {UNRELEASED.strip()!r}")
     write_version(root, version)
-    (root / "CHANGELOG.md").write_text(changelog.replace(UNRELEASED, f"\n{heading(root, version)}\n"), encoding="utf-8")
+    dated = f"\n{heading(root, version)} - {datetime.now(UTC).date()}\n"
+    (root / "CHANGELOG.md").write_text(changelog.replace(UNRELEASED, dated), encoding="utf-8")
     return version
 
 

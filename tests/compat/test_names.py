@@ -37,7 +37,7 @@ NEWLY_PUBLIC = []
 """Public modules that no release in `COMMITS` has. They move to `PUBLIC_MODULES` with the first that does."""
 
 CHANGED_BY_20 = [
-    # Defaults that schema 20 changed. The page on upgrading has them.
+    # Defaults that schema 20 changed. The changelog has them.
     r"\.wait_replicas = 0$",
     r'\.claims_topic = "outbox-relay.claims"$',
     # The same duration is shown in another unit; and keys without an effect show what is in effect.
@@ -116,7 +116,7 @@ def test_nothing_is_gone(release, offered, kind):
 
 
 def is_local_batch_size(line, settings):
-    """Local sinks fetch jobs ahead now, so their default is larger. The page on upgrading says so."""
+    """Local sinks fetch jobs ahead now, so their default is larger. The changelog says so."""
     sink, is_size, _ = line.partition(".batch_messages = ")
     return bool(is_size) and f'{sink}.type = "local"' in settings
 

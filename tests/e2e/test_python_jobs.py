@@ -23,9 +23,8 @@ def test_the_example_runs_its_job(database_url, tmp_path):
     assert "receipt" not in example.run(run)
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/jobs/writing.md"])
-def test_the_pages_show_the_example(page):
-    text, example = (ROOT / page).read_text(), EXAMPLES / "python-jobs"
+def test_the_manual_shows_the_example():
+    text, example = (ROOT / "docs/jobs/writing.md").read_text(), EXAMPLES / "python-jobs"
     assert ("python", (example / "shop.py").read_text()) in BLOCK.findall(text)
     assert "\n".join(commands((example / "README.md").read_text())) in "\n".join(commands(text))
 

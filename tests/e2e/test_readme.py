@@ -2,25 +2,33 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import psycopg
 import pytest
 import redis
+from psycopg.conninfo import conninfo_to_dict
 
 from tests.command import Command
-from tests.harness.examples import BLOCK, EXAMPLES, ROOT, commands
+from tests.harness.examples import BLOCK, EXAMPLES, REDIS_URL, ROOT, commands
+from tests.harness.installations import build_wheel
 from tests.redis_sinks import entries
 from tests.servers.base import wait_until
+from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_cluster
+from tests.servers.redis import find_redis, run_redis
 
 pytestmark = pytest.mark.timeout(300)
 
 README = (ROOT / "README.md").read_text()
+FIRST_MESSAGE = README.partition("## Your first message\n")[2].partition("\n## ")[0]
 SECTION = (ROOT / "docs/start/install.md").read_text().partition("## Deliver a message\n")[2].partition("\n## ")[0]
 BLOCKS = dict(re.findall(r"^```(\w+)\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL))
 COMMANDS = [
@@ -61,20 +69,42 @@ def test_from_nothing_to_a_delivered_message(
         relay(*args, **env)
     with psycopg.connect(database_url, autocommit=True) as conn, running(relay, env):
         conn.execute(BLOCKS["sql"].encode())
-        conn.execute(dict(BLOCK.findall(README))["sql"].encode())
-        wait_until(
-            lambda: stream(redis_client, "order.created") and stream(redis_client, "order.paid"),
-            timeout=60,
-            what="the messages being in Redis",
-        )
-    assert stream(redis_client, "order.created") == stream(redis_client, "order.paid") == [(b"42", b'{"id": 42}')]
+        wait_until(lambda: stream(redis_client, "order.created"), timeout=60, what="the message being in Redis")
+    assert stream(redis_client, "order.created") == [(b"42", b'{"id": 42}')]
     status = relay.json("status")
     assert (status["sinks"]["events"]["due"], status["unrouted"]) == (0, 0)
     assert relay("dead", "list") == "no dead messages\n"
 
 
-def test_each_relay_command_of_the_readme_is_one_of_a_tested_example() -> None:
-    examples = [(EXAMPLES / name / "README.md").read_text() for name in ("python-jobs", "leave-a-table-queue")]
-    shown = {command for command in commands(README) if command.startswith("relay ")}
+@pytest.mark.system
+def test_the_first_message_of_the_readme_arrives_from_a_wheel_in_the_readers_folder(tmp_path):
+    setup, configuration, session = (text for _, text in BLOCK.findall(FIRST_MESSAGE))
+    wheel = build_wheel(tmp_path / "dist")
+    with new_cluster() as cluster, cluster.run(), run_redis("redis:6.2") as broker:
+        keys = conninfo_to_dict(cluster.url())
+        env = {f"PG{name.upper()}": keys[name] for name in ("host", "port", "user", "password") if name in keys}
+        script = [
+            setup.replace("'.[redis]'", f"'{wheel}[redis]'"),
+            f"cat > relay.toml <<'END'\n{configuration.replace(REDIS_URL, broker.url)}END",
+            *(line.replace("redis-cli", f"redis-cli -p {broker.port}") for line in commands(session)),
+        ]
+        programs = [
+            Path(sys.executable).resolve().parent,
+            find_programs(DEFAULT_VERSION),
+            Path(*find_redis("redis:6.2")).parent,
+        ]
+        path = os.pathsep.join([*map(str, programs), os.defpath])
+        # Only `~` moves. The real home has pip's configuration.
+        argv = ["bash", "-ec", "\n".join(script).replace("~/", f"{tmp_path}/")]
+        own = {name: value for name, value in os.environ.items() if not name.startswith(("RELAY_", "PYTHON"))}
+        done = subprocess.run(argv, cwd=tmp_path, env=own | env | {"PATH": path}, capture_output=True, check=False)
+        assert done.returncode == 0, done.stderr[-3000:]
+        assert b"order.paid" in done.stdout
+        with closing(redis.Redis.from_url(broker.url)) as client:
+            assert stream(client, "orders") == [(b"42", b"{}")]
+
+
+def test_each_other_relay_command_of_the_readme_is_one_of_a_tested_example() -> None:
+    shown = {command for command in commands(README.replace(FIRST_MESSAGE, "")) if command.startswith("relay ")}
     assert shown
-    assert shown <= set(commands("".join(examples)))
+    assert shown <= set(commands((EXAMPLES / "leave-a-table-queue" / "README.md").read_text()))

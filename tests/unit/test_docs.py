@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from relay.basics.statements import statement, statement_names
 from relay.cli import COMMANDS
 from release.command_reference import with_commands
 from release.reference.log_events import log_calls, meanings
@@ -141,3 +142,11 @@ def named(text: str) -> Iterator[Path]:
 
 def test_what_contributing_names_is_there() -> None:
     assert list(named((ROOT / "CONTRIBUTING.md").read_text()))
+
+
+@pytest.mark.parametrize("name", statement_names("status_checks"))
+def test_troubleshooting_has_the_words_of_each_check(name):
+    table = (ROOT / "docs/operations/troubleshooting.md").read_text().partition("| the line says |")[2].split("\n\n")[0]
+    words = [word for line in table.splitlines()[2:] for word in re.findall(r"`(.+?)`", line.split(" | ")[0])]
+    for part in re.split(r"(?m)^ ?union all$", re.sub(r"--.*", "", statement(name))):
+        assert any(word in part for word in words)

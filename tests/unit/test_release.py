@@ -1,4 +1,4 @@
-"""Versions: each commit has its own, the tip is a release, and every file that repeats one agrees. Also the pins."""
+"""Versions: each commit has its own, CI demands a release, and every file that repeats one agrees. Also the pins."""
 
 import re
 import shutil
@@ -9,23 +9,14 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
-from release.bump import bump, heading
+from release.bump import bump
 from release.copies import COPIES, write_version
+from release.is_released import problem
 from release.version import ROOT, current, released
 from tests.harness.installations import EXTRAS, PYPROJECT, commit_all, git_url
 from tests.servers.packages import run_quietly
 
 FILES = sorted({"VERSION", *(name for name, _ in COPIES)})
-
-
-def test_the_tip_is_a_release():
-    """An archive, a shallow clone, the gem, the chart and the image have no history from which to count."""
-    assert current() == released(), "shipped files have changed: describe that in CHANGELOG.md, and run `make release`"
-
-
-def test_the_changelog_begins_with_this_release_and_its_schema():
-    headings = re.findall(r"^## .*", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
-    assert headings[0] == heading(ROOT, released()), "run `make release`"
 
 
 @pytest.fixture
@@ -48,7 +39,7 @@ def test_a_release_writes_its_version_everywhere(tree):
     assert bump(tree, "1.10.0") == "1.10.0"
     texts = "".join((tree / name).read_text() for name in FILES)
     assert (texts.count("1.10.0"), texts.count("1.9.3")) == (len(COPIES) + 1, 0)
-    assert "\n## 1.10.0 (schema 1)\n" in (tree / "CHANGELOG.md").read_text()
+    assert re.search(r"\n## 1.10.0 \(schema 1\) - \d{4}-\d\d-\d\d\n", (tree / "CHANGELOG.md").read_text())
     with pytest.raises(ValueError, match="Unreleased"):
         bump(tree)
 
@@ -77,6 +68,17 @@ def test_commits_have_ordered_versions_without_tags(tree, tmp_path):
     assert current(tmp_path / "shallow") == "1.4.1"
     versions += ["1.4.1", commit("relay/c.py")]
     assert sorted(versions, key=Version) == versions
+
+
+def test_ci_demands_a_release_after_a_shipped_file_has_changed(tree):
+    commit_all(tree)
+    assert "CHANGELOG.md begins with" in problem(tree)
+    bump(tree)
+    commit_all(tree)
+    assert problem(tree) is None
+    (tree / "sql" / "new.sql").touch()
+    commit_all(tree)
+    assert "make release" in problem(tree)
 
 
 def test_a_copy_in_another_repository_does_not_count_its_commits(tree):
