@@ -1,11 +1,11 @@
-"""Tasks that wait in memory until SQLAlchemy commits.
+"""Keeps Celery tasks in memory until SQLAlchemy commits, and then writes them to the outbox in that transaction.
 
-`delay` cannot await a statement, so an asynchronous session or connection writes its tasks when it is about to commit.
-A synchronous session does the same, for another reason. It begins a transaction with any read, and nobody may commit
-that one. Its task must not be lost.
+An asynchronous session or connection needs this because Celery's `delay` cannot await a statement. A synchronous
+session needs it because any read begins a transaction, which the application may never commit. A task that was written
+in such a transaction would be lost.
 
-A task that follows a commit, with no change in between, belongs to that commit: `session.commit();
-task.delay(order.id)`. It joins no later transaction, unless the application has begun one explicitly.
+A task that follows a commit, with no change in between, is about the committed data, as in `session.commit();
+task.delay(order.id)`. Such a task joins no later transaction, unless the application has begun one explicitly.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ CHANGE: Final = re.compile(
 
 
 class SessionTasks(Tasks):
-    """The tasks of a `Session`. A commit writes them, and a rollback drops them.
+    """The tasks of a `Session`. A commit writes the tasks, and a rollback drops them.
 
-    If the session is closed without either, they are dropped with its changes. If it has none, they are written then.
+    The session may also be closed without a commit or a rollback. If it has uncommitted changes then, the tasks are
+    dropped together with those changes. If it has no changes, the tasks are written on their own.
     """
 
     def __init__(self, session: Any) -> None:
@@ -42,17 +43,23 @@ class SessionTasks(Tasks):
         self._tasks: list[tuple[Send, Any]] = []
         """Each unwritten task, with its transaction or savepoint."""
         self._ended = self.committed = False
-        """True if a transaction has ended since the session was bound; and if one has committed."""
+        """`_ended` is True if a transaction has ended since the session was bound. `committed` is True if a transaction
+        has committed since then.
+        """
         self._committing: Any = None
         self._connections: list[Any] = []
         """The connections of the current transaction."""
         self._is_wrapped: bool = hasattr(session.bind, "in_transaction") and session.bind.in_transaction()
-        """True if an outer transaction outlasts the commits, as a test's does. The server then reports old changes."""
+        """True if the session runs inside an outer transaction that its commits do not end, as in a test. Asking the
+        server for uncommitted changes is useless then, because the answer includes what the session has committed.
+        """
         for connection in _connections(session):
             self._after_begin(session, None, connection)
         cannot_ask = any(self._is_wrapped or conn.dialect.is_async for conn in self._connections)
         self._changed: bool = cannot_ask or bool(session.new) or self._server_has_changes()
-        """True if the transaction has changes. One that began before `bind` may have."""
+        """True if the transaction has changes. A transaction that began before `bind` counts as changed if the server
+        cannot be asked, which is so for an asynchronous session and inside an outer transaction.
+        """
         event.listen(session, "after_begin", self._after_begin)
         event.listen(session, "transient_to_pending", self._note_change)
         event.listen(session, "before_commit", self._before_commit)
@@ -64,11 +71,19 @@ class SessionTasks(Tasks):
         self._ended = self.committed = False
 
     def fail(self) -> None:
-        """Note an exception that ends the block. Tasks that follow a commit are about what was committed, and stay."""
+        """Note that an exception has ended the `bind` block.
+
+        The open transaction then counts as changed, so that closing the session drops its tasks. If the application has
+        committed in the block, the exception changes nothing, because the tasks may be about the committed data.
+        """
         self._changed |= self.conn.in_transaction() and not self.committed
 
     def is_open(self) -> bool:
-        """Return whether a task would join a transaction. The first one of a block may still have to begin."""
+        """Return whether a task would join a transaction.
+
+        A task also joins the first transaction of a `bind` block if that transaction has not begun yet. `add` then
+        begins it.
+        """
         if self.conn.in_transaction():
             return not self._follows_commit()
         return not (self._ended or self.committed or getattr(self.conn, "autocommit", False))
@@ -114,7 +129,11 @@ class SessionTasks(Tasks):
         return [task[0] for task in before if matches(*task)]
 
     def _begin(self) -> Any:
-        """Begin a transaction for a task. The application does not know of it, so its own `begin()` takes it over."""
+        """Begin a transaction for a task, and return the transaction.
+
+        The application does not know of this transaction, and may call `session.begin()` itself, which would raise. So
+        `begin` is replaced for one call, and returns this transaction to the application.
+        """
         session = self.conn
         vars(session).pop("begin", None)
         ours = session.begin()
@@ -143,7 +162,9 @@ class SessionTasks(Tasks):
         self._changed = True
 
     def _before_commit(self, session: Any) -> None:
-        # This event is also that of a savepoint. If one is open at the real commit, it comes twice.
+        # SQLAlchemy also fires this event when a savepoint is released, and the tasks are not written then. If the
+        # outer transaction commits while a savepoint is open, the event can fire twice with the same savepoint. The
+        # second of those events writes the tasks.
         savepoint, earlier = session.get_nested_transaction(), self._committing
         self._committing = savepoint
         if savepoint is None or savepoint is earlier:
@@ -203,11 +224,14 @@ class ConnectionTasks(Tasks):
         super().__init__(conn)
         self._unwritten: list[Send] = []
         self.committed = self._only_reads = False
-        """True if a transaction has committed; and if the open one has begun by itself, and has shown no change."""
+        """`committed` is True if a transaction has committed. `_only_reads` is True if SQLAlchemy has begun the open
+        transaction implicitly, and none of its statements so far has looked like a change.
+        """
         for name in "savepoint", "release_savepoint", "commit", "rollback_savepoint", "rollback":
             event.listen(conn, name, getattr(self, f"_on_{name}"))
         event.listen(conn, "before_cursor_execute", self._before_statement)
-        # No event tells such a transaction from one that the application begins.
+        # SQLAlchemy's events do not show whether a transaction began implicitly or by the application's `begin()`. So
+        # wrap the private method that begins a transaction implicitly.
         with private_parts("sqlalchemy"):
             conn._autobegin = partial(self._autobegin, conn._autobegin)
 
@@ -247,7 +271,8 @@ class ConnectionTasks(Tasks):
         try:
             insert(self.conn, rows_in(sends))
         except BaseException:
-            # SQLAlchemy takes the transaction for ended now, and would not roll it back.
+            # After an error in this event, SQLAlchemy may regard the transaction as ended, and not roll it back. So
+            # discard the connection, which makes the server roll back.
             self.conn.invalidate()
             self._on_rollback()
             raise

@@ -10,8 +10,11 @@ from sinks.base import Defer, Outcome, Retry
 SEND_S = 2.0
 """The seconds that a send should take at most, so that an urgent message does not wait long for a worker."""
 STEADY_SENDS = 4
-"""The sends after a cut that have as many messages as it let start, and twice the time. A batch is in id order, so a
-cut takes off the newest messages, which are often the urgent ones.
+"""The number of sends after a *cut* that get twice `SEND_S`. A send is cut if its time runs out before the sink has
+started all its messages. The limit then drops to the number of messages that were started.
+
+The extra time makes another cut unlikely. That matters because a batch is in id order, so a cut takes off the newest
+messages, which are often the urgent ones.
 """
 
 UNSENT = Retry("not sent: its batch was cut short", counted=False)

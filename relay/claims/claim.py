@@ -20,11 +20,16 @@ from sinks.receipts import Receipts
 
 NO_HEADERS: Mapping[str, Any] = {}
 REFUSED = "relay.refused"
-"""The header with the reason why an adopted row cannot be sent. Its message dies at its turn, and so keeps its place
-in the order of its key. A requeue removes the header."""
+"""The header that gives the reason why an adopted row cannot be sent. A message with this header becomes dead only when
+a worker claims it, so it keeps its place in the order of its key. A requeue removes the header.
+"""
 
 SURPLUS_MARK = " (surplus: "
-"""The text after a slow destination's name, in the names under which its messages are parked by priority and group."""
+"""Marks a name under which the messages of a slow destination are parked.
+
+The *surplus* of a slow destination is the messages that it has no room for. Those with a priority or a group are parked
+under names such as `<destination> (surplus: high, group 7)`. See `relay/delivery/surplus.py`.
+"""
 
 EXHAUSTED = "its last attempt was not finished: the relay that held it was gone for longer than the lease"
 
@@ -58,7 +63,9 @@ class Row(NamedTuple):
     unread_bytes: int | None = None
     """The size in bytes of a message that was claimed alone and without its data. Otherwise None."""
     destination: str | None = None
-    """If the message is a probe, the unavailable destination that it tests."""
+    """The destination or pool for which the message was parked before this claim, or None. If that destination is still
+    unavailable, the message is a probe of it.
+    """
     hold: int | None = None
     """The id of an operator's hold that matches the message."""
     expired: bool | None = None
@@ -189,12 +196,17 @@ def payload_bytes(rows: Sequence[Row]) -> int:
 
 
 class NextShares(NamedTuple):
-    """The shares of priorities and groups once a claim is sent. The sink's limiter stores them for all relays."""
+    """The state of priority and fairness after a claim: whose turn is next, and what each priority and group is owed.
+
+    `text` is a `priority.shares.Shares` as JSON. The sink's rate limiter stores it in the database for all relays.
+    """
 
     text: str | None
     """None leaves the stored shares as they are."""
     after: int | None
-    """The claim is refused unless the stored shares are still at this turn. With None, it is never refused."""
+    """The `Shares.turn` from which the claim's messages were chosen. If the stored turn differs, another worker has
+    sent a batch meanwhile, and the limiter does not let this claim be sent. With None, the turn is not checked.
+    """
 
 
 @dataclass(slots=True)
@@ -229,13 +241,17 @@ class Claim:
     waiting: list[Row] = field(default_factory=list)
     """Rows that are not sent, because an earlier message of their key waits."""
     switching: Mapping[int, str] = field(default_factory=dict)
-    """The reason, by id, for each message that waits in a sink switch for earlier ones in the old sink."""
+    """The reason, by id, for each message that must wait until its old sink has sent the earlier messages. That happens
+    in a hand-over of keys between ordered sinks, which the code calls a *sink switch*.
+    """
     has_stuck_key: bool = False
     """True if one of its keys is in `relay.stuck_keys`."""
     is_narrowed: bool = False
     """True once other workers may take the other keys of its shards."""
     snapshot: Snapshot | None = None
-    """The watermarks from which its shards were read. None if other keys were skipped: then they must not advance."""
+    """The watermarks from which the claim's shards were read. None if the read may have skipped messages of other keys.
+    The settle must then not advance the watermarks, because they would pass the skipped messages.
+    """
 
     @property
     def ids(self) -> list[int]:
@@ -248,7 +264,9 @@ class Claim:
 
     @property
     def is_suspect(self) -> bool:
-        """True if relays have died twice with its only message. It must then run beside no other such message."""
+        """True if the claim's only message may be crashing relays, because its `deaths` is at least 2. A worker must
+        not run two such messages at the same time.
+        """
         return self.unread_bytes is not None and (self.rows[0].deaths or 0) >= 2
 
     def complete(self, **columns: Any) -> None:

@@ -13,7 +13,11 @@ Mark = TypeVar("Mark")
 
 
 class CommitHorizon(Generic[Mark]):
-    """The mark that waits for its writers, beginning with `first`."""
+    """Advances a commit horizon. A *mark* is an id or a time that was read from the database.
+
+    `next` is the mark that becomes the horizon once the transactions that were writing at that read have ended. It
+    starts as `first`.
+    """
 
     def __init__(self, first: Mark) -> None:
         self.next = first
@@ -21,9 +25,11 @@ class CommitHorizon(Generic[Mark]):
         """The transactions that were writing when `next` was read, and still are."""
 
     def saw(self, mark: Mark, writing: Collection[str]) -> Mark | None:
-        """Take a mark, and the transactions that were writing afterwards. Return the new horizon, if there is one.
+        """Note a new mark, and the transactions that were writing just after it was read. Return the new horizon, or
+        None if the horizon cannot advance yet.
 
-        The next statement sees all rows before it, because a transaction gives up its locks last.
+        The caller's next statement sees all rows before the returned horizon. Writers are recognized by their locks,
+        and a transaction releases its locks only after its commit is visible.
         """
         self._writers.intersection_update(writing)
         if self._writers:

@@ -1,7 +1,8 @@
-"""The separate read of a message that was claimed without its data, because it is large or relays died with it.
+"""Reads the data of a message that was claimed without it. That happens if the message is large, or if it may have
+caused crashes or a failed claim.
 
-The claim exists during the read. So if the read kills this process, the death counts as an attempt, and a message that
-can never be read runs out of attempts.
+The claim exists during the read. So if the read crashes this process, the crash counts as an attempt, and a message
+that can never be read runs out of attempts.
 """
 
 from __future__ import annotations

@@ -1,12 +1,17 @@
-"""Where in `relay.claims` the open claims are, so that a read skips the ended ones.
+"""Lets a read of `relay.claims` find the open claims without passing over all the ended ones.
 
 While a session holds an old snapshot, every ended claim stays in the table and its indexes. So claims are indexed by
-the id of the transaction that inserted them, and a reader remembers a bound. Below it, only two kinds of transaction
-can have an open claim: those whose claim one snapshot saw, and those that were still running in that snapshot. This is
-exact, and no long transaction or long lease holds the bound back.
+the id of the transaction that inserted them, and a reader remembers one such id, the *bound*. It reads all claims from
+the bound on.
 
-The bound is the id of a claim that was seen. Claims commit synchronously, so a server does not use that id or a lower
-one again after a crash. Another server might, and `relay.open_claims` ignores a bound that came from another.
+For the claims below the bound, the reader keeps a list of transaction ids from the snapshot in which it set the bound.
+The list has the transactions whose claims were open in that snapshot, and those that were still running. No other
+transaction below the bound can have an open claim. So no claim is missed, and no long transaction or long lease holds
+the bound back.
+
+The bound is always the transaction id of a claim that the reader has seen. Claims commit synchronously, so after a
+crash the server does not use that id or a lower one again. Another server might, so `relay.open_claims` ignores a bound
+that came from another server.
 """
 
 from __future__ import annotations

@@ -32,6 +32,7 @@ from sinks.contract.declared import Rewrite
 LONGEST_REASON = 500
 """The longest reason that is stored, in characters."""
 LONGEST_WAIT_S = 365 * 86_400.0
+"""The most seconds that a sink may ask for as the delay of a retry."""
 SWITCH_RETRY_S = 600.0
 """Seconds after which a key that waits for a sink switch is retried, in case the end of the switch missed it."""
 ON_HOLD = Retry("on hold", counted=False)

@@ -44,7 +44,9 @@ from sinks.receipts import Receipt, Receipts, digest
 from sinks.runtime.scheduling.judge import Judge
 
 UPKEEP_MESSAGES = 1024
-"""The number of messages after which a worker advances the bounds behind which its claims skip dead rows."""
+"""The number of messages after which a worker advances its `SinkBounds` and the watermarks. These let its claims skip
+deleted rows that vacuum has not removed yet.
+"""
 CLAIM_MESSAGES = 32
 """Each claim counts as this many further messages towards `UPKEEP_MESSAGES`."""
 
@@ -78,7 +80,9 @@ class SharedState:
         self.source_is_drained: list[Callable[[], bool]] = []
         """For each fetcher, a function that asks the broker whether the group has acknowledged all messages."""
         self.passed_over: list[list[float]] = []
-        """For each fetcher, the `time.monotonic()` until which each message that it has left to others is hidden."""
+        """One list for each fetcher, with an entry for each message that the fetcher has left in the broker for other
+        consumers. The entry is the `time.monotonic()` until which the broker hides that message.
+        """
         self.last_settles: dict[float, float] = {}
         """The time of the last committed settle, by the start time of its server; both in seconds since 1970."""
 
@@ -95,7 +99,11 @@ class SharedState:
 
 
 class _AlreadyEnded(Exception):
-    """An earlier try of this settle has committed, though its response was lost. The current try must commit too."""
+    """An earlier try of this settle has committed, though its response was lost.
+
+    The current try writes no outcomes. Its transaction must still commit, because that commit waits for a synchronous
+    standby to have the earlier one.
+    """
 
 
 class Queue(ABC):
@@ -167,7 +175,8 @@ class Queue(ABC):
             self._sizer.failed()
             raise
         if not (answer.rows or answer.info["has_turns"]):
-            self._count_for_upkeep(0)  # Other workers may be busy meanwhile, and leave dead rows behind.
+            # An empty claim counts too: other workers may be deleting rows, which this worker's claims must skip.
+            self._count_for_upkeep(0)
         return self._take(answer, limit, token)
 
     def _take(self, answer: ClaimResult, limit: int, token: UUID) -> Claim | None:
@@ -191,14 +200,18 @@ class Queue(ABC):
 
     @abstractmethod
     def claim_found(self, found: Sequence[Found], token: UUID) -> Claim | None:
-        """Claim the messages that a search found, as far as they are free. In an ordered sink, the claim has as many
-        messages, but the first ones of their keys.
+        """Claim those messages of a search that no other claim has. Return None if there are none.
+
+        In an ordered sink, a found message must not overtake earlier ones of its key. So the claim takes the first
+        messages of the found keys instead, and at most `len(found)` of them.
         """
 
     @abstractmethod
     def until_recheck(self, since: float) -> float | None:
-        """After an empty claim, return the seconds until a further one would see all that was committed by `since`, a
-        `time.monotonic()`. Return None if a claim has seen that already.
+        """Return the seconds to wait before a claim is sure to see all messages that were committed by `since`, a
+        `time.monotonic()`. Return None if a claim has seen them already.
+
+        Call it after an empty claim. In an unordered sink, only a full scan sees all messages: see `start_hint.py`.
         """
 
     @abstractmethod
@@ -228,7 +241,9 @@ class Queue(ABC):
         return claim_of(answer, token, self._settings)
 
     def _count_for_upkeep(self, messages: int) -> None:
-        """Count a claim of so many messages, and after `UPKEEP_MESSAGES` advance the bounds that skip dead rows."""
+        """Count a claim that had `messages` messages. Each time the count reaches `UPKEEP_MESSAGES`, advance the bounds
+        and the watermarks, so that claims skip the rows that were deleted meanwhile.
+        """
         self._until_upkeep -= CLAIM_MESSAGES + messages
         if self._until_upkeep <= 0:
             self._until_upkeep = UPKEEP_MESSAGES
@@ -302,7 +317,9 @@ class Queue(ABC):
         return self._take(answer, limit, token)
 
     def _begin_settle(self, claim: Claim, settlement: Settlement) -> dict[str, Any]:
-        self._count_for_upkeep(len(claim.rows))  # Before the settle, as the bounds only advance to an open claim.
+        # This must precede the settle. The bound of `open_claims.py` can only rise to a claim that is seen in the
+        # table, and the settle deletes this claim.
+        self._count_for_upkeep(len(claim.rows))
         return settle_params(claim, settlement.delivered, has_history=self._has_history) | self._regroup_params(claim)
 
     def _require_end(self, claim: Claim, settled: Settled | None) -> None:
@@ -325,7 +342,8 @@ class Queue(ABC):
                 park_on_hold(conn, lock_rows(conn, claim.sink, rows), hold)
             if settlement.stuck_keys or settlement.waiting:
                 write_stuck_keys(conn, claim.sink, settlement, self._settings)
-            # This must follow the keys. A destination that works again is forgotten if nothing is seen to wait for it.
+            # This must run after `write_stuck_keys`. It deletes the row of a recovered destination if no message or
+            # stuck key waits for that destination, so it has to see the keys of this settle.
             write_destinations(conn, claim.sink, settlement.destinations, settlement.unknown)
             if settlement.progressed:
                 unpark_keys(conn, claim.sink, settlement.progressed)
@@ -448,7 +466,8 @@ def _write_undelivered(
     for (delay, reason), rows in settlement.uncounted.items():
         _release(conn, claim, rows, reason=reason, delay=delay)
     if settlement.rewrites and (left := write_again(conn, claim.sink, settlement.rewrites)):
-        # Later messages of a key would overtake one with a delay.
+        # The messages that could not be rewritten are tried again after a delay. Keyed messages of an ordered sink get
+        # no delay and stay ready, because later messages of their key would overtake them.
         _release(conn, claim, [row for row in left if row.key is None or not claim.ordered], delay=UNCOUNTED_RETRY_S)
 
 

@@ -14,8 +14,10 @@ from sinks.receipts import Receipts
 
 
 def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Claim:
-    """Return one claim with the given message ids of each claim, and with their `waiting` rows. It changes nothing, and
-    the database learns of it through `Claim.sources`.
+    """Return a new claim that has the given messages of each claim in `parts`, and the `waiting` rows of those claims.
+
+    This changes neither the given claims nor the database. `Claim.sources` of the new claim describes the move, and the
+    move is written when the new claim is settled, released or stored.
     """
     first = parts[0][0]
     new = Claim(token, first.sink, [], [], first.claimed_us, ordered=first.ordered)
@@ -26,7 +28,8 @@ def regroup(parts: Sequence[tuple[Claim, Collection[int]]], token: UUID) -> Clai
         new.messages += compress(claim.messages, is_taken)
         source = {
             "token": str(claim.token),
-            "taken_ids": [row.id for row in taken[:1]],  # They all leave at once, so one stands for the others.
+            # The taken messages leave the stored claim together. So one id shows whether that claim still has them.
+            "taken_ids": [row.id for row in taken[:1]],
             "taken_shards": list({row.shard for row in (*taken, *claim.waiting)}),
             **columns_of(list(compress(claim.rows, map(not_, is_taken))), ordered=claim.ordered),
         }
@@ -51,7 +54,8 @@ def remove(claim: Claim, ids: Collection[int]) -> None:
     """Take these messages and the `waiting` rows out of a claim, in memory."""
     is_kept = [row.id not in ids for row in claim.rows]
     claim.rows, claim.messages = list(compress(claim.rows, is_kept)), list(compress(claim.messages, is_kept))
-    # Not all of them may have been delivered, so the rest must not advance the watermarks.
+    # Some of the removed messages may be undelivered. A watermark must not pass those, so `snapshot` is cleared, and
+    # the settle of the remaining messages advances no watermark.
     claim.waiting, claim.size, claim.snapshot = [], payload_bytes(claim.rows), None
 
 

@@ -1,4 +1,8 @@
-"""The part of a settle that writes messages again with what their jobs declare. See `sinks/contract/declared.py`."""
+"""The part of a settle that gives messages the options that their jobs declare, such as a queue or a priority.
+
+A message from a plain insert lacks these options, so its row is deleted and inserted again with them. See
+`sinks/contract/declared.py`.
+"""
 
 from __future__ import annotations
 

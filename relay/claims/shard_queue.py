@@ -5,8 +5,10 @@ message. The messages behind that one leave the ready index (`run_at = infinity`
 `relay.stuck_keys` has the id up to which it may be sent. Unparking messages in id order, and raising that id with them,
 is always safe: newer messages that are still ready lie above it.
 
-A worker whose messages end one by one takes its own shards again, and skips the keys that it is sending. Other such
-workers do the same with a claim that its owner has *narrowed* to its keys, because it runs for long.
+Some workers, such as those that run jobs, finish the messages of a claim one by one. Such a worker may claim its own
+shards again, and then skips the keys that it is still sending. If one of its claims runs for long, the worker *narrows*
+that claim, so that it reserves only its keys. Other such workers may then claim those shards too, and skip the same
+keys.
 """
 
 from __future__ import annotations
@@ -53,7 +55,9 @@ class ShardQueue(Queue):
         self._overtaking = Overtaking(settings, self._chooser, self._watermarks)
         self._shards_per_claim = settings.shards
         self._busy_shards: set[int] = set()
-        """The shards that other workers had at the last choice by priority. They are left free for the next."""
+        """The shards that other workers had at the last choice by priority. The next claim of the oldest messages skips
+        them, so that they can be free for the next choice by priority.
+        """
         self._asked_at = 0.0
         self._narrowed: dict[UUID, list[_Held]] = {}
         """The messages of other workers' narrowed claims, by token."""
@@ -132,7 +136,8 @@ class ShardQueue(Queue):
         }
         self._busy_shards = set()
         if self._narrowed:
-            self.look_for_narrowed()  # Their keys must not be skipped for longer than they run.
+            # Refresh the list of narrowed claims, so that the keys of a claim that has ended are not skipped any more.
+            self.look_for_narrowed()
         own = self._running(delivered) | self._narrowed
         # A choice by priority needs free shards. The worker then stops claiming its own shards again, so they drain.
         shared = {} if self._chooser.is_choosing else own
@@ -229,7 +234,8 @@ def _leave_out(claim: Claim) -> None:
             claim.waiting.append(row)
             claim.unsent.pop(row.id, None)
         elif row.key in given_up:
-            # The earlier message's death decides first whether the key is blocked.
+            # An earlier message of this key dies in this claim, which may block the key. So this message is neither
+            # sent nor given up, and stays ready.
             claim.unsent.pop(row.id, None)
         else:
             kept.append(at)

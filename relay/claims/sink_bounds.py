@@ -1,8 +1,12 @@
-"""Where a sink's returned messages and stuck keys are, so that a claim skips those that are gone.
+"""Lets a claim find a sink's returned messages and stuck keys without passing over all those that are gone.
 
-A *returned* message is ready under an id that claims may have passed, as after a retry or a delay. Like a claim, it has
-the id of the transaction that wrote it, and so has a stuck key. So the bound of `open_claims.py` tells exactly which of
-them one snapshot could not see. For the others, that snapshot gives the lowest message id and transaction id.
+A *returned* message has become ready under an id that claims may have passed already, as after a retry or a delay.
+Other modules say that such a message *came back*.
+
+Each returned message and each stuck key stores the id of the transaction that wrote it, as a claim does. `advance`
+reads from one snapshot the lowest id of a returned message, and the lowest transaction id of a stuck key. Later reads
+start from these two values. Rows that the snapshot could not see are found by their transaction ids, with the bound
+that `open_claims.py` describes.
 """
 
 from __future__ import annotations

@@ -74,8 +74,11 @@ class StartHint:
             if last is not None:
                 self._highest = max(self._highest, last)
             if scan.is_full and last is not None:
-                self._after = max(last, scan.after)  # A message that has returned lies below the start.
-            elif scan.after <= max(self._after, scan.watermark):  # Otherwise it was moved back, and must stay.
+                # `last` may be a returned message (see `sink_bounds.py`), whose id is below the scan's start. The next
+                # scan need not go back that far.
+                self._after = max(last, scan.after)
+            # If this condition is false, `_after` was lowered during the scan, as by `go_back`, and must stay low.
+            elif scan.after <= max(self._after, scan.watermark):
                 # An empty scan shows that nothing is ready up to the highest id claimed so far.
                 self._after = max(self._after, self._highest if last is None else last)
 

@@ -26,7 +26,9 @@ from relay.runtime.timers import period_s
 
 ADVANCE_INTERVAL_S = 0.05
 SCAN_INTERVAL_S = 1.0
-"""Seconds between scans for the deliveries of other relays. This process's own advance the watermarks at once."""
+"""Seconds between the scans that move the watermarks past messages that other relays have delivered. The deliveries of
+this process advance the watermarks at once.
+"""
 FULL_SCAN_INTERVAL_S = 60.0
 SHARE = 0.1
 """The largest fraction of the time that advancing the watermarks may take."""
@@ -100,7 +102,13 @@ class Watermarks:
             self.forget(server)
 
     def check(self, used: Snapshot, server: float, last_id: int) -> bool:
-        """Take the server and the last id that a claim has met. Return False if the watermarks it `used` were void."""
+        """Reset the watermarks if a claim's result shows another server, or an id sequence that was set back. Return
+        False if the claim may have missed messages, because it `used` watermarks above 0 that have been reset since.
+
+        Args:
+            server: the start time of the server that ran the claim, in seconds since 1970.
+            last_id: the last message id that this server had drawn.
+        """
         self.met(server)
         if last_id < used.commit_horizon:  # The sequence was set back.
             self.forget()

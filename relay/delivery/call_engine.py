@@ -175,7 +175,9 @@ class CallEngine(Engine):
         if not self._may_claim():
             return 0
         if self._surplus.is_parking and not self._recovery.is_testing:
-            return self._scheduler.space(self._feed)  # Other destinations' messages may lie far behind.
+            # The last claim had messages for which a slow destination has no room. Many more of those may come before
+            # the messages of other destinations, so claim as many as the scheduler can take.
+            return self._scheduler.space(self._feed)
         ahead_s = 0.0 if self._recovery.is_testing else self._ahead_s
         return self._scheduler.room(self._feed, ahead_s=ahead_s, slow=self._surplus.rooms(), top_up=top_up)
 
@@ -186,8 +188,10 @@ class CallEngine(Engine):
         return sum(sizes[:-2]) < MOST_BATCHES * self._settings.batch_bytes
 
     def _share_shards(self, *, has_found_nothing: bool) -> bool:
-        """Let other workers claim the other keys in the shards of this worker's long jobs. After an empty claim, return
-        True if other workers have done the same, so that a further claim may find messages.
+        """Share the shards in which this worker runs long jobs, so that other workers can claim their other keys.
+
+        If this worker's claim `has_found_nothing`, also look for shards that other workers have shared. Return True if
+        a further claim may then find messages.
         """
         long_since = time.monotonic() - LONGEST_WAIT_S
         self._scheduled = [one for one in self._scheduled if one.claim.token in self.queue.in_flight]

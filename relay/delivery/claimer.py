@@ -24,8 +24,9 @@ from relay.runtime.timers import Interval, period_s
 from relay.telemetry.metrics import Metrics
 
 SLOW_CLAIM_SHARE = 0.1
-"""If a claim has taken more than this fraction of the lease, the next one does not share a round trip with a settle.
-Its time-out would undo the settle, and no heartbeat renews the new lease meanwhile.
+"""If a claim has taken more than this fraction of the lease, the next claim does not share a round trip with a settle.
+A time-out of that next claim would roll the settle back too. Also, the heartbeat does not renew the new claim's lease
+until the round trip has ended.
 """
 SLOW_SKIP_S, SKIP_SHARE = 0.02, 0.2
 """In an ordered sink, a claim skips the keys that are running. It may read their whole backlog, and find nothing. If
@@ -53,7 +54,9 @@ class Claimer:
         """The token of a claim that was requested, and whose response was lost."""
         self._pause = Interval(0.0)
         self._linger = Interval(queue.shared.settings.linger)
-        """It runs from a claim that has left no backlog, and no claim is made meanwhile."""
+        """The pause for the setting `linger`. The pause starts when a claim takes messages and leaves no backlog, and
+        the worker makes no claim until the pause is over.
+        """
         self._took_s = 0.0
         """The seconds that the last claim took."""
 
@@ -148,7 +151,8 @@ class Claimer:
         asked_at = time.monotonic()
         self._abandon_unconfirmed()
         token = self._unconfirmed = self._sender.sink.new_token()
-        # Keep one connection of the pool. The watermarks and bounds at which a claim starts may not hold on another.
+        # Use one connection of the pool for the whole claim. A claim starts its scan at remembered positions in the
+        # outbox, the watermarks and bounds. Positions that are valid on one connection may be wrong on another.
         with self._queue.database.held():
             if purpose.search is None:
                 return self._received(self._queue.claim(limit, token), purpose, asked_at)

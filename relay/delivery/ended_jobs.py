@@ -1,4 +1,8 @@
-"""Sorts the jobs that have ended into settles. Only those of a probe, a search or a key's uploads wait for others."""
+"""Decides which of the jobs that have ended are settled together.
+
+Usually a job can be settled as soon as it has ended. The jobs of a probe, of a search, or of one key's uploads form a
+group, and are settled only when the whole group has ended.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,11 @@ class SettleGroups:
         return self._probe is not None and self._probe.left > 0
 
     def expect_probes(self, active: ActiveClaim, lanes: Sequence[ScheduledJob], unavailable: Collection[str]) -> None:
-        """Group the jobs of each probe in a claim. It may test the circuit, a search, or unavailable destinations."""
+        """Group the jobs of a claim that have to be judged together.
+
+        If the claim is a probe of the circuit or a search, all its jobs form one group. In a usual claim, the jobs that
+        test an unavailable destination form one group for each such destination.
+        """
         if active.purpose != USUAL:
             group = self.expect(active, lanes)
             self._probe = group if active.purpose.is_probe else self._probe
@@ -138,7 +146,8 @@ def sent_of(ended: EndedJobs, ids: dict[ActiveClaim, set[int]]) -> Sent:
     """
     first = next(iter(ids))
     claim = first.claim
-    # A narrowed claim is replaced too, or the history would show its mark "(keys only)" in the worker's name.
+    # A claim is narrowed if it owns only its keys, and not their whole shards. The name of its worker then ends in
+    # "(keys only)". The jobs of such a claim always move to a new claim, so that the history does not show that mark.
     if len(ids) > 1 or len(ids[first]) < len(claim.rows) or claim.is_narrowed:
         claim = regroup([(active.claim, taken) for active, taken in ids.items()], uuid4())
     others = {job.message.id: job.outcome or UNSENT for job in ended.jobs if job.outcome is not DELIVERED}

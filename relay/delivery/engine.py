@@ -64,7 +64,7 @@ class Engine(ABC):
         self.claimed = 0
         """The number of non-empty claims so far."""
         self.waited_s = 0.0
-        """The seconds for which the oldest message of the last claim had waited for it."""
+        """The age in seconds of the last claim's first message, from its creation until that claim."""
         self.is_finishing = False
         """True once the worker has seen the stop, and only waits for its running calls."""
         self.on_backlog: Callable[[], None] = lambda: None

@@ -19,8 +19,13 @@ def last_attempts(claim: Claim, max_attempts: int) -> set[int]:
 def split_off_waiting(
     lanes: Sequence[ScheduledJob], last: Collection[int], free_slots: int
 ) -> tuple[list[ScheduledJob], list[ScheduledJob]]:
-    """Take each job out of its lane that would have to wait and whose id is in `last`, with the jobs behind it. Return
-    the lanes that remain, and the jobs that were taken out.
+    """Take out the jobs that are on their last attempt and could not start at once.
+
+    A lane is a chain of jobs that must run in order, and `lanes` has the first job of each. `last` has the ids of the
+    jobs on their last attempt. Such a job cannot start at once if no slot is free for it, or if it is not the first of
+    its lane. The jobs behind it in its lane are taken out too.
+
+    Return the lanes that remain, and the jobs that were taken out.
     """
     kept, taken = list[ScheduledJob](), list[ScheduledJob]()
     for first in lanes:

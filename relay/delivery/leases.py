@@ -1,8 +1,8 @@
 """The leases that this process holds, and the heartbeat thread that renews them.
 
 A lease is lost when its claim is gone from the database, or when no renewal has succeeded for its whole length: by then
-another relay may have the messages. The worker then stops sending. Only the database decides whether its settle is
-still allowed.
+another relay may have the messages. The worker then stops sending. The worker may still try to settle the claim, and
+only the database decides whether that settle is allowed.
 """
 
 from __future__ import annotations
@@ -115,7 +115,8 @@ class Heartbeat:
     """Renews all leases in `leases` at intervals of a third of the shortest lease, however long a send takes.
 
     Args:
-        database: a connection that is free whenever a renewal is due.
+        database: the heartbeat's access to the database. In a relay, the heartbeat is a guest on the maintenance
+            thread's connection, and opens its own only if that one stays busy (see `relay/database/pool.py`).
         shortest: returns the shortest lease of any sink, in seconds.
         between: other work for that connection, which is called every `POLL_INTERVAL_S` between the renewals.
         stuck_after: the seconds by which a worker may overrun its time limit. Its leases are then left to run out.

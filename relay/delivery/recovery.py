@@ -1,4 +1,9 @@
-"""What one worker concludes from failed sends: it opens the circuit, plans searches, and parks refused messages."""
+"""Decides what one worker does after failed sends.
+
+If the broker is down, the worker opens the circuit. If the oldest messages keep failing, the worker plans a *search*,
+which is a claim of the newest or of random messages. If the broker refuses only some messages, the worker *parks* them:
+they stay in the outbox, and usual claims skip them.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +58,11 @@ class Recovery:
         return claim
 
     def pooled(self, sent: Sent) -> Sequence[Outcome]:
-        """Note which messages of a send were refused. Return its outcomes, which say where to park those."""
+        """Note which messages of a send the broker has refused, and return the outcomes of the send.
+
+        If a refused message is to be parked in a pool (`relay/claims/outages/pools.py`), the returned outcome of that
+        message names the pool.
+        """
         # At a stop, a sink defers messages without any fault.
         if self._shutdown.is_set() or not sent.answers or not isinstance(sent.error, SinkUnavailable | None):
             return sent.outcomes
@@ -72,7 +81,8 @@ class Recovery:
             reason = sent.error.reason if isinstance(sent.error, SinkUnavailable) else settlement.unavailable
             self._record_outage(sent, reason, len(settlement.delivered))
         elif sent.error is not None and len(sent.answers) > 1:
-            # One message may be the cause. Batches start again at one message, until it is alone and can be parked.
+            # A single message may have failed the whole batch. So the batch size drops to one and grows again. The
+            # faulty message is thus sent alone at some point, and can then be parked.
             self._sender.timer.start_over()
         else:
             self._sender.answered(sent.answers)

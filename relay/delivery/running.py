@@ -25,7 +25,9 @@ REPORT_INTERVAL_S: Final = 1.0
 VALID_S: Final = 10.0
 """The seconds after which the jobs of a relay that has died are no longer listed."""
 CLEANUP_INTERVAL_S: Final = 60.0
-"""The seconds between searches for the rows of such relays. A search reads the table's dead rows too."""
+"""The seconds between two clean-ups, which delete the rows of relays that have died. Clean-ups are rare, because each
+one also reads the old row versions that vacuum has not removed yet.
+"""
 LONGEST_TEXT: Final = 2000
 """The most characters of a kind or a key that are reported."""
 

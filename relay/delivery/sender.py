@@ -115,7 +115,9 @@ class Sender:
 
     def send(self, batch: Batch, lease: Lease) -> SendResult:
         """Send a batch. If the outcome is unknown, ask a fenced sink again under the same token, for up to one lease.
-        A large batch that has timed out is not sent again: smaller ones ask about its token.
+
+        A large batch that has timed out is not sent again, because it would probably time out again. Later claims take
+        its messages in smaller batches, and a fenced sink then asks the broker about this batch's token.
 
         Raises:
             SinkUnavailable, ClaimRevoked: as `Sink.send`.
@@ -265,6 +267,8 @@ class Sender:
             self._shared.could_open = False
             return False
         if self._shared.could_open is False and isinstance(self.sink, Concurrent) and not self.sink.has_broker:
-            self.worked()  # The jobs are imported at last. No broker could answer a probe, so close the circuit.
+            # The sink has opened after an earlier failure, such as a failed import of the application's jobs. This sink
+            # has no broker that could answer a probe, so close the circuit here.
+            self.worked()
         self._open = self._shared.could_open = True
         return True

@@ -1,6 +1,10 @@
-"""Parks the *surplus* of a slow destination, the messages that it has no room for, so that claims reach the others.
+"""Parks the *surplus* of a slow destination, which is the messages that the destination has no room for.
 
-Each priority and group is parked under a name of its own, so that they still take turns.
+A parked message stays in the outbox, and claims skip it until it is unparked. So claims reach the messages of the other
+destinations.
+
+Messages are parked and unparked under a *name*, which is usually that of their destination. Each combination of a
+priority and a group gets a name of its own, so that priorities and groups still take turns at the unparking.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""A *suspect* is a message whose relay has died twice while it was claimed. This module decides when a suspect may run.
+"""A *suspect* is a message that was claimed during two crashes of relays. This module decides when a suspect may run.
 
-A suspect runs beside no other suspect, so that a further death shows which one is the cause. It does run beside long
-jobs, because waiting for them would stop the sink. Around its start, the worker briefly claims nothing.
+A worker runs only one suspect at a time, so that a further crash shows which suspect is the cause. Around the start of
+a suspect, the worker briefly claims no other messages, so that few of them share a crash. A suspect does run beside
+long jobs, because waiting for those jobs would stop the sink.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ from relay.delivery.active import LONGEST_WAIT_S, ActiveClaim
 from sinks.base import Retry
 
 SPACING_S = 0.05
-"""Postponed suspects become due this many seconds apart, because each needs a claim of its own, ahead of newer jobs."""
+"""Postponed suspects become due this many seconds apart. Each suspect needs a claim of its own, and is claimed before
+newer jobs. If many suspects became due together, the newer jobs would have to wait for all those claims.
+"""
 POSTPONED = "not started: relays have died with it, and another such message is running"
 
 
@@ -45,7 +48,9 @@ class Suspects:
         if self.current is not None:
             return False
         self._admitted = active
-        if active.received_at > self._quiet_until + LONGEST_WAIT_S:  # At most half of the time is quiet.
+        # The worker claims nothing until `_quiet_until`. Two such pauses lie at least one pause length apart, so that
+        # they take at most half of the worker's time.
+        if active.received_at > self._quiet_until + LONGEST_WAIT_S:
             self._quiet_until = active.received_at + LONGEST_WAIT_S
         return True
 
@@ -62,7 +67,11 @@ class Suspects:
         return left_s if left_s > 0 and len(self._in_flight) > 1 else current
 
     def postponement(self) -> Retry:
-        """Return the outcome of a suspect that was not admitted. It must not stay claimed: the other one may crash."""
+        """Return the outcome that postpones a suspect which was not admitted.
+
+        The postponed suspect must not stay claimed. The admitted suspect may crash the relay, and that crash would
+        count against both.
+        """
         now = time.monotonic()
         self._postponed_until = max(self._postponed_until, now) + SPACING_S
         return Retry(POSTPONED, self._postponed_until - now, counted=False)

@@ -18,9 +18,12 @@ from sinks.runtime.scheduling.jobs import ScheduledJob, link_lanes
 
 
 class UploadEngine(CallEngine):
-    """Makes only the uploads as calls. A key's messages wait for them together, and all others are sent at once.
+    """Runs each upload as a call of the scheduler, and sends the messages themselves in batches.
 
-    For a job here, `DELIVERED` means that its message is ready for a batch.
+    A message that needs no upload is usually sent at once. In an ordered sink, the claim's messages of one key wait
+    until all uploads of that key have ended.
+
+    For a job of this engine, `DELIVERED` means only that its message is ready to be sent in a batch.
     """
 
     def _room(self, *, top_up: bool = False) -> int:
@@ -59,7 +62,10 @@ class UploadEngine(CallEngine):
             self._send_uploaded(source, [uploaded[number] for number in sorted(ids)])
 
     def _send_uploaded(self, source: ActiveClaim, messages: list[Message]) -> None:
-        """Send these messages of a claim under a new token, because a fence takes each token for one batch."""
+        """Send these messages of a claim as one batch, under a new token.
+
+        A fence assumes that one token stands for one batch, and the claim's other messages go in other batches.
+        """
         ids, asked_at = {message.id for message in messages}, time.monotonic()
         with self._claimer.removing({source: ids}):
             claim = regroup([(source.claim, ids)], self._sender.sink.new_token())
@@ -74,4 +80,4 @@ class UploadEngine(CallEngine):
         return False  # A broker's fence may rely on one owner of each shard.
 
     def _time_calls(self, jobs: Sequence[ScheduledJob]) -> None:
-        """An upload is no send."""
+        """Record nothing. The calls of this engine are uploads, and must not count in the metrics as sends."""

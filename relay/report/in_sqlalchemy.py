@@ -1,4 +1,8 @@
-"""The outcome of a send in an application with SQLAlchemy, which may not bind its sessions yet."""
+"""Finds out, for the send report, how the send of a Celery task relates to the transactions of SQLAlchemy.
+
+The application may not have wrapped its sessions in `bind` yet. So this module listens to the events of all engines and
+sessions.
+"""
 
 from __future__ import annotations
 
@@ -64,12 +68,20 @@ def as_in_worker() -> Iterator[None]:
 
 
 def own_binding() -> Any:
-    """Return what is bound, unless the caller of the running eager task has bound it."""
+    """Return the session or connection that `bind` has bound, or None.
+
+    Inside an eager task, a binding of the task's caller does not count. In production a worker runs the task, and has
+    no such binding.
+    """
     return None if _binding.get() is _callers_binding.get() else bound()
 
 
 def judge(sent: Sent, tasks: Tasks | None) -> None:
-    """Record a send, now or when its transaction ends. `tasks` are those of the bound session or connection."""
+    """Record the outcome of a send in the report, at once or when the transaction of the send ends.
+
+    `tasks` is the object that tracks the transaction of the bound session or connection. It is None if nothing is
+    bound.
+    """
     step = "change" if _has_unflushed_changes() else _last_step.get()
     # SQLAlchemy's events tell nothing of a connection of psycopg.
     follows_commit = tasks.committed if tasks and type(tasks) in (Tasks, PsycopgTasks) else step == "commit"
@@ -78,12 +90,16 @@ def judge(sent: Sent, tasks: Tasks | None) -> None:
         sent.record(alone, "unbound" if step else None)
     elif not tasks.is_open():
         sent.record(alone)
-    elif type(tasks) is Tasks:  # psycopg2 reports no rollback.
+    # The base class `Tasks` serves psycopg2, which does not tell us whether a transaction commits or rolls back. So the
+    # outcome is recorded at once.
+    elif type(tasks) is Tasks:
         sent.record("in_transaction")
     else:
 
         def on_end(ending: str) -> None:
-            # A commit without changes, as at the end of each request, protects nothing that was committed before.
+            # The task may follow one commit, and join a second transaction that changes nothing, such as the one that
+            # ends each request. The task is then not atomic with the data of the first commit, so it is reported as
+            # sent outside a transaction.
             is_empty = step == "commit" and _changes.get() == changes
             committed = alone if is_empty else "in_transaction"
             sent.record({"committed": committed, "dropped": "rolled_back"}.get(ending, alone))

@@ -3,7 +3,8 @@
 Django keeps one connection for each thread, and replaces a lost or old one only when a request begins or ends. A job is
 no request, so its thread would keep a lost connection for good.
 
-Nothing here imports Django. The application may do that at any time, even in a job, so each call looks anew.
+This module never loads Django itself. The application may import Django at any time, even in a job. So each call checks
+again whether `django.db` has been imported.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ from sinks.local.running import Interrupted
 P = ParamSpec("P")
 T = TypeVar("T")
 _DB: Final = "django.db"
-"""Until this module is imported, a job pays only for a look-up: Django may be installed and not used."""
+"""Django may be installed but not used. Until the application imports `django.db`, the only cost for a job is a look-up
+of this name in `sys.modules`.
+"""
 
 
 def with_sound_connections(function: Callable[..., Any], *, is_async: bool = False) -> Callable[..., Any]:
@@ -76,7 +79,9 @@ class _OrmThread:
     def __init__(self) -> None:
         self._users = 0
         self._queued: set[bool] = set()
-        """The reviews that wait for the thread, by `may_close`. One of each is enough, however many jobs ask."""
+        """The `may_close` argument of each call of `_review` that is queued for the thread and has not started. One
+        queued call for each value is enough, however many jobs ask for a check of the connections.
+        """
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def around(self, work: Awaitable[T]) -> T:
@@ -91,12 +96,14 @@ class _OrmThread:
             self._queue_review()
 
     def _queue_review(self) -> None:
-        # Closing the connection would end the open cursor of another job, as of `aiterator`.
+        # All async jobs share this thread's connections. Closing a working connection would end a cursor that another
+        # job has open, for example in `aiterator`. So that is allowed only while no async job runs.
         may_close = not self._users
         if may_close not in self._queued and _handler() is not None:
             self._queued.add(may_close)
             review = sys.modules["asgiref.sync"].sync_to_async(self._review)(may_close)
-            # The thread works in order, so a job need not wait for this.
+            # The thread runs its calls in the order of their arrival. So the check runs before the job's queries, and
+            # the job need not await the check.
             task = asyncio.create_task(review, context=Context())
             self._tasks.add(task)
             task.add_done_callback(partial(self._forget, may_close))
@@ -109,13 +116,17 @@ class _OrmThread:
 
     def _forget(self, may_close: bool, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        # A job may cancel all tasks, and the thread refuses work while Python exits.
+        # The check may never have run: a job may cancel all asyncio tasks, and the thread refuses work while Python
+        # exits. Forget such a check, so that the next job can queue a new one.
         if task.cancelled() or task.exception():
             self._queued.discard(may_close)
 
 
 async def _let_tasks_start(work: Awaitable[Any]) -> None:
-    """Give the loop's new tasks their first step. If the job is stopped meanwhile, its `work` never starts."""
+    """Yield to the event loop once, so that a new check of the connections reaches the thread before the job's queries.
+
+    If the job is cancelled meanwhile, its coroutine `work` is closed without having started.
+    """
     try:
         await asyncio.sleep(0)
     except asyncio.CancelledError:
@@ -154,14 +165,21 @@ def _review(*, may_close: bool = True) -> list[str]:
             if may_close:
                 connection.close_if_unusable_or_obsolete()
             elif connection.connection is not None and _pool(connection) and not connection.is_usable():
-                connection.close()  # Django's check below skips a connection from a pool.
-        # Also without CONN_HEALTH_CHECKS: a connection that was lost while idle would cost a job an attempt.
+                # Django's health check, which is switched on below, skips a connection from a pool. So close such a
+                # connection here if it is lost.
+                connection.close()
+        # Have Django check the connection before its next use, even if CONN_HEALTH_CHECKS is off. Otherwise a
+        # connection that was lost while idle would fail the next job, and cost that job an attempt.
         connection.health_check_enabled, connection.health_check_done = True, False
     return in_transaction
 
 
 def _discard(aliases: Collection[str]) -> None:
-    """Roll back what a function has left open, as after an interrupt. Later jobs would join it, and never commit."""
+    """Close and forget the connections with these aliases, which rolls back their open transactions.
+
+    A function can leave a transaction open, for example when it is interrupted. Later jobs of the thread would join
+    that transaction, and their changes would never be committed.
+    """
     for alias in aliases:
         handler = _handler()
         with suppress(Exception):

@@ -156,7 +156,8 @@ begin
       into v_known, v_claimed, v_is_running, v_has_turns;
     exit when v_has_turns or v_is_running is not true;
 
-    -- 3. Lock the rows of free messages. The planner takes an array for small, and so hashes the claimed ids.
+    -- 3. Lock the rows of free messages. The planner assumes that an unnested array has few elements. So it builds a hash table of the
+    -- claimed ids for `not in`, however many they are.
     v_ctids := '{}';
     if chosen is not null then
       v_ctids := array(
@@ -186,7 +187,8 @@ begin
     end if;
     exit when v_ctids = '{}';
 
-    -- 4. Look again. Another claim of these rows held their locks until it was visible, so this younger snapshot shows it.
+    -- 4. Drop the locked rows that another worker has claimed since step 2. That worker held their row locks until its claim was visible.
+    -- This statement has a newer snapshot than our locks, so it sees every such claim.
     select array_agg(free.ctid), array_agg(free.id), array_agg(free.weight), sum(free.weight)
       into v_ctids, v_ids, v_weights, v_bytes
       from unnest(v_ctids) as locked (ctid)
@@ -231,7 +233,7 @@ create or replace function relay.take_shards(
   max_shards integer default null,
   skip_shards smallint[] default '{}',
   shared_claims uuid[] default '{}',        -- The shards of these claims count as free. What is in them is skipped:
-  skip_keys jsonb default null,             -- their keys, as those of an object,
+  skip_keys jsonb default null,             -- their keys, given as the keys of a JSON object,
   skip_ids bigint[] default null,           -- and their messages without a key.
   -- A claim of given shards, which may repeat:
   only_shards smallint[] default null,
@@ -305,7 +307,8 @@ begin
       if pg_try_advisory_xact_lock(hashtext('relay shard of ' || sink), v_free[v_next]) then
         v_locked := v_locked || v_free[v_next];
       elsif only_shards is not null then
-        v_locked := v_locked || null::smallint;  -- It keeps its place, as its id does in `max_ids`.
+        -- A null stands for the skipped shard, so that the positions in `v_locked` still match those in `max_ids`.
+        v_locked := v_locked || null::smallint;
       end if;
       v_next := v_next + 1;
     end loop;
@@ -323,7 +326,8 @@ begin
       select exists (select from relay.first_stuck_keys(sink, server, stuck_since, older_xids))
     ), oldest as materialized (
       select o.ctid, o.id, slice.shard, relay.weight_of(o.key, o.payload, o.body, o.headers, o.deaths, without_data) as weight,
-             -- Such a message is returned, to be parked, but is not part of the claim. `Row.must_wait` repeats this comparison.
+             -- A message beyond the send limit of its stuck key must wait. It is in the result, so that the relay parks it, but its id is
+             -- not stored in the claim. `Row.must_wait` repeats this comparison.
              case when o.key is not null and (table stuck) then (select o.id > k.id from relay.send_limit(sink, o.key) k) end as must_wait
         from (select given.shard, coalesce(max_ids[given.nth], 9223372036854775807) as max_id,
                      case when only_max_ids then max_ids[given.nth] - 1 else coalesce(watermarks[given.shard + 1], 0) end as watermark
@@ -374,7 +378,8 @@ begin
             offset 0) taken
      cross join lateral relay.read_batch(sink, taken.ctids, taken.is_unread, without_data, true, taken.has_stuck_keys) m;
     if found then
-      -- This snapshot is younger than the messages, and they are younger than their routes, so it cannot miss a sink switch.
+      -- A hand-over of keys to this sink (a sink switch) commits with the change of the routes, and so before any message that the new
+      -- routes send here. This snapshot is newer than the claimed messages, so it cannot miss their hand-over.
       v_has_switch := exists (select from relay.handovers h where h.new_sink = sink);
       exit;
     end if;

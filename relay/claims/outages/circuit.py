@@ -85,10 +85,13 @@ class Circuit:
     def failed(self, reason: str, delivered: int = 0) -> bool:
         """Open the circuit, and schedule the next probe after a backoff. Return True if the outage is to be logged.
 
+        If the broker accepted part of the batch, it is throttling and not down. The claim size then doubles only up to
+        half of `delivered`, or to `PROBE_MESSAGES` if that is more, and grows slowly from there. A probe has at most
+        twice `delivered` messages, because a broker may keep a message that it refuses, and the next send then
+        duplicates it.
+
         Args:
-            delivered: the number of messages of the batch that the broker still took. If there are any, it is
-                throttling and not down: the claim size then doubles up to half that number, and grows slowly from
-                there. A probe has at most twice that number, because a refused message may still leave a copy.
+            delivered: the number of messages of the batch that the broker accepted.
         """
         with self._lock:
             news = not self._announced and self._news.take()

@@ -3,8 +3,9 @@
 The table `relay.destinations` is the source, so that all relays together send one probe at a time. Messages for a
 destination in this cache are parked without being sent, unless they are probes.
 
-Three names in that table are pools and no real destinations. Their messages are parked and probed in the same way, but
-no new message has such a name, so a pool holds nothing back.
+Three names in that table (`POOLS`) are not real destinations. Each names a *pool*: a set of parked messages that are
+probed together, as if they had one destination. No new message is addressed to a pool, so a pool never causes a new
+message to be parked without a send.
 """
 
 from __future__ import annotations
@@ -65,7 +66,9 @@ class DestinationResult:
     delivered: int = 0
     """The number of messages that the destination accepted."""
     untried: int = 0
-    """The number of messages that were unparked for it and tell nothing about it, as those on hold or rejected."""
+    """The number of messages that were unparked for this destination, and whose outcome does not show whether it works.
+    Examples are messages that are on hold, were rejected, or were parked under another name.
+    """
     probes: int = 0
     """The number of refused messages that were probes."""
     sorting: bool = False
@@ -202,7 +205,10 @@ class Destinations:
             result.sorting = name in sorting
 
     def _has_left(self, source: str, outcome: Outcome) -> bool:
-        """Return whether a message that was unparked for `source` is not delivered, ready, or parked there again."""
+        """Return whether a message that was unparked for `source` has stopped waiting for it without being delivered.
+
+        It is False if the message was delivered, stays ready, or is parked for `source` again.
+        """
         if isinstance(outcome, Defer):
             return outcome.destination not in (None, self.sole, source)
         return outcome != DELIVERED and outcome is not UNSENT

@@ -1,7 +1,12 @@
-"""Parking of messages for an unavailable destination. Each is parked and unparked once, whatever the number of probes.
+"""Parks the messages of an unavailable destination, and unparks them as probes or when the destination works again.
 
-A transaction that parks messages writes the destination's row afterwards. One that unparks them locks that row first,
-and finds the messages by a later statement. So nothing is parked without a row in `relay.destinations`.
+A parked message has `run_at = infinity`, so claims do not see it. A probe unparks only a few messages. The others are
+written just twice, to park and to unpark them, however long the outage lasts. The pools that `destinations.py` names
+are handled like destinations.
+
+Each destination with parked messages needs a row in `relay.destinations`, or nothing would unpark them. Two rules
+ensure that. A transaction that parks messages writes the destination's row afterwards. A transaction that unparks
+messages locks the destination's row first, and looks for the messages in a later statement.
 """
 
 from __future__ import annotations
@@ -30,12 +35,17 @@ FEWEST_UNPARKED = 10
 MOST_UNPARKED = 1000
 """The most messages that one settle unparks for a destination that works again."""
 OTHERS_PROBED = 500
-"""The random messages in a probe of `OTHERS`, where each may have a destination of its own."""
+"""The number of random messages in a probe of the pool `OTHERS`. It is large because each message in that pool may have
+a different destination, so one message says little about the rest.
+"""
 HIGHEST_ID = 2**63 - 1
 
 
 class _Counts(NamedTuple):
-    """The numbers of parked messages to unpark. Of a stuck key, only the first message counts."""
+    """How many of the oldest, of the newest and of random parked messages to unpark.
+
+    A stuck key that waits for the destination counts as one message, and only its first message is unparked.
+    """
 
     oldest: int = 0
     newest: int = 0
@@ -76,7 +86,9 @@ def write_destinations(
         if result.works or (result.delivered and name in POOLS) or (result.untried and not result.refused):
             _unpark_more(conn, at, result)
         elif failures and is_probed and not result.delivered and result.probes > 1:
-            # A sink may stop at the first refusal, and one message can fail a whole batch. So one more goes alone.
+            # A probe of several messages has failed, but the destination may still work: a sink may stop at the first
+            # refusal, and one message can fail a whole batch. So a single message is unparked as a further probe. It is
+            # the newest or a random one, in turn.
             result.lowest_unparked = min(
                 _unpark(conn, at, _Counts(newest=1) if failures % 2 else _Counts(random=1)), default=None
             )
@@ -98,7 +110,9 @@ def unpark_due_destinations(database: Database, destinations: int) -> int:
 
 
 def unpark_surplus(database: Database, sink: str, name: str, messages: int) -> list[int]:
-    """Unpark the oldest messages of a destination that works, and return their ids."""
+    """Unpark up to `messages` of the oldest messages that were parked because their destination is slow, and return
+    their ids. Nothing is unparked if the destination is unavailable.
+    """
     at = {"sink": sink, "destination": name}
     with database.transaction() as conn:
         if _lock(conn, at)[0] != 0:
@@ -121,14 +135,18 @@ def count_waiting(
 
 
 def _probe(name: str, failures: int) -> _Counts:
-    """Return the next probe of a destination: the oldest and the newest message, and every second time random ones. So
-    messages that are always refused do not speak for all.
+    """Return which messages to unpark as the next probe of a destination.
+
+    Each probe has the oldest and the newest message. Every second probe, and every probe of `OTHERS`, adds random ones.
+    Otherwise a few messages that are always refused could make a working destination look unavailable.
     """
     return _Counts(1, 1, OTHERS_PROBED if name == OTHERS else 0 if failures % 2 else PROBE_MESSAGES - 2)
 
 
 def _lock(conn: psycopg.Connection[Any], at: Mapping[str, Any]) -> tuple[int | None, bool]:
-    """Lock a destination. Return its `failures`, None if it has no row, and whether it waits for a probe's outcome."""
+    """Lock a destination's row, and return two values. The first is its `failures`, or None if it has no row. The
+    second is True if messages were unparked for it and their outcome is still awaited.
+    """
     return conn.execute(statement("destinations/lock"), {**at, "max": LONGEST_WAIT_S}).fetchone() or (None, False)
 
 
@@ -149,19 +167,26 @@ def _mark_unavailable(
 
 
 def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: DestinationResult) -> None:
-    """Unpark the next messages of the destination `at`: usually twice as many as `result` is done with."""
+    """Unpark the next messages of the destination `at`, after a claim whose outcomes for it are `result`.
+
+    The usual number is twice `result.delivered + result.untried`. So the batches of a recovered destination double, up
+    to `MOST_UNPARKED`.
+    """
     failures, _ = _lock(conn, at)
     if failures is None:
         return
     name, works = at["destination"], result.works or result.delivered > 0
     twice = min(2 * (result.delivered + result.untried), MOST_UNPARKED)
     if result.sorting:
-        # One at a time while they are refused: only then is it sure which message was.
+        # The destination accepts some messages and refuses others. After a claim without a delivery, only one message
+        # is unparked, because the refusal of a larger batch would not show which message caused it.
         ids = _unpark(conn, at, _Counts(newest=min(max(1, 2 * result.delivered), MOST_UNPARKED)))
     elif failures and not works:
         ids = _unpark(conn, at, _probe(name, failures))
     elif name in POOLS:
-        # Some messages of a pool may never be accepted, so it is worked through from where one was.
+        # Some messages of a pool may never be accepted, and must not be chosen again and again. So this takes the
+        # newest messages below the lowest id that was just delivered. If there are none, it starts again at the newest
+        # message of the pool.
         choice = _Counts(newest=twice if result.refused else max(twice, FEWEST_UNPARKED))
         ids = _unpark(conn, at, choice._replace(below=result.lowest_delivered or HIGHEST_ID)) or _unpark(
             conn, at, choice
@@ -173,7 +198,11 @@ def _unpark_more(conn: psycopg.Connection[Any], at: Mapping[str, Any], result: D
 
 
 def _unpark(conn: psycopg.Connection[Any], at: Mapping[str, Any], choice: _Counts) -> list[int]:
-    """Unpark messages of the locked destination `at`, and return their ids. They are parked singly, or with a key."""
+    """Unpark the messages that `choice` selects for the locked destination `at`, and return their ids.
+
+    The candidates are messages that are parked on their own, and the first messages of the stuck keys that wait for the
+    destination.
+    """
     wanted = {**at, **choice._asdict(), "sampled": SAMPLED, "from": random.getrandbits(64) - 2**63}
     singles = dict(conn.execute(statement("destinations/lock_parked"), wanted, binary=True).fetchall())
     keys = {row[0]: row[1:] for row in conn.execute(statement("destinations/lock_keys"), wanted)}

@@ -105,8 +105,9 @@ class Pooling:
     def _tried(self, positions: Sequence[int]) -> set[int]:
         """Return those of these positions whose messages the broker has seen, as far as the outcomes show.
 
-        A sink may stop at a refusal, and defer the rest. So these are the messages up to the first failure or the last
-        delivery. A sink may also send keys side by side, so of an ordered key it is only the first message.
+        A sink may stop at a refusal, and defer the remaining messages without sending them. So a message counts as seen
+        only up to the first failure or the last delivery, whichever comes later. A sink may also send different keys in
+        parallel. So in an ordered sink, only the first message of each key counts.
         """
         first_failed = next((at for at in positions if self._outcomes[at] != DELIVERED), -1)
         last = max([first_failed, *(at for at in positions if self._outcomes[at] == DELIVERED)])

@@ -87,6 +87,6 @@ class Refusals:
                 evidence.failing_since = min(evidence.failing_since, now)
 
     def forget(self, scope: Scope) -> None:
-        """Drop the evidence about a scope, because it has accepted a message that it had refused."""
+        """Stop treating a scope's refusals as selective, because it has accepted a message that it had refused."""
         with self._lock:
             self._selective.pop(scope, None)

@@ -22,7 +22,7 @@ LONGEST_SEARCH = 512
 TIME_SHARE = 0.05
 """The largest fraction of the time that the claims of failing searches take. In an ordered sink they read a shard."""
 SLOW_S = 0.1
-"""The seconds of a claim from which `TIME_SHARE` applies."""
+"""`TIME_SHARE` delays the next search only if the claim of a search took longer than this many seconds."""
 SAMPLED = 1000
 """The number of neighbouring messages from which random ones are drawn."""
 
@@ -76,7 +76,13 @@ class Searches:
         self._not_before = time.monotonic() + period_s(seconds, TIME_SHARE) if seconds > SLOW_S else 0.0
 
     def after_probe(self, first_id: int, earlier: int) -> None:
-        """Plan a search, because a probe that began with this message was refused whole, like `earlier` ones."""
+        """Plan a search, because the broker refused all messages of a probe.
+
+        Args:
+            first_id: the id of the first message of that probe. The search leaves it out.
+            earlier: the number of earlier probes of this outage that were refused whole. It selects the search from
+                `CYCLE`.
+        """
         self._next = CYCLE[earlier % len(CYCLE)]._replace(skip_id=first_id, is_probe=True)
 
     def after_batch(self, search: Search | None, outcomes: Sequence[Outcome]) -> None:

@@ -15,7 +15,9 @@ from relay.claims.priority.shares import NO_GROUP, NORMAL, PRIORITIES, RING, Can
 from relay.config.settings import SinkSettings
 
 MOST_TURNS = 100
-"""The number of groups that share a whole batch. Longer turns cost fewer index searches for each message."""
+"""The number of turns into which a full batch is divided if many groups wait. In one turn, one group adds messages to
+the batch. Fewer and longer turns cost fewer index searches for each message.
+"""
 MOST_READS = 8
 """The most reads that fill a claim from one priority. A read is short if groups have fewer messages than a turn."""
 
@@ -29,7 +31,9 @@ class Memory:
         self.groups = Groups()
         self.ordinary = OrdinaryRows(shards)
         self.behind: defaultdict[int, set[int]] = defaultdict(set)
-        """For each level, the keys whose first message there waits for several earlier ones."""
+        """For each level, the hashes of the keys that are *behind*: at least two earlier messages of the key must be
+        sent before its first chosen message of that level.
+        """
 
 
 class Choice:
@@ -39,7 +43,7 @@ class Choice:
         self.view, self.memory, self.shares, self.limit = view, memory, shares, limit
         self._is_ordered = settings.ordered
         self.quantum = max(limit // MOST_TURNS, 1) if limit == settings.batch_messages else 1
-        """The messages of a turn if there are more groups than the claim has turns."""
+        """The number of messages that a group gets in one turn, if more groups wait than the claim has turns."""
         self._rings: dict[int, deque[int]] = {}
         """For each level, the groups that have the next turns."""
         self._complete_levels: set[int] = set()
@@ -51,7 +55,9 @@ class Choice:
         """False if at most one share has messages, so that the oldest are the right ones."""
         self.levels = [level for level, ring in self._rings.items() if ring]
         self.messages = self._fill() if self.is_contested else []
-        """If a claim cannot take all, it must take the first ones."""
+        """The chosen messages. A claim that cannot take all of them must take them from the start of this list, because
+        only that order keeps the guarantees of the priorities.
+        """
 
     def _fill(self) -> list[Candidate]:
         room, queues = self.limit, {level: list[Candidate]() for level in self.levels}
@@ -60,7 +66,9 @@ class Choice:
         for level in self.levels:
             room -= self._serve(level, room, queues[level])
             if 20 * room <= self.limit:
-                break  # The level may have left this remainder although it has more messages.
+                # `_serve` may leave up to 5 % of its room empty although the level has more messages. Lower levels must
+                # not get that room.
+                break
         return list(self.shares.merge(queues))
 
     def _search(self, levels: Collection[int], count: int) -> None:
@@ -135,7 +143,9 @@ class Choice:
         found: dict[int, list[Candidate]] = {group: [] for group in quotas}
         view, behind = self.view, self.memory.behind[level]
         firsts = {NO_GROUP: min(self.memory.ordinary.firsts.values(), default=0)} if level == NORMAL else {}
-        # Every other choice prefers the keys that are not `behind`. Plain parity could keep step with a group's turns.
+        # Half of the choices first read only the keys that are not `behind`. The parity of the bit count selects that
+        # half, because it has no period. With simple alternation, a group that has a turn in every second choice would
+        # always be read in the same way.
         for keys in (behind, ()) if behind and self.memory.choices.bit_count() % 2 else ((),):
             short = {group: quota - len(found[group]) for group, quota in quotas.items() if len(found[group]) < quota}
             messages = []

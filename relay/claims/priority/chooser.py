@@ -21,7 +21,9 @@ from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 
 CHOICES = 3
-"""The most choices for one claim. If other workers were quicker with all of them, it takes the oldest messages."""
+"""The most times that a worker chooses messages for one claim. If other workers claim the chosen messages first each
+time, the worker takes the oldest messages instead.
+"""
 FORGET_EVERY = 4096
 """The number of choices after which all searches begin anew, and so find what somebody made ready by hand."""
 
@@ -43,7 +45,9 @@ class PriorityChooser:
         """True if the last claim may have left messages behind."""
         self._is_contested = False
         self._open_turn: int | None = None
-        """The turn of the first exact choice since the last claim."""
+        """The `Shares.turn` at the first choice for the coming claim, if `is_exact` holds for that choice; otherwise
+        None. `gave_up` passes it to the limiter if no chosen message could be claimed.
+        """
         self._shares = Shares().dumps()
         self._memory = Memory(0, generation=-1)
 
@@ -97,9 +101,11 @@ class PriorityChooser:
         return NextShares(self._shares, after) if self._is_limited else None
 
     def gave_up(self) -> NextShares | None:
-        """Note that no choice was claimed. Return the limiter's condition for sending the oldest messages instead.
+        """Note that no chosen message was claimed. Return the condition under which the limiter lets the worker send
+        the oldest messages instead, or None if there is no condition.
 
-        If another worker was only quicker, it has had the turn, and the oldest would go beyond their share.
+        The condition is that the stored turn is unchanged. If it has changed, another worker has used this turn.
+        Sending the oldest messages as well would give their priority or group more than it is due.
         """
         turn, self._open_turn = self._open_turn, None
         return None if turn is None else NextShares(None, turn)

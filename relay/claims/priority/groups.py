@@ -1,7 +1,9 @@
 """Finds the groups and messages that are in the index `outbox_turns`: those with a priority or a group.
 
-Beside an old snapshot, the index keeps delivered messages. So a worker has a start hint for each share it has read.
-Like a watermark, a hint stays at or below the commit horizon, and does not count for messages that came back.
+While a session holds an old snapshot, delivered messages stay in the index. To skip them, a worker keeps a *hint* for
+each level and group that it has read: the id after which the next read starts. Like a watermark, a hint stays at or
+below the commit horizon. If a message has become ready again under an old id, reads start at `View.returned` where that
+is lower than the hint.
 """
 
 from __future__ import annotations
@@ -19,7 +21,10 @@ from relay.claims.watermarks import Snapshot
 MOST_HINTS = 10_000
 """The number of groups of each level whose hints are kept."""
 RECENT = 32
-"""The number of groups, the last ones read, that a search probes from their hints and then steps over."""
+"""The number of most recently read groups whose hints `Groups.following` uses. It checks each of these groups
+separately from its hint on, and leaves them out of its walk over the other groups. So it does not read their delivered
+messages again.
+"""
 WINDOW = 4000
 """The number of rows that a read passes over in all, to find messages that it can use."""
 

@@ -20,7 +20,9 @@ CATCH_UP = 250_000
 """The most rows that the cursors pass for one claim."""
 
 Slice = tuple[int, bool]
-"""A shard, and whether its messages that came back are meant, or its others."""
+"""One of the two parts of a shard, as the shard and a flag. True selects the messages that came back under an old id,
+as after a retry or a delay. False selects all other messages of the shard.
+"""
 
 
 class OrdinaryRows:

@@ -1,8 +1,9 @@
 """Priority and fairness in an ordered sink, where a message may overtake only messages of other keys.
 
-A chosen message is a place in the claim for its key: the key's oldest message takes it, and the share of the chosen one
-is charged. So the shares hold, however many earlier messages a key has. Room that a priority has left goes to its keys
-that are still behind.
+A chosen message may have earlier messages of its key, which must be sent first. The claim then takes the key's oldest
+message instead, and counts it against the priority and group of the chosen message. So each priority and group gets its
+part of the claim, however many earlier messages a key has. If the claim still has room, it takes further messages of
+the keys whose chosen message it has not reached yet.
 
 A key's messages with a priority or a group are in the index `outbox_keys`. Its ordinary ones are found by reading the
 shard, from its first ordinary message up to the chosen one.
@@ -28,7 +29,10 @@ from relay.claims.watermarks import Watermarks
 from relay.config.settings import SinkSettings
 
 MOST_ROWS = 100_000
-"""The estimated number of rows to read for ordinary messages, after which a claim at full speed reads no further."""
+"""Limits the estimated number of rows that one claim reads to find the earlier ordinary messages of its chosen keys.
+Beyond it, chosen messages that need much more reading are left out. It does not apply if `PriorityChooser.is_exact` is
+true.
+"""
 MOST_OF_A_SHARD = 10_000
 """The number of messages of the chosen keys, beyond those of the claim, at which the read of a shard ends."""
 MOST_BEHIND = 1000
@@ -63,7 +67,8 @@ class Overtaking:
             self._watermarks.met(server)
             choice.view.busy_shards.update(() if is_locked else [shard])
         chosen = [one for one in chosen if one.shard not in choice.view.busy_shards]
-        # The lock has shown whether this is still the server whose ids the cursors know.
+        # The lock statement also returned the server's start time. If the server has changed, the watermarks have a new
+        # generation, and the ids on which the choice relied are not valid.
         if not chosen or self._watermarks.snapshot.generation != choice.view.watermarks.generation:
             return None
         levels: defaultdict[int, list[Candidate]] = defaultdict(list)
@@ -76,7 +81,9 @@ class Overtaking:
         wanted = list(islice(choice.shares.merge(places), choice.limit))
         if not wanted or not (answer := claim_ids(wanted)).rows:
             return None
-        # Whether a key is stuck must also be judged by the snapshot that showed which of its messages are ready.
+        # `_read_keys` found the ready messages in an earlier snapshot than the claim's. If a key was stuck then, its
+        # parked messages were not seen, even if they have been unparked since. So each row gets the send limit from
+        # that earlier snapshot, unless the claim's own limit already makes the row wait.
         rows = [
             row
             if row.must_wait or row.send_limit == (upto := send_limits.get(row.id))
@@ -93,7 +100,9 @@ class Overtaking:
             cursor = cursors[one.shard] if one.shard < len(cursors) else 0
             read = max_ids.get(one.shard, cursor)
             further = 0 if one[-2:] == (NORMAL, NO_GROUP) else max(one.id - read, 0)
-            # On average, a shard has one in `len(cursors)` ids. One that is read far anyway may be read a bit further.
+            # `ids` sums the id ranges to read. All shards draw from one sequence, so a read finds about one row for
+            # each `len(cursors)` ids. Beyond `MOST_ROWS`, a message is kept only if it extends the read of its shard by
+            # at most a tenth.
             is_cheap = ids <= MOST_ROWS * len(cursors) or 10 * further <= read - cursor
             if is_cheap and (one.shard in max_ids or len(max_ids) < most_shards):
                 ids, max_ids[one.shard] = ids + further, max(read, one.id)
@@ -121,7 +130,8 @@ class Overtaking:
             "max_ids": Ids(shards.values()),
             "cursors": Ids([cursors.get(shard, 0) for shard in shards]),
             "watermarks": Ids([watermarks[shard] if shard in cursors else 0 for shard in shards]),
-            "keys": [str(of_shard[shard]) for shard in shards],  # A set of numbers reads as an array.
+            # Python prints a set of numbers as `{1, 2}`, which is PostgreSQL's syntax for an array.
+            "keys": [str(of_shard[shard]) for shard in shards],
             "max_id_by_key": json.dumps(keys),
             "counts": json.dumps(counts),
             "most": choice.limit + MOST_OF_A_SHARD,
@@ -143,8 +153,10 @@ def _note_behind(behind: set[int], chosen: Sequence[Candidate], chains: Chains) 
 
 
 def _with_next_ids(chosen: Sequence[Candidate], chains: Chains) -> Iterator[Candidate]:
-    """Yield each chosen message with the next id of its key, which it takes from `chains`. Then repeat that with
-    those that are still behind.
+    """Yield each chosen message, with its id replaced by the oldest id of its key, which is removed from `chains`.
+
+    Then make further rounds over the chosen messages whose own id has not been yielded yet. A message without a key is
+    yielded once, unchanged.
     """
     while chosen:
         for one in chosen:

@@ -78,8 +78,11 @@ class Shares:
         return max(self.credit[level] + limit * GUARANTEED_PERCENT, 0) // 100
 
     def merge(self, queues: Mapping[int, Iterable[Candidate]]) -> Iterator[Candidate]:
-        """Yield the messages of each level, the highest first, but a guaranteed one where it becomes owed. So the
-        shares hold wherever a limit on bytes cuts the claim, and a message that it cuts off soon comes first.
+        """Yield the messages of all levels in one sequence. The highest priority goes first, but a lower one gets a
+        message in between whenever its guaranteed part adds up to a whole message.
+
+        So the guarantees hold for each prefix of the sequence, wherever the byte limit cuts the claim. A level whose
+        message is cut off keeps its credit, so that message soon comes first in a later claim.
         """
         waiting, credit = {level: iter(queues[level]) for level in sorted(queues)}, list(self.credit)
         while len(waiting) > 1:
@@ -101,7 +104,8 @@ class Shares:
         most, of_level = max(limit, MOST_OWED_MESSAGES), Counter([one.level for one in sent])
         for level in lower:
             credit = self.credit[level] + len(sent) * GUARANTEED_PERCENT - 100 * of_level[level]
-            # What a level got because the higher ones had nothing is no debt, beyond one message.
+            # A level gets more than its guarantee if the higher levels have too few messages. Its credit then falls to
+            # minus one message at the lowest, so that the extra messages do not cancel its guarantee later.
             self.credit[level] = min(max(credit, -100), 50 * most)
         left_out = Counter([one[-2:] for one in chosen]) - Counter([one[-2:] for one in sent])
         owed = islice((left_out + self.owed).items(), MOST_OWED_GROUPS)

@@ -1,6 +1,9 @@
-"""The way of a fetched job: to the scheduler or to the outbox, and from there to its acknowledgement.
+"""Decides whether a fetched job goes to the scheduler or to the outbox, and acknowledges the job to the broker.
 
-A success is acknowledged. A failure is acknowledged once it is stored, and so is a job that is set aside or taken over.
+A job that succeeds is acknowledged. A job that fails is stored in the outbox first, and then acknowledged. The same
+goes for a job that cannot start and is *set aside* in the outbox (`holding.py`), and for a long job that the outbox
+*takes over* while it runs (`takeovers.py`).
+
 A record whose lease is lost is dropped, because the broker gives it out again.
 """
 
@@ -35,7 +38,9 @@ from sinks.runtime.scheduling.jobs import CANCELLED, Feed, ScheduledCall
 TAKEOVER_S: Final = 5.0
 """The seconds after which the outbox takes a running job over, unless a third of the lease is less."""
 HURRIED_TAKEOVER_S: Final = 0.25
-"""The seconds after which it takes over a job that delays a rebalance, a stop, or a key that is being set aside."""
+"""The seconds after which the outbox takes a running job over if something waits for that job: a rebalance, a stop, or
+the setting aside of the job's key.
+"""
 SHORTEST_HOLD_S: Final = 0.05
 """The first pause, in seconds, before the outbox is asked again about a waiting key. It grows to `LONGEST_WAIT_S`."""
 
@@ -48,7 +53,7 @@ class Way(Enum):
     ASK = auto()
     """Ask the database first, because the job's key may wait, or the outbox may have the job already."""
     HOLD = auto()
-    """Hold the job back, because its kind has an outage."""
+    """Delay the job in the fetcher's memory, because its kind has an outage."""
     DROP = auto()
 
 
@@ -76,7 +81,7 @@ class Dispatcher:
         self._holding = Holding(settings.name)
         link.on_delivered = self._holding.note_kinds
         self._free_keys: dict[str | None, BrokerLease] = {}
-        """The keys that the database has just found free, each with the lease for which that answer holds."""
+        """The keys that the database has just found free, each with the lease under which that answer is valid."""
         self._takeover: Takeover | None = None
         self._take_over_at = 0.0
 
@@ -168,7 +173,7 @@ class Dispatcher:
         with self._metrics.traces.batch(claim, time.monotonic()):
             return copy_context()
 
-    # Hold back, and set aside.
+    # Delay, and set aside.
 
     def _probe_or_hold(self, kind: str, lanes: list[Lane]) -> None:
         now = time.monotonic()
@@ -181,7 +186,12 @@ class Dispatcher:
             self._hold(lane, self._holding.outages.get(kind, now), is_urgent=self.is_full)
 
     def _hold(self, lane: Lane, until: float, *, is_urgent: bool, is_blocked: bool = False) -> None:
-        """Hold a lane back until this `time.monotonic()`. Set it aside if it is urgent, blocked or held too long."""
+        """Delay a lane in memory until this `time.monotonic()`, or set the lane aside in the outbox.
+
+        The lane is set aside if it has been delayed for too long, or if the caller sees no use in waiting
+        (`is_urgent`). Both need the allowance. If the lane's key waits for an operator (`is_blocked`), the lane is set
+        aside even without an allowance.
+        """
         first, now = lane[0], time.monotonic()
         first.held_since = min(first.held_since, now)
         if is_blocked or is_urgent or now >= first.held_since + LONGEST_HOLD_S:
@@ -194,7 +204,11 @@ class Dispatcher:
             self.jobs.hold(lane, until)
 
     def _set_aside(self, jobs: Lane, *, is_free: bool = False) -> bool:
-        """Mark jobs for the outbox as far as the allowance goes, or all if `is_free`. Return False for none."""
+        """Mark jobs to be stored in the outbox, and return whether any job was marked.
+
+        Each job costs one unit of the allowance, so only the first jobs may be marked. With `is_free`, all jobs are
+        marked at no cost. No job is marked while the store is failing.
+        """
         count = 0 if self._store.is_failing else len(jobs) if is_free else self._holding.spend(len(jobs))
         for job in jobs[:count]:
             job.is_set_aside = True
@@ -232,7 +246,9 @@ class Dispatcher:
             # Jobs that were refused together are tried alone, because one of them may be the cause.
             jobs = [job for job in due if job.refusals][:1] or list(due)[:MOST_STORED]
             for job in jobs:
-                job.origin.start_by = -math.inf  # The rest of its lane has to wait for the outbox.
+                # The later jobs of this job's key must not start until the outbox has finished this job. So have the
+                # scheduler give back all unstarted jobs that were scheduled together with this one.
+                job.origin.start_by = -math.inf
             self._takeover = Takeover({job: due[job] for job in jobs})
             self._store.take_over(self._takeover)
 

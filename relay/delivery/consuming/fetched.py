@@ -25,7 +25,7 @@ class FetchedJob(ScheduledJob):
         self.key = key
         """The message's key in an ordered sink; None in an unordered one."""
         self.held_since = math.inf
-        """The `time.monotonic()` at which the job was first held back at the head of a lane."""
+        """The `time.monotonic()` at which the job was first delayed as the first job of a lane."""
         self.is_set_aside = False
         """True if the job is to be stored in the outbox instead of running now."""
         self.refusals = 0
@@ -34,7 +34,7 @@ class FetchedJob(ScheduledJob):
 
 
 class FetchedJobs:
-    """Each job is *ready* for its next step, *taken* by the scheduler or the `Store`, *held back* for a while, or
+    """Each job is *ready* for its next step, *taken* by the scheduler or the `Store`, *delayed* for a while, or
     *behind* an earlier job of its key.
     """
 
@@ -47,11 +47,11 @@ class FetchedJobs:
         """All jobs of each key, in their order."""
         self.taken: set[FetchedJob] = set()
         self.held_until = math.inf
-        """The `time.monotonic()` at which the held jobs should become ready."""
+        """The `time.monotonic()` at which the delayed jobs should become ready."""
         self._held: list[FetchedJob] = []
         self._ready: list[FetchedJob] = []
         self._ahead_of_key: dict[str, int] = {}
-        """The number of each key's jobs that are taken or held."""
+        """The number of each key's jobs that are taken or delayed."""
         self._behind: dict[str, list[FetchedJob]] = {}
 
     @property

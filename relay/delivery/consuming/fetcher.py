@@ -1,6 +1,7 @@
-"""The *fetcher*: a thread beside a worker that reads jobs from a broker. `dispatcher.py` decides where they go.
+"""The *fetcher*: a thread beside a worker that reads jobs from a broker. `dispatcher.py` decides where the jobs go.
 
-The fetcher owns the second feed of the worker's scheduler. To the broker, it is one consumer of a group.
+The worker's scheduler gets jobs from two *feeds*. The worker fills one feed from the outbox, and the fetcher fills the
+other from the broker. To the broker, the fetcher is one consumer of a group.
 """
 
 from __future__ import annotations
@@ -86,7 +87,9 @@ class Fetcher:
         """How many records of the last fetch filled no slot. The next fetch asks for twice as many in addition."""
         self._record_bytes = 1
         self._hidden_until: list[float] = []
-        """A heap of the `time.monotonic()` until which each message is hidden that was left to other consumers."""
+        """A heap with one `time.monotonic()` for each message that this fetcher has left to other consumers. The broker
+        hides the message from all consumers until that time.
+        """
         self._warn_at = -math.inf
         shared.passed_over.append(self._hidden_until)
         shared.source_is_drained.append(self._is_drained)
@@ -115,8 +118,9 @@ class Fetcher:
             hidden_until = [until for heap in self._shared.passed_over for until in heap.copy()]
             if not 0 < lag <= len(hidden_until):
                 return not lag
-            # Only a message that is hidden throughout a count is surely part of it. The second count is quick, as the
-            # source is connected by now.
+            # The lag may consist only of hidden messages that were left to other consumers. A hidden message is surely
+            # included in the lag only if it stays hidden for the whole call of `lag`. So measure the lag again. The
+            # second call is quick, because the source is already connected.
             lag, now = source.lag(), time.monotonic()
             return lag <= sum(until > now for until in hidden_until)
         except SinkUnavailable:
@@ -188,7 +192,8 @@ class Fetcher:
             self._note_broker(sanitize(error.reason))
             self._fetch_at = time.monotonic() + self._backoff.next()
             self._renew_secrets()
-            # A client reads files, such as a certificate, only when it is made. Running jobs still need their leases.
+            # Replace the broker's client from time to time, because a client reads files, such as a certificate, only
+            # when it is made. Do not replace it while jobs are under way, because they would lose their leases.
             if not self._dispatcher.jobs.taken and self._reconnect.fire():
                 self._leave()
             return
@@ -206,7 +211,8 @@ class Fetcher:
             size += len(message.data)
             is_known = record.problem is None or record.is_foreign
             if is_known and (SHADOW in message.headers or not self._is_wanted(message.kind)):
-                # No consumer runs a shadow copy, so none has to be left to another.
+                # An unwanted record is left to other consumers. A shadow copy is simply acknowledged, because no
+                # consumer would run it.
                 (shadows if SHADOW in message.headers else unwanted).append(record)
                 continue
             if len(message.data) > largest:

@@ -1,11 +1,12 @@
-"""Decides which jobs a fetcher holds back, and which of those it sets aside in the outbox.
+"""Decides which jobs a fetcher delays, and which of those it sets aside in the outbox.
 
-A job is *held back* while its key waits for the outbox, or its kind has an outage. It then stays unacknowledged, in the
-fetcher's memory. Once that is full, the fetcher reads no more. So such jobs are *set aside*: they are stored in the
-outbox, where they delay no others.
+A job is *delayed* while its key waits for the outbox, or while its kind has an outage. A delayed job stays
+unacknowledged, in the fetcher's memory. Once that memory is full, the fetcher reads no more. So delayed jobs are *set
+aside*: they are stored in the outbox, which makes room for other jobs.
 
-That helps only if the broker has jobs further on that can run, which the fetcher cannot know. So an *allowance* limits
-it. Successes raise the allowance and failures cut it. In an outage it is soon 0, and the backlog stays in the broker.
+Setting jobs aside helps only if the broker has later jobs that can run, and the fetcher cannot know whether it has. So
+an *allowance* limits the number of jobs that are set aside. Successes raise the allowance, and failures cut it. In an
+outage the allowance is soon 0, and the backlog stays in the broker.
 """
 
 from __future__ import annotations
@@ -21,11 +22,13 @@ from sinks.contract.outcomes import MISFIT
 from sinks.contract.sources import NO_HANDLER
 
 LONGEST_HOLD_S: Final = 5.0
-"""The seconds after which a job that is held back is set aside. Most first retries have ended by then."""
+"""The seconds after which a delayed job is set aside. Most first retries have ended by then."""
 MOST_ALLOWANCE: Final = 100_000
 """The most jobs that are set aside in a row. Each failure halves the allowance."""
 EARNED: Final = 100
-"""What a success adds to the allowance. Outside an outage, a used-up allowance gets as much every `LONGEST_HOLD_S`."""
+"""The number of jobs that each success adds to the allowance. If the allowance is used up and no kind has an outage,
+the same number is added after a wait: see `Holding._refill_at`.
+"""
 OUTAGE_FAILURES: Final = 50
 """A kind has an outage once this many of its jobs have failed in a row."""
 DEFER_FAILURES: Final = 5
@@ -49,7 +52,9 @@ class Holding:
         self.outages: dict[str, float] = {}
         """The `time.monotonic()` of the next probe, for each kind that has an outage."""
         self._refill_at = -math.inf
-        """The `time.monotonic()` at which a used-up allowance is refilled. After a `Defer`, it takes a success."""
+        """The `time.monotonic()` at which a used-up allowance is refilled. After a `Defer`, this time is infinite, so
+        waiting alone refills nothing until another job has succeeded or has failed with a `Retry`.
+        """
         self._failures: dict[str, int] = {}
         self._slow_calls: dict[str, int] = {}
 

@@ -53,7 +53,9 @@ class StoredRows:
             "after": float(after_s),
             "counted": isinstance(outcome, Reject) or (isinstance(outcome, Retry) and outcome.counted),
             "rejected": isinstance(outcome, Reject),
-            # `crashes` may count mere pass-overs. The outbox then counts anew, and still finds a message that crashes.
+            # `crashes` may include consumers that did not crash, but only skipped the record because they do not run
+            # its kind. Such a message is not stored as a suspect. If it does crash relays, the outbox counts those
+            # crashes itself, and makes it a suspect then.
             "suspect": record.crashes >= SUSPECT_CRASHES and not record.may_be_passed_over,
             "max_attempts": max_attempts,
             "traceback": traced.traceback,

@@ -33,7 +33,9 @@ from sinks.base import Reject
 from sinks.contract.sources import UNREADABLE, BrokerLease
 
 MOST_STORED: Final = 100
-"""A statement takes no further lane once it has this many jobs. Each needs a place in the server's table of locks."""
+"""Once a statement that stores jobs has this many of them, no further lane is added to it. Storing a job takes an
+advisory lock, and the server's table of locks has a limited size.
+"""
 MOST_KEYS: Final = 10_000
 """The most waiting keys in memory. With more, the fetcher asks about the keys of each fetch."""
 KEYS_INTERVAL_S: Final = 1.0
