@@ -116,7 +116,7 @@ class Adoptions:
                 with suppress(RelayError), closing(self._database("skipped jobs", brief=True)) as database:
                     # A table that is known to be empty is counted less often, to keep an idle relay cheap.
                     last = mover.backlog.last
-                    is_quiet = mover.idle and not (mover.is_held_up or mover.trouble) and last and not last.rows
+                    is_quiet = mover.idle and not (mover.is_blocked or mover.trouble) and last and not last.rows
                     if mover.share and (is_due or not is_quiet):
                         with suppress(RelayError):
                             mover.backlog.count(database, mover.share, mover.skip_list.current_ids())

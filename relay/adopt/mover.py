@@ -96,7 +96,7 @@ class Mover:
         """The number of jobs that this mover has moved."""
         self.idle = False
         """True if the last poll found nothing to move."""
-        self.is_held_up = False
+        self.is_blocked = False
         """True if the last round was not allowed to move jobs, as when the sink is paused."""
         self.has_delayed_jobs = False
         """True if the last round left jobs with a head start for one of the next."""
@@ -225,10 +225,10 @@ class Mover:
         self._backoff.reset()
         if batch is None:
             self._set_trouble(waiting)
-            self.is_held_up = True
+            self.is_blocked = True
             self._pause = min(self._pause * 2, MAX_FULL_PAUSE_S)
             return self._pause
-        self.is_held_up = False
+        self.is_blocked = False
         self.moved += batch.moved
         self._last = batch
         self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)

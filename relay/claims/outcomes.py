@@ -31,7 +31,7 @@ from sinks.contract.declared import Rewrite
 
 LONGEST_REASON = 500
 """The longest reason that is stored, in characters."""
-LONGEST_WAIT_S = 365 * 86_400.0
+LONGEST_RETRY_DELAY_S = 365 * 86_400.0
 """The most seconds that a sink may ask for as the delay of a retry."""
 SWITCH_RETRY_S = 600.0
 """Seconds after which a key that waits for a sink switch is retried, in case the end of the switch missed it."""
@@ -57,7 +57,7 @@ def _validate(outcome: Any) -> Outcome:
             return outcome
         case Retry(reason, after, counted, max_attempts):
             # With 0.0 as the first argument of `max`, a NaN becomes 0.
-            after, is_own = min(max(0.0, float(after)), LONGEST_WAIT_S), bool(outcome.has_own_backoff)
+            after, is_own = min(max(0.0, float(after)), LONGEST_RETRY_DELAY_S), bool(outcome.has_own_backoff)
             traces = _tracebacks(outcome)
             return Retry(sanitize(reason), after, bool(counted), max_attempts, has_own_backoff=is_own, **traces)
         case Reject(reason):

@@ -39,7 +39,7 @@ from relay.runtime.timers import Interval
 NARROWED_INTERVAL_S = 0.5
 """The least seconds between two searches for narrowed claims."""
 
-_Held = tuple[int, str | None]
+_Claimed = tuple[int, str | None]
 """The id and the key of a claimed message."""
 
 
@@ -59,7 +59,7 @@ class ShardQueue(Queue):
         them, so that they can be free for the next choice by priority.
         """
         self._asked_at = 0.0
-        self._narrowed: dict[UUID, list[_Held]] = {}
+        self._narrowed: dict[UUID, list[_Claimed]] = {}
         """The messages of other workers' narrowed claims, by token."""
         self._narrowed_timer = Interval(NARROWED_INTERVAL_S)
 
@@ -86,10 +86,10 @@ class ShardQueue(Queue):
     def look_for_narrowed(self) -> bool:
         if not self._narrowed_timer.fire():
             return False
-        with self._database.held():
+        with self._database.pinned():
             wanted = {"sink": self._settings.name, "own": list(self.in_flight)} | self._bounds.params()
             rows = self._database.query(statement("claims/narrowed_claims"), wanted)
-        found: dict[UUID, list[_Held]] = {}
+        found: dict[UUID, list[_Claimed]] = {}
         unknown = {token for token, number, _ in rows if number is None}
         for token, number, key in rows:
             if token not in unknown:
@@ -154,7 +154,7 @@ class ShardQueue(Queue):
         self._chooser.claimed_oldest(answer.rows, limit, more=deep > 0 or has_left_shards)
         return answer._replace(snapshot=None if shared else snapshot)
 
-    def _running(self, delivered: Claim | None) -> dict[UUID, list[_Held]]:
+    def _running(self, delivered: Claim | None) -> dict[UUID, list[_Claimed]]:
         """Return the messages of this worker's claims, by token, as they are once `delivered` is settled."""
         ended = set(delivered.ids) if delivered is not None and delivered.sources else set()
         others = [claim for claim in self.in_flight.values() if claim is not delivered]
@@ -205,7 +205,7 @@ def share(shards: int, workers: int) -> int:
     return max(1, shards // (4 * workers), min(8, shards // (2 * workers)))
 
 
-def _sharing(claims: Mapping[UUID, Sequence[_Held]]) -> dict[str, Any]:
+def _sharing(claims: Mapping[UUID, Sequence[_Claimed]]) -> dict[str, Any]:
     """Return the arguments of `relay.take_shards` that free the shards of these claims, but not their keys."""
     rows = [row for of_claim in claims.values() for row in of_claim]
     keys = {key: None for _, key in rows if key is not None}

@@ -173,7 +173,7 @@ class Database:
         with self._translated() as conn, self.transaction() if self.pooled else nullcontext():
             yield conn
 
-    def held(self) -> AbstractContextManager[Database]:
+    def pinned(self) -> AbstractContextManager[Database]:
         """Return a context in which all statements use one connection, also if this object belongs to a pool."""
         return nullcontext(self)
 

@@ -174,7 +174,7 @@ class Pool:
 
 
 class PooledDatabase(Database):
-    """One thread's use of a pool. It has a connection only during a statement, a transaction or `held`.
+    """One thread's use of a pool. It has a connection only during a statement, a transaction or `pinned`.
 
     Args:
         sink: the sink that it works for.
@@ -192,7 +192,7 @@ class PooledDatabase(Database):
         """The connection that it has, or had last."""
         self._has_failed = False
         self._pool = pool
-        self._held: Database | None = None
+        self._pinned: Database | None = None
         self._seen: dict[Database, int] = {}
         """The count `connections` of each connection, when this user last had it."""
         if own is not None:
@@ -204,15 +204,15 @@ class PooledDatabase(Database):
         return self.last if self._has_failed and self.last is not None and self.last.has_lost_backend else None
 
     @contextmanager
-    def held(self) -> Iterator[Database]:
-        if self._held is not None:
-            yield self._held
+    def pinned(self) -> Iterator[Database]:
+        if self._pinned is not None:
+            yield self._pinned
             return
-        self._held = database = self._take_open()
+        self._pinned = database = self._take_open()
         try:
             yield database
         finally:
-            self._held, self._has_failed = None, database.has_lost_backend
+            self._pinned, self._has_failed = None, database.has_lost_backend
             self._pool.give_back(self, database)
 
     def _take_open(self) -> Database:
@@ -246,27 +246,27 @@ class PooledDatabase(Database):
         return conn
 
     def query(self, sql: LiteralString, params: dict[str, Any] | None = None) -> list[tuple[Any, ...]]:
-        with self.held() as database:
+        with self.pinned() as database:
             return database.query(sql, params)
 
     def run(self, sql: LiteralString, params: dict[str, Any] | None = None) -> int:
-        with self.held() as database:
+        with self.pinned() as database:
             return database.run(sql, params)
 
     @contextmanager
     def transaction(self) -> Iterator[psycopg.Connection[Any]]:
-        with self.held() as database, database.transaction() as conn:
+        with self.pinned() as database, database.transaction() as conn:
             yield conn
 
     def connection(self) -> Connection:
-        """Connect, and count a connection that is new to this user. The result is valid only inside `held`."""
-        with self.held() as database:
+        """Connect, and count a connection that is new to this user. The result is valid only inside `pinned`."""
+        with self.pinned() as database:
             return self._connect_counted(database)
 
     def set_timeout(self, seconds: float) -> None:
         self.timeout = seconds  # Its own connection may be lent now, and follows at the next statement.
 
     def close(self) -> None:
-        if self._held is not None:
-            self._held.close()
+        if self._pinned is not None:
+            self._pinned.close()
         self._pool.close_last(self)

@@ -15,7 +15,7 @@ from relay.delivery.leases import Lease
 from sinks.base import Cancellation, Outcome
 from sinks.contract.concurrency import Origin
 
-LONGEST_WAIT_S = 1.0
+START_WITHIN_S = 1.0
 """The most seconds for which a claimed job waits for its start. It is then given back, so that any worker can claim it.
 A worker that has claims also sleeps no longer than this.
 """
@@ -59,7 +59,7 @@ class ClaimOrigin(Origin):
 def origin_of(active: ActiveClaim, max_attempts: int, is_stopping: Callable[[], bool]) -> ClaimOrigin:
     """Return the origin of a claim's jobs, which are about to be scheduled. `max_attempts` is the sink's limit."""
     claim, cancellation = active.claim, Cancellation(active.lease.lost, is_stopping)
-    start_by = time.monotonic() + LONGEST_WAIT_S
+    start_by = time.monotonic() + START_WITHIN_S
     origin = ClaimOrigin(claim.claimed_us, claim.receipts, cancellation, copy_context(), start_by, active)
     origin.max_attempts = max_attempts
     origin.own_max_attempts = {row.id: row.max_attempts for row in claim.rows if row.max_attempts}

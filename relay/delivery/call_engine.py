@@ -15,7 +15,7 @@ from relay.basics.statements import statement
 from relay.claims.claim import Claim, LostClaim
 from relay.claims.queue import Queue
 from relay.database.connection import us_since_1970
-from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, ClaimOrigin, Sent, origin_of
+from relay.delivery.active import START_WITHIN_S, USUAL, ActiveClaim, ClaimOrigin, Sent, origin_of
 from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.ended_jobs import EndedJobs, SettleGroups, ids_by_claim, pool_refused, sent_of
 from relay.delivery.engine import Engine
@@ -101,7 +101,7 @@ class CallEngine(Engine):
 
     def until_due(self) -> float | None:
         if self.has_claims:
-            return 0.0 if self._to_settle else min(self._scheduler.until_due(self._feed), LONGEST_WAIT_S)
+            return 0.0 if self._to_settle else min(self._scheduler.until_due(self._feed), START_WITHIN_S)
         # The fetcher's jobs may have freed a slot.
         return 0.0 if self._link is not None and not self._scheduler.until_due(self._feed) else None
 
@@ -193,7 +193,7 @@ class CallEngine(Engine):
         If this worker's claim `has_found_nothing`, also look for shards that other workers have shared. Return True if
         a further claim may then find messages.
         """
-        long_since = time.monotonic() - LONGEST_WAIT_S
+        long_since = time.monotonic() - START_WITHIN_S
         self._scheduled = [one for one in self._scheduled if one.claim.token in self.queue.in_flight]
         long = [one.claim for one in self._scheduled if one.received_at < long_since and not one.claim.waiting]
         with suppress(RelayError):  # The next round tries again.
@@ -252,7 +252,7 @@ class CallEngine(Engine):
             self._settle(EndedJobs(waiting))
         finally:
             if lanes:
-                lanes[0].origin.start_by = time.monotonic() + LONGEST_WAIT_S
+                lanes[0].origin.start_by = time.monotonic() + START_WITHIN_S
                 self._start_lanes(active, lanes)
             else:
                 self._scheduler.reserve_slot(self._feed)

@@ -14,7 +14,7 @@ from relay.claims.queue import Queue
 from relay.claims.regrouping import remove
 from relay.claims.settlement import Settlement
 from relay.claims.start_hint import LONGEST_PAUSE_S
-from relay.delivery.active import LONGEST_WAIT_S, USUAL, ActiveClaim, Purpose
+from relay.delivery.active import START_WITHIN_S, USUAL, ActiveClaim, Purpose
 from relay.delivery.database_calls import DatabaseCalls
 from relay.delivery.leases import Leases
 from relay.delivery.recovery import Recovery
@@ -68,7 +68,7 @@ class Claimer:
             known, self._next, self.knows_next = self._next, None, False
             return known
         if not room:
-            return LONGEST_WAIT_S
+            return START_WITHIN_S
         if pause_s := max(self._linger.remaining, self._pause.remaining if self._queue.in_flight else 0.0):
             return pause_s
         purpose = self._recovery.next_purpose()
@@ -97,11 +97,11 @@ class Claimer:
         """Settle a claim, and raise as `Queue.settle` does. Usually the same round trip claims `room` more messages."""
         if self._may_claim_ahead(claim, settlement) and (limit := min(room, self._sender.usual_allowance())):
             asked_at, self._unconfirmed = time.monotonic(), self._sender.sink.new_token()
-            with self._queue.database.held():
+            with self._queue.database.pinned():
                 following = self._queue.settle_and_claim(claim, settlement, limit, self._unconfirmed)
             self._next, self.knows_next = self._received(following, USUAL, asked_at), True
             return
-        with self._queue.database.held():
+        with self._queue.database.pinned():
             self._queue.settle(claim, settlement)
         with suppress(RelayError):  # The next claim does this too, but a stop or an open circuit may prevent it.
             self._abandon_unconfirmed()
@@ -117,7 +117,7 @@ class Claimer:
         thread may call this.
         """
         context, resources = Context(), ExitStack()
-        lease = resources.enter_context(self._leases.holding(claim, self._shared.settings.lease, asked_at))
+        lease = resources.enter_context(self._leases.renewing(claim, self._shared.settings.lease, asked_at))
         context.run(resources.enter_context, self._metrics.traces.batch(claim, asked_at))
         context.run(self._metrics.took, "claim", claim.sink, asked_at)
         return ActiveClaim(claim, purpose, time.monotonic(), lease, context, resources)
@@ -153,7 +153,7 @@ class Claimer:
         token = self._unconfirmed = self._sender.sink.new_token()
         # Use one connection of the pool for the whole claim. A claim starts its scan at remembered positions in the
         # outbox, the watermarks and bounds. Positions that are valid on one connection may be wrong on another.
-        with self._queue.database.held():
+        with self._queue.database.pinned():
             if purpose.search is None:
                 return self._received(self._queue.claim(limit, token), purpose, asked_at)
             return self._received(self._recovery.search(purpose.search, limit, token), purpose, asked_at)

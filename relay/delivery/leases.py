@@ -68,7 +68,7 @@ class Leases:
         self._losing_until: dict[str, float] = {}
 
     @contextmanager
-    def holding(self, claim: Claim, seconds: float, asked_at: float) -> Iterator[Lease]:
+    def renewing(self, claim: Claim, seconds: float, asked_at: float) -> Iterator[Lease]:
         """Have the heartbeat renew a claim's lease while the block runs.
 
         Args:

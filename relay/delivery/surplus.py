@@ -17,7 +17,7 @@ from relay.claims.claim import SURPLUS_MARK, Claim
 from relay.claims.outages.destinations import Skipped
 from relay.claims.priority.shares import NO_GROUP, NORMAL, PRIORITIES, Share, Shares, note_turn, whose_turn
 from relay.claims.queue import Queue
-from relay.delivery.active import LONGEST_WAIT_S
+from relay.delivery.active import START_WITHIN_S
 from relay.errors import RelayError
 from sinks.runtime.scheduling.jobs import ScheduledJob
 from sinks.runtime.scheduling.scheduler import Scheduler
@@ -69,7 +69,7 @@ class SurplusParking:
 
     def rooms(self) -> dict[str, int]:
         """Return how many more messages each slow destination has room for."""
-        return self._scheduler.slow_destinations(LONGEST_WAIT_S / 2, self._parked)
+        return self._scheduler.slow_destinations(START_WITHIN_S / 2, self._parked)
 
     def names(self) -> set[str]:
         """Return the names under which messages are parked only because their destination is slow."""

@@ -12,7 +12,7 @@ import time
 from collections.abc import Collection
 from uuid import UUID
 
-from relay.delivery.active import LONGEST_WAIT_S, ActiveClaim
+from relay.delivery.active import START_WITHIN_S, ActiveClaim
 from sinks.base import Retry
 
 SPACING_S = 0.05
@@ -50,8 +50,8 @@ class Suspects:
         self._admitted = active
         # The worker claims nothing until `_quiet_until`. Two such pauses lie at least one pause length apart, so that
         # they take at most half of the worker's time.
-        if active.received_at > self._quiet_until + LONGEST_WAIT_S:
-            self._quiet_until = active.received_at + LONGEST_WAIT_S
+        if active.received_at > self._quiet_until + START_WITHIN_S:
+            self._quiet_until = active.received_at + START_WITHIN_S
         return True
 
     def dismiss(self, stuck: Collection[UUID]) -> None:
@@ -63,7 +63,7 @@ class Suspects:
         """Return the suspect that may start now, or else the seconds for which it still waits. None if none waits."""
         if (current := self.current) is None or current.is_scheduled:
             return None
-        left_s = self._quiet_until - LONGEST_WAIT_S / 2 - time.monotonic()
+        left_s = self._quiet_until - START_WITHIN_S / 2 - time.monotonic()
         return left_s if left_s > 0 and len(self._in_flight) > 1 else current
 
     def postponement(self) -> Retry:

@@ -151,7 +151,7 @@ class Relay:
         finally:
             self.process.send_signal(signal.SIGCONT)
 
-    def kill_while_holding(self, sinks: set[str], database: Database) -> dict[str, int]:
+    def kill_while_claiming(self, sinks: set[str], database: Database) -> dict[str, int]:
         """SIGKILL the relay while it has a claim for one of `sinks`, or else after `CATCH_TIMEOUT_S`.
 
         Returns:
@@ -161,14 +161,14 @@ class Relay:
         while True:
             # Suspend it first, so that its claims cannot change before the kill.
             self.process.send_signal(signal.SIGSTOP)
-            if self._held(database).keys() & sinks or time.monotonic() > deadline:
+            if self._claimed(database).keys() & sinks or time.monotonic() > deadline:
                 self.process.kill()
                 self.process.wait()
-                return self._held(database)  # Read again: its last statement may have finished since.
+                return self._claimed(database)  # Read again: its last statement may have finished since.
             self.process.send_signal(signal.SIGCONT)
             time.sleep(0.01)
 
-    def _held(self, database: Database) -> dict[str, int]:
+    def _claimed(self, database: Database) -> dict[str, int]:
         return dict(database.query(statement("demo/held"), {"pid": str(self.process.pid)}))
 
 

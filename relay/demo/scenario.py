@@ -146,7 +146,7 @@ def _play(scene: Scene) -> None:
         with ExitStack() as second_half:
             with _trap(scene):
                 busy = second_half.enter_context(writing(scene.servers.database, scene.transactions[half:]))
-                held = scene.victim.kill_while_holding(CAUGHT_IN, scene.database)
+                held = scene.victim.kill_while_claiming(CAUGHT_IN, scene.database)
             _report_kill(scene, held)
             watch(busy, scene.brokers)
 

@@ -84,10 +84,10 @@ def register(database: Database, registration: Registration) -> dict[str, float]
     """Write this relay's row in `relay.relays`. Return, by sink name, when it first registered the sink's current
     destination, in seconds since 1970.
     """
-    with database.held() as held:
-        conn = held.connection()
+    with database.pinned() as pinned:
+        conn = pinned.connection()
         # Behind a pooler the session is shared, and does not end with this relay.
-        backend_pid = None if held.pooled else conn.info.backend_pid
+        backend_pid = None if pinned.pooled else conn.info.backend_pid
     row = {
         **registration._asdict(),
         "schema_version": newest_version(),

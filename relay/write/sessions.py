@@ -93,7 +93,7 @@ def _choose_bind(session: Any, *, atomic: bool) -> Any:
     used = _connections(session) | pending
     if default is not None and all(conn.engine is default.engine for conn in used):
         return default
-    writing = [conn for conn in used if _can_hold_message(conn, has_changes=conn in pending)]
+    writing = [conn for conn in used if _can_take_message(conn, has_changes=conn in pending)]
     if len(writing) == 1:
         return writing[0]
     if writing and atomic and not session.twophase:
@@ -142,7 +142,7 @@ def _outbox_insert() -> Any:
     return Table("outbox", MetaData(), schema="relay").insert()
 
 
-def _can_hold_message(conn: Any, *, has_changes: bool = False) -> bool:
+def _can_take_message(conn: Any, *, has_changes: bool = False) -> bool:
     """Return True if the connection's database has the schema "relay", and its transaction has written or will write.
 
     `has_changes` says that the session has unflushed changes for this connection.
@@ -162,7 +162,7 @@ def _refuse_split_commit(session: Any) -> None:
     if (chosen := _chosen(session)) is None:
         return
     session.flush()
-    if any(_can_hold_message(conn) for conn in _connections(session) - {chosen}):
+    if any(_can_take_message(conn) for conn in _connections(session) - {chosen}):
         raise UsageError(
             f"nothing was committed: this session has its changes and its message on different connections; {_REMEDY}"
         )

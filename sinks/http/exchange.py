@@ -43,7 +43,7 @@ class Exchange(aiohttp.Payload):
         self._is_sent = False
         self._start = b""
         self._passed_bytes = 0
-        self._is_held = False
+        self._is_early = False
         self.status: int | None = None
         """The final status, once the response's headers have ended."""
         self.tap: Tap | None = None
@@ -55,7 +55,7 @@ class Exchange(aiohttp.Payload):
     @property
     def is_clean(self) -> bool:
         """True if the connection is left with no unread or stray bytes, as far as is known."""
-        if self.status is None or self._is_held or not self._is_sent:
+        if self.status is None or self._is_early or not self._is_sent:
             return False
         if self.status == 204:
             return not _DECLARES_BODY.search(self._start)
@@ -71,7 +71,7 @@ class Exchange(aiohttp.Payload):
             await asyncio.sleep(0.001)
             await writer.write(self._body[start : start + LARGEST_WRITE])
         self._is_sent = True
-        if self._is_held and self.tap is not None:
+        if self._is_early and self.tap is not None:
             self.tap.inner.data_received(self._start[self._passed_bytes :])
 
     def may_pass(self, data: bytes) -> bool:
@@ -80,8 +80,8 @@ class Exchange(aiohttp.Payload):
             self._passed_bytes = len(self._start)
             self._start += data[: LARGEST_HEAD - len(self._start)]
             self.status = _final_status(self._start)
-            self._is_held = not self._is_sent and self.status is not None and self.status < 300
-        return not self._is_held
+            self._is_early = not self._is_sent and self.status is not None and self.status < 300
+        return not self._is_early
 
     def end(self) -> None:
         """Drop the connection unless it is clean. Unsent bytes would keep it open while the server reads nothing."""

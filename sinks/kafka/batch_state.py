@@ -41,7 +41,7 @@ class BatchLimits(NamedTuple):
     bytes: int
     messages: int
 
-    def hold(self, sizes: Sequence[int]) -> bool:
+    def admit(self, sizes: Sequence[int]) -> bool:
         """Return whether records of these sizes, in bytes, are within the limits."""
         return len(sizes) <= self.messages and sum(sizes) <= self.bytes
 
@@ -162,7 +162,7 @@ class BatchState:
         records = self.records_at(positions)
         if len({record.topic for record in records}) != 1:
             return False
-        if limits.hold([record.size for record in records]):
+        if limits.admit([record.size for record in records]):
             return True
         by_key: defaultdict[bytes | None, list[int]] = defaultdict(list)
         for record in records:

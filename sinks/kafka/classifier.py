@@ -62,7 +62,7 @@ class ReportClassifier:
         queue = BatchLimits(
             int(self.options["queue.buffering.max.kbytes"]) * 1024, int(self.options["queue.buffering.max.messages"])
         )
-        if not self.limits.hold(sizes) and queue.hold(sizes) and len({record.topic for record in records}) == 1:
+        if not self.limits.admit(sizes) and queue.admit(sizes) and len({record.topic for record in records}) == 1:
             state.partitions = len(client.topic(records[0].topic, state.deadline).partitions) or 1
 
     def classify(self, state: BatchState, wave: Wave, reports: Sequence[DeliveryReport]) -> list[int]:

@@ -127,23 +127,25 @@ class KafkaTracker(Tracker):
             members = [digest(member.encode()) for member in group.members]
             for where in places | ({(topic, int(number)) for topic, _, number in noted} & ranges.keys()):
                 gaps, commit, (first, end) = self._gaps(name, where), self._commit(group, where), ranges[where]
-                is_held = where in group.assigned
-                doubt = _doubt(gaps, commit, first, note["members"], members, is_held=is_held)
+                is_assigned = where in group.assigned
+                doubt = _doubt(gaps, commit, first, note["members"], members, is_assigned=is_assigned)
                 if commit or doubt:
                     gaps.move(commit.offset if commit else end, "" if is_first else doubt)
-                gaps.note.update(committed=commit is not None, epoch=bool(commit and commit.has_epoch), held=is_held)
+                gaps.note.update(
+                    committed=commit is not None, epoch=bool(commit and commit.has_epoch), held=is_assigned
+                )
             note["members"] = members
 
 
 def _doubt(
-    gaps: Gaps, commit: Commit | None, first: int, before: list[int], members: list[int], *, is_held: bool
+    gaps: Gaps, commit: Commit | None, first: int, before: list[int], members: list[int], *, is_assigned: bool
 ) -> str:
     """Return why a group may have skipped records of a partition since the last check; else an empty text.
 
     Args:
         first: the partition's first offset.
         before: the group's members at the last check.
-        is_held: True if the partition is assigned to a member.
+        is_assigned: True if the partition is assigned to a member.
     """
     last = gaps.note
     if not (last.get("committed") or last.get("held")):
@@ -151,7 +153,7 @@ def _doubt(
     if first > gaps.next:
         return _DELETED
     if not (last["committed"] and commit):
-        is_same_start = last["held"] and is_held and before == members
+        is_same_start = last["held"] and is_assigned and before == members
         return "" if is_same_start else _NO_START
     # Kafka allows a reset only while a group has no members. Some clients never send an epoch.
     if not ({*before} & {*members} or commit.has_epoch) and (last["epoch"] or not (before or members)):

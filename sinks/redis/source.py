@@ -79,7 +79,7 @@ class StreamSource(Source):
         self._id, self._faults = "", 0
         self._lease: BrokerLease | None = None
         """None until this member has joined, and in an ordered sink has the turn."""
-        self._held: dict[bytes, int] = {}
+        self._leased: dict[bytes, int] = {}
         """The entries that this member has, each with the number of its deliveries."""
         self._ended: list[bytes] = []
         self._released: dict[bytes, str] = {}
@@ -118,7 +118,7 @@ class StreamSource(Source):
     def close(self) -> None:
         if self._lease is not None and not self._lease.is_lost():
             with suppress(SinkUnavailable):
-                self._released = dict.fromkeys(self._held, DOUBTFUL) | self._released
+                self._released = dict.fromkeys(self._leased, DOUBTFUL) | self._released
                 self._tell_broker()
                 if self._ordered:
                     self._call("DEL", self._turn)
@@ -179,7 +179,7 @@ class StreamSource(Source):
         if self._lease is not None:
             self._lease.lose()
         self._lease, self._id, self._check_at = None, "", 0.0
-        self._held, self._ended, self._released = {}, [], {}
+        self._leased, self._ended, self._released = {}, [], {}
 
     def _renew(self, lease: BrokerLease) -> None:
         if (started := time.monotonic()) < self._renew_at:
@@ -187,7 +187,7 @@ class StreamSource(Source):
         if self._ordered:
             self._call("PEXPIRE", self._turn, self._lease_ms)
         else:
-            for ids in _chunks(list(self._held)):
+            for ids in _chunks(list(self._leased)):
                 taken, _ = self._operate("renew", CONSUMER, *self._with_deliveries(ids))
                 if taken:
                     self._forget()
@@ -199,19 +199,19 @@ class StreamSource(Source):
         for ids in _chunks(self._ended):
             self._call("XACK", self._stream, self._group, *ids)
         for one in self._ended:
-            self._held.pop(one, None)
+            self._leased.pop(one, None)
         self._ended = []
         for consumer in set(self._released.values()):
-            for ids in _chunks([one for one, to in self._released.items() if to == consumer and one in self._held]):
+            for ids in _chunks([one for one, to in self._released.items() if to == consumer and one in self._leased]):
                 given = self._with_deliveries(ids)
                 # Even if the reply is lost, another member may have them from now on.
                 for one in ids:
-                    del self._held[one]
+                    del self._leased[one]
                 self._lag.report_gone(self._operate("release", consumer, *given)[1])
         self._released = {}
 
     def _with_deliveries(self, ids: list[bytes]) -> list[Argument]:
-        return [part for one in ids for part in (one, self._held[one])]
+        return [part for one in ids for part in (one, self._leased[one])]
 
     # Reading.
 
@@ -226,8 +226,8 @@ class StreamSource(Source):
         if isinstance(reply, list):
             self._lag.report_skipped(reply.pop())
             # After a rewind or a fail-over, entries that this member still has come again.
-            held = self._held
-            return [self._record_of(lease, one, flat, 1) for one, flat in _unpacked(*reply) if one not in held]
+            leased = self._leased
+            return [self._record_of(lease, one, flat, 1) for one, flat in _unpacked(*reply) if one not in leased]
         # A script cannot block, so wait with a plain XREAD, which takes no entry from the group.
         if (block_s := min(wait_s, self._longest_block_s)) >= SHORTEST_BLOCK_S:
             self._plain("XREAD", "COUNT", 1, "BLOCK", round(1000 * block_s), "STREAMS", self._stream, reply)
@@ -239,7 +239,7 @@ class StreamSource(Source):
         """Take the next entries whose lease has run out. With the turn, that is all entries that are pending."""
         idle_ms = 0 if self._ordered else self._lease_ms
         pending = self._call("XPENDING", self._stream, self._group, "IDLE", idle_ms, b"(" + after, "+", most)
-        found = {one: (owner, count) for one, owner, _, count in pending if one not in self._held}
+        found = {one: (owner, count) for one, owner, _, count in pending if one not in self._leased}
         entries, tried = {}, list(found)
         if found:
             reply = self._operate("claim", CONSUMER, idle_ms, self._subscription.fetch_bytes, *found)
@@ -260,7 +260,7 @@ class StreamSource(Source):
         return records
 
     def _record_of(self, lease: BrokerLease, position: bytes, flat: list[bytes], deliveries: int) -> Record:
-        self._held[position] = deliveries
+        self._leased[position] = deliveries
         fields: dict[str, Any] = {}
         headers: dict[str, Any] = {}
         entry = dict(zip(flat[::2], flat[1::2], strict=True))

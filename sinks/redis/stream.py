@@ -207,12 +207,12 @@ class RedisStreamSink(RedisSink[RedisStreamOptions], Readable, Traceable, Tracke
         if not wanted.unacked:
             return Load(unread, oldest)
         # The group that has read the most may have acknowledged the least.
-        held = (
+        unacked = (
             (self._unread(stream, one, length, wanted)[0] or 0) + one[b"pending"]
             for one in groups
             if one.get(b"pending")
         )
-        return Load(max([unread or 0, *held]), oldest)
+        return Load(max([unread or 0, *unacked]), oldest)
 
     def _unread(
         self, stream: str, group: dict[bytes, Any], length: int, wanted: Wanted

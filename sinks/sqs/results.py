@@ -32,7 +32,7 @@ _UNCOUNTED: Final = JobResult("unknown", "sent before the dead-letter queue was 
 class _Counts(NamedTuple):
     """The numbers of messages of one queue at one check."""
 
-    held: int
+    queued: int
     """Those that are visible or in flight."""
     delayed: int
     dead: int
@@ -75,7 +75,7 @@ class SqsTracker(Tracker):
             note["emptied_upto"] = max(newest, note.get("emptied_upto", 0))
         failed, found = note["failed"], []
         # An old count may be about none of the young jobs.
-        cleared = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(held for _, held in note["held"])
+        cleared = sum(job.age_s >= COUNT_LAG_S for job in jobs) - max(queued for _, queued in note["held"])
         for at, job in enumerate(jobs):
             newer = len(jobs) - at - 1
             if job.id <= note.get("emptied_upto", 0):
@@ -83,9 +83,9 @@ class SqsTracker(Tracker):
             elif failed:
                 failed -= 1
                 found.append(_DEAD)
-            elif newer < counts.held:
+            elif newer < counts.queued:
                 found.append(_IN_QUEUE)
-            elif newer < counts.held + counts.delayed:
+            elif newer < counts.queued + counts.delayed:
                 found.append(_DELAYED)
             elif at >= cleared:
                 found.append(_SETTLING)
@@ -99,7 +99,7 @@ class SqsTracker(Tracker):
             self._emptied.add(queue)
         failed = 0 if queue in self._emptied else note.get("failed", 0) + counts.dead - note["dead"]
         recent = [one for one in note.get("held", ()) if one[0] > self._now - COUNT_LAG_S]
-        note.update(dead=counts.dead, failed=failed, held=[*recent, [self._now, counts.held]])
+        note.update(dead=counts.dead, failed=failed, held=[*recent, [self._now, counts.queued]])
 
     def _count(self, queue: str) -> _Counts:
         if queue not in self._counts:

@@ -90,7 +90,7 @@ class Delays:
         # A job whose own time cannot be restored keeps its delay, which passes by itself.
         ours = [note for note, is_ours in ripe if is_ours]
         parts = bisect_batch(ours, lambda part: _restore(conn, table, part), _is_about_a_job).results if ours else []
-        kept = {place for _, held in parts for place in held}
+        kept = {place for _, waiting in parts for place in waiting}
         places = [note.place for note, _ in ripe if note.place not in kept]
         conn.execute(_sql("delete_notes"), {"places": places})
         return Ended(len(places), sum(jobs for jobs, _ in parts), more=len(found) > len(ripe))
@@ -106,12 +106,12 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
     names = {**table.names(), "column": identifier(column.name), "type": SQL(column.type)}
     places, ids, originals, delayed = map(list, zip(*notes, strict=True))
     asked = {**table.values(), "name": column.name, "ids": ids, "originals": originals, "delayed": delayed}
-    free, held, held_keys = [], [], set()
+    free, waiting, waiting_keys = [], [], set()
     with conn.transaction():
         for nth, key, relation, row in conn.execute(_sql("lock_jobs", **names), asked).fetchall():
-            if row is None or (key is not None and key in held_keys):
-                held.append(places[nth - 1])
-                held_keys.add(key)
+            if row is None or (key is not None and key in waiting_keys):
+                waiting.append(places[nth - 1])
+                waiting_keys.add(key)
             else:
                 free.append((relation, row, originals[nth - 1]))
         if free:
@@ -119,7 +119,7 @@ def _restore(conn: psycopg.Connection[Any], table: Table, notes: list[_Note]) ->
             conn.execute(statement("adopt/transfer/enter_schema"), {"schema": table.table[0]})
             conn.execute(_sql("restore", **names), changes)
             conn.execute(statement("adopt/transfer/leave_schema"))
-    return len(free), held
+    return len(free), waiting
 
 
 def _is_about_a_job(error: Exception) -> bool:

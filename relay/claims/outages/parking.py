@@ -27,8 +27,8 @@ from relay.claims.outages.searches import SAMPLED
 from relay.claims.stuck_keys import unpark
 from relay.database.connection import Database
 
-FIRST_WAIT_S = 1.0
-LONGEST_WAIT_S = 10.0
+FIRST_PROBE_PAUSE_S = 1.0
+LONGEST_PROBE_PAUSE_S = 10.0
 """The longest pause between probes of a destination, in seconds."""
 FEWEST_UNPARKED = 10
 """The smallest batch that is unparked for a destination that works again."""
@@ -147,7 +147,10 @@ def _lock(conn: psycopg.Connection[Any], at: Mapping[str, Any]) -> tuple[int | N
     """Lock a destination's row, and return two values. The first is its `failures`, or None if it has no row. The
     second is True if messages were unparked for it and their outcome is still awaited.
     """
-    return conn.execute(statement("destinations/lock"), {**at, "max": LONGEST_WAIT_S}).fetchone() or (None, False)
+    return conn.execute(statement("destinations/lock"), {**at, "max": LONGEST_PROBE_PAUSE_S}).fetchone() or (
+        None,
+        False,
+    )
 
 
 def _mark_unavailable(
@@ -162,7 +165,8 @@ def _mark_unavailable(
         "parked": result.parked,
     }
     conn.execute(
-        statement("destinations/mark_unavailable"), {**at, **facts, "base": FIRST_WAIT_S, "max": LONGEST_WAIT_S}
+        statement("destinations/mark_unavailable"),
+        {**at, **facts, "base": FIRST_PROBE_PAUSE_S, "max": LONGEST_PROBE_PAUSE_S},
     )
 
 

@@ -1,7 +1,7 @@
 """Decides whether a fetched job goes to the scheduler or to the outbox, and acknowledges the job to the broker.
 
 A job that succeeds is acknowledged. A job that fails is stored in the outbox first, and then acknowledged. The same
-goes for a job that cannot start and is *set aside* in the outbox (`holding.py`), and for a long job that the outbox
+goes for a job that cannot start and is *set aside* in the outbox (`delays.py`), and for a long job that the outbox
 *takes over* while it runs (`takeovers.py`).
 
 A record whose lease is lost is dropped, because the broker gives it out again.
@@ -20,9 +20,9 @@ from typing import Final, cast
 from uuid import uuid4
 
 from relay.claims.claim import Claim
-from relay.delivery.active import LONGEST_WAIT_S
+from relay.delivery.active import START_WITHIN_S
+from relay.delivery.consuming.delays import LONG_CALL_S, LONGEST_DELAY_S, Delays
 from relay.delivery.consuming.fetched import FetchedJob, FetchedJobs
-from relay.delivery.consuming.holding import LONG_CALL_S, LONGEST_HOLD_S, Holding
 from relay.delivery.consuming.link import FetcherLink
 from relay.delivery.consuming.rows import SUSPECT_CRASHES
 from relay.delivery.consuming.store import MOST_STORED, Answer, KeyState, Lane, Store
@@ -41,8 +41,8 @@ HURRIED_TAKEOVER_S: Final = 0.25
 """The seconds after which the outbox takes a running job over if something waits for that job: a rebalance, a stop, or
 the setting aside of the job's key.
 """
-SHORTEST_HOLD_S: Final = 0.05
-"""The first pause, in seconds, before the outbox is asked again about a waiting key. It grows to `LONGEST_WAIT_S`."""
+SHORTEST_DELAY_S: Final = 0.05
+"""The first pause, in seconds, before the outbox is asked again about a waiting key. It grows to `START_WITHIN_S`."""
 
 
 class Way(Enum):
@@ -52,7 +52,7 @@ class Way(Enum):
     STORE = auto()
     ASK = auto()
     """Ask the database first, because the job's key may wait, or the outbox may have the job already."""
-    HOLD = auto()
+    DELAY = auto()
     """Delay the job in the fetcher's memory, because its kind has an outage."""
     DROP = auto()
 
@@ -78,8 +78,8 @@ class Dispatcher:
         """The `time.monotonic()` before which the sink cannot start jobs."""
         self.is_full = False
         """True if only the limit on its memory keeps the fetcher from reading more."""
-        self._holding = Holding(settings.name)
-        link.on_delivered = self._holding.note_kinds
+        self._delays = Delays(settings.name)
+        link.on_delivered = self._delays.note_kinds
         self._free_keys: dict[str | None, BrokerLease] = {}
         """The keys that the database has just found free, each with the lease under which that answer is valid."""
         self._takeover: Takeover | None = None
@@ -95,10 +95,10 @@ class Dispatcher:
     def dispatch(self) -> int:
         """Send each job that is ready on its way. Return the number of lanes that the scheduler got."""
         fetched, scheduled = self.jobs, 0
-        if self.is_full and self._holding.allowance:
+        if self.is_full and self._delays.allowance:
             self._make_room()
-        if time.monotonic() >= fetched.held_until:
-            fetched.end_holds()
+        if time.monotonic() >= fetched.delayed_until:
+            fetched.end_delays()
         while fetched.has_ready:
             runs: dict[BrokerLease, list[Lane]] = {}
             failing: dict[str, list[Lane]] = {}
@@ -108,7 +108,7 @@ class Dispatcher:
                     runs.setdefault(lease, []).append(lane)
                 elif way is Way.ASK:
                     self._store.ask(lane)
-                elif way is Way.HOLD:
+                elif way is Way.DELAY:
                     failing.setdefault(lane[0].message.kind, []).append(lane)
                 elif way is Way.STORE:
                     for job in lane:
@@ -121,7 +121,7 @@ class Dispatcher:
                 self._schedule(lease, lanes)
                 scheduled += len(lanes)
             for kind, lanes in failing.items():
-                self._probe_or_hold(kind, lanes)
+                self._probe_or_delay(kind, lanes)
         return scheduled
 
     def drop_waiting(self, is_leaving: Callable[[BrokerLease], bool]) -> None:
@@ -129,7 +129,7 @@ class Dispatcher:
         that the job never ran.
         """
         fetched, kept = self.jobs, list[FetchedJob]()
-        fetched.end_holds()
+        fetched.end_delays()
         while fetched.has_ready:
             for lane in fetched.take(lambda job: job.record.lease):
                 if is_leaving(lane[0].record.lease):
@@ -152,12 +152,12 @@ class Dispatcher:
         may_wait = key is not None and self._free_keys.get(key) is not lease and self._store.may_wait(key, lease)
         if may_wait or record.may_be_repeated:
             return Way.ASK, lease
-        return Way.HOLD if job.message.kind in self._holding.outages else Way.RUN, lease
+        return Way.DELAY if job.message.kind in self._delays.outages else Way.RUN, lease
 
     def _schedule(self, lease: BrokerLease, lanes: Sequence[Lane]) -> None:
         jobs, now, is_stopping = [job for lane in lanes for job in lane], time.monotonic(), self._shutdown.is_set
         cancellation = Cancellation(lease.is_lost, lambda: lease.is_ending or is_stopping())
-        origin = Origin(time.time_ns() // 1000, None, cancellation, self._span(jobs), now + LONGEST_WAIT_S)
+        origin = Origin(time.time_ns() // 1000, None, cancellation, self._span(jobs), now + START_WITHIN_S)
         origin.max_attempts = self._settings.max_attempts
         origin.own_max_attempts = {job.message.id: job.record.max_attempts for job in jobs if job.record.max_attempts}
         for job in jobs:
@@ -175,17 +175,17 @@ class Dispatcher:
 
     # Delay, and set aside.
 
-    def _probe_or_hold(self, kind: str, lanes: list[Lane]) -> None:
+    def _probe_or_delay(self, kind: str, lanes: list[Lane]) -> None:
         now = time.monotonic()
-        if self._holding.take_probe(kind, now):
+        if self._delays.take_probe(kind, now):
             # The probe is the newest job or a random one, because the oldest may be a run of bad messages.
             probe, *rest = lanes.pop(random.choice([-1, random.randrange(len(lanes))]))
             self.jobs.put_back(rest)
             self._schedule(probe.record.lease, [[probe]])
         for lane in lanes:
-            self._hold(lane, self._holding.outages.get(kind, now), is_urgent=self.is_full)
+            self._delay(lane, self._delays.outages.get(kind, now), is_urgent=self.is_full)
 
-    def _hold(self, lane: Lane, until: float, *, is_urgent: bool, is_blocked: bool = False) -> None:
+    def _delay(self, lane: Lane, until: float, *, is_urgent: bool, is_blocked: bool = False) -> None:
         """Delay a lane in memory until this `time.monotonic()`, or set the lane aside in the outbox.
 
         The lane is set aside if it has been delayed for too long, or if the caller sees no use in waiting
@@ -193,15 +193,15 @@ class Dispatcher:
         aside even without an allowance.
         """
         first, now = lane[0], time.monotonic()
-        first.held_since = min(first.held_since, now)
-        if is_blocked or is_urgent or now >= first.held_since + LONGEST_HOLD_S:
+        first.delayed_since = min(first.delayed_since, now)
+        if is_blocked or is_urgent or now >= first.delayed_since + LONGEST_DELAY_S:
             self._set_aside(lane if first.key is None else self.jobs.not_set_aside(first.key), is_free=is_blocked)
         if first.is_set_aside:
             if first.key is not None and not is_urgent:  # Count the key as slow, to set it aside sooner next time.
-                self._holding.note_call(first.key, now - first.held_since)
+                self._delays.note_call(first.key, now - first.delayed_since)
             self.jobs.put_back(lane)
         else:
-            self.jobs.hold(lane, until)
+            self.jobs.delay(lane, until)
 
     def _set_aside(self, jobs: Lane, *, is_free: bool = False) -> bool:
         """Mark jobs to be stored in the outbox, and return whether any job was marked.
@@ -209,7 +209,7 @@ class Dispatcher:
         Each job costs one unit of the allowance, so only the first jobs may be marked. With `is_free`, all jobs are
         marked at no cost. No job is marked while the store is failing.
         """
-        count = 0 if self._store.is_failing else len(jobs) if is_free else self._holding.spend(len(jobs))
+        count = 0 if self._store.is_failing else len(jobs) if is_free else self._delays.spend(len(jobs))
         for job in jobs[:count]:
             job.is_set_aside = True
         return count > 0
@@ -217,14 +217,14 @@ class Dispatcher:
     def _make_room(self) -> None:
         """Free memory: set aside the kinds with an outage, and slow keys if there are fewer keys than slots."""
         fetched = self.jobs
-        if self._holding.outages:
-            fetched.held_until = min(fetched.held_until, time.monotonic() + SHORTEST_HOLD_S)
+        if self._delays.outages:
+            fetched.delayed_until = min(fetched.delayed_until, time.monotonic() + SHORTEST_DELAY_S)
         has_few_keys = len(fetched.of_key) < max(self._scheduler.slots(), 2)
-        for key in self._holding.slow_keys(fetched.of_key) if has_few_keys else ():
+        for key in self._delays.slow_keys(fetched.of_key) if has_few_keys else ():
             is_large = len(fetched.of_key[key]) * len(fetched.of_key) >= fetched.messages // 2
             if is_large and self._set_aside(fetched.not_set_aside(key)):
                 self._scheduler.withdraw(self._feed)
-                fetched.held_until = 0.0
+                fetched.delayed_until = 0.0
 
     # Take over.
 
@@ -233,13 +233,13 @@ class Dispatcher:
         now, longest_s = time.monotonic(), min(TAKEOVER_S, self._settings.lease / 3)
         if self._takeover is not None or now < self._take_over_at:
             return
-        self._take_over_at = now + SHORTEST_HOLD_S
+        self._take_over_at = now + SHORTEST_DELAY_S
         due: dict[FetchedJob, ScheduledCall] = {}
         for call, job in self._scheduler.old_calls(now - HURRIED_TAKEOVER_S).items():
             if not isinstance(job, FetchedJob) or job not in self.jobs.taken or call.is_cancelled or job.refusals > 1:
                 continue
             if job.key is not None and now >= call.started + LONG_CALL_S:
-                self._holding.note_call(job.key, now - call.started)
+                self._delays.note_call(job.key, now - call.started)
             if now >= call.started + longest_s or job.is_set_aside or job.origin.cancellation.stopping():
                 due[job] = call
         if due and not self._store.is_failing:
@@ -253,7 +253,7 @@ class Dispatcher:
             self._store.take_over(self._takeover)
 
     def _end_takeover(self, takeover: Takeover) -> None:
-        self._takeover, self._take_over_at = None, time.monotonic() + (LONGEST_WAIT_S if takeover.has_failed else 0.0)
+        self._takeover, self._take_over_at = None, time.monotonic() + (START_WITHIN_S if takeover.has_failed else 0.0)
         if takeover.claim is not None:
             self._link.take_over(takeover, takeover.claim)
             self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)
@@ -302,23 +302,23 @@ class Dispatcher:
             self.jobs.put_back([job])
         elif isinstance(outcome, Defer) and outcome.destination is None:
             # The whole sink cannot run jobs now, so the outbox would be no better place.
-            self.start_at = time.monotonic() + LONGEST_WAIT_S
+            self.start_at = time.monotonic() + START_WITHIN_S
             self.jobs.put_back([job])
         else:
-            if self._holding.note_failure(job.message.kind, outcome):
+            if self._delays.note_failure(job.message.kind, outcome):
                 self._scheduler.withdraw(self._feed)
             self._store.store([job])
 
     def _learn_from(self, delivered: Sequence[FetchedJob]) -> None:
-        holding, fetched, successes = self._holding, self.jobs, len(delivered)
-        holding.note_kinds(job.message.kind for job in delivered)
+        delays, fetched, successes = self._delays, self.jobs, len(delivered)
+        delays.note_kinds(job.message.kind for job in delivered)
         # A key with more than its share of the memory earns no allowance, or its whole backlog would be set aside.
         share = max(2 * self._settings.batch_messages // self._scheduler.slots(), 1)
         for job in delivered if fetched.of_key else ():
             if job.key is not None and job.call is not None:
-                holding.note_call(job.key, job.call.ended - job.call.started)
+                delays.note_call(job.key, job.call.ended - job.call.started)
                 successes -= len(fetched.of_key[job.key]) > share
-        holding.earn(successes)
+        delays.earn(successes)
 
     def _take_answer(self, answer: Answer) -> None:
         self._acknowledge([job for job in answer.lane if job in answer.stored], are_stored=True)
@@ -332,8 +332,8 @@ class Dispatcher:
             self.jobs.put_back(lane)
         else:
             now = time.monotonic()
-            until = now + min(max((now - lane[0].held_since) / 10, SHORTEST_HOLD_S), LONGEST_WAIT_S)
-            self._hold(
+            until = now + min(max((now - lane[0].delayed_since) / 10, SHORTEST_DELAY_S), START_WITHIN_S)
+            self._delay(
                 lane, until, is_urgent=answer.key is KeyState.LONG_WAIT, is_blocked=answer.key is KeyState.BLOCKED
             )
 

@@ -18,13 +18,13 @@ MOST_TOGETHER: Final = 100
 class FetchedJob(ScheduledJob):
     """The job of a broker's record. It gets its `origin` when it goes to the scheduler."""
 
-    __slots__ = ("held_since", "is_set_aside", "key", "number", "record", "refusals")
+    __slots__ = ("delayed_since", "is_set_aside", "key", "number", "record", "refusals")
 
     def __init__(self, record: Record, number: int, key: str | None) -> None:
         self.message, self.record, self.number = record.message, record, number
         self.key = key
         """The message's key in an ordered sink; None in an unordered one."""
-        self.held_since = math.inf
+        self.delayed_since = math.inf
         """The `time.monotonic()` at which the job was first delayed as the first job of a lane."""
         self.is_set_aside = False
         """True if the job is to be stored in the outbox instead of running now."""
@@ -46,9 +46,9 @@ class FetchedJobs:
         self.of_key: dict[str, dict[FetchedJob, None]] = {}
         """All jobs of each key, in their order."""
         self.taken: set[FetchedJob] = set()
-        self.held_until = math.inf
+        self.delayed_until = math.inf
         """The `time.monotonic()` at which the delayed jobs should become ready."""
-        self._held: list[FetchedJob] = []
+        self._delayed: list[FetchedJob] = []
         self._ready: list[FetchedJob] = []
         self._ahead_of_key: dict[str, int] = {}
         """The number of each key's jobs that are taken or delayed."""
@@ -96,16 +96,16 @@ class FetchedJobs:
             (self._ready if job.key is None else self._behind.setdefault(job.key, [])).append(job)
             self._untake(job)
 
-    def hold(self, lane: Sequence[FetchedJob], until: float) -> None:
-        """Keep a taken lane, and the rest of its key, from being taken until `end_holds`."""
+    def delay(self, lane: Sequence[FetchedJob], until: float) -> None:
+        """Keep a taken lane, and the rest of its key, from being taken until `end_delays`."""
         self.taken.difference_update(lane)
-        self._held += lane
-        self.held_until = min(self.held_until, until)
+        self._delayed += lane
+        self.delayed_until = min(self.delayed_until, until)
 
-    def end_holds(self) -> None:
-        held, self._held, self.held_until = self._held, [], math.inf
-        self.taken.update(held)
-        self.put_back(held)
+    def end_delays(self) -> None:
+        delayed, self._delayed, self.delayed_until = self._delayed, [], math.inf
+        self.taken.update(delayed)
+        self.put_back(delayed)
 
     def not_set_aside(self, key: str) -> list[FetchedJob]:
         """Return the jobs of a key that follow the last one that is set aside, in their order."""

@@ -140,8 +140,8 @@ class Fetcher:
                 self._not_run = self._received - scheduled
             self._received = 0
         if dispatcher.jobs.taken or (may_start and not self._shutdown.is_set()):
-            held_s = dispatcher.jobs.held_until - time.monotonic() if is_dispatching else math.inf
-            self._fetch(self._room() if may_start and not self._shutdown.is_set() else 0, max(held_s, 0.0))
+            delay_s = dispatcher.jobs.delayed_until - time.monotonic() if is_dispatching else math.inf
+            self._fetch(self._room() if may_start and not self._shutdown.is_set() else 0, max(delay_s, 0.0))
         else:
             # Leave the group, so that other consumers get the records, and an operator can rewind the group.
             dispatcher.drop_waiting(lambda _: True)

@@ -19,8 +19,8 @@ from typing import Any, Final, NamedTuple
 from relay.basics.statements import statement
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
+from relay.delivery.consuming.delays import LONGEST_DELAY_S
 from relay.delivery.consuming.fetched import FetchedJob
-from relay.delivery.consuming.holding import LONGEST_HOLD_S
 from relay.delivery.consuming.rows import StoredRows, is_refused, is_storable
 from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import RelayError
@@ -52,7 +52,7 @@ class KeyState(StrEnum):
     FREE = "free"
     WAITING = "waiting"
     LONG_WAIT = "stuck"
-    """The key waits, and its next retry is more than `LONGEST_HOLD_S` away."""
+    """The key waits, and its next retry is more than `LONGEST_DELAY_S` away."""
     BLOCKED = "blocked"
     """The key waits for an operator."""
 
@@ -184,7 +184,7 @@ class Store:
         keys = {key for lane in lanes if (key := lane[0].key) is not None}
         states: dict[str | None, KeyState] = {}
         if asked := [key for key in keys if is_storable(key)]:
-            params = {"sink": self._settings.name, "keys": asked, "seconds": LONGEST_HOLD_S}
+            params = {"sink": self._settings.name, "keys": asked, "seconds": LONGEST_DELAY_S}
             rows = self._database.query(statement("consuming/waiting"), params)
             states = {asked[nth - 1]: KeyState(state) for nth, state in rows}
         if self._keys is not None:

@@ -102,7 +102,7 @@ class ProtobufCodec:
                 if self._ignore_unknown:
                     continue
                 raise values.unknown_field(name)
-            if item is None and not _holds_null(field):
+            if item is None and not _accepts_null(field):
                 continue
             slot = field.containing_oneof or field
             if slot.full_name in seen:
@@ -209,7 +209,7 @@ def _is_repeated(field: Any) -> bool:
     return bool(field.is_repeated if hasattr(field, "is_repeated") else field.label == Field.LABEL_REPEATED)
 
 
-def _holds_null(field: Any) -> bool:
+def _accepts_null(field: Any) -> bool:
     """Return whether JSON's null is a value of a field. For any other field it means that the field is not set."""
     name = getattr(field.message_type or field.enum_type, "full_name", "")
     return name in {"google.protobuf.Value", "google.protobuf.NullValue"} and not _is_repeated(field)

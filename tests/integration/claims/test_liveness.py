@@ -132,7 +132,7 @@ def check_progress(one, refused):
     )
     one.deliver(one.write(5), within_s=0)
     one.broker.refusal = None
-    one.deliver(bad, within_s=parking.LONGEST_WAIT_S + 2 * STEP_S)
+    one.deliver(bad, within_s=parking.LONGEST_PROBE_PAUSE_S + 2 * STEP_S)
     assert len(one.broker.accepted) == len({*one.broker.accepted})
     assert one.sink.count("dead") == 0
 
@@ -189,7 +189,7 @@ def test_a_search_keeps_the_order_of_a_key(relay, way):
     one.deliver(good, within_s=900)
     assert one.broker.accepted == sorted(good)
     one.broker.refusal = None
-    one.deliver(stuck, within_s=parking.LONGEST_WAIT_S + 2 * STEP_S)
+    one.deliver(stuck, within_s=parking.LONGEST_PROBE_PAUSE_S + 2 * STEP_S)
     assert one.broker.accepted == sorted(good) + sorted(stuck)
 
 
@@ -231,7 +231,9 @@ def test_an_outage_costs_only_probes_and_ends_within_a_probe_interval(relay, ord
     assert len(one.broker.batches) <= 1 + 2 * 20
     assert len([event for event in events if event["code"] != "destination_waiting"]) == 1
     one.broker.refusal = None
-    one.deliver(waiting, within_s=(circuit.LONGEST_PROBE_S if way == "sink" else parking.LONGEST_WAIT_S) + STEP_S)
+    one.deliver(
+        waiting, within_s=(circuit.LONGEST_PROBE_S if way == "sink" else parking.LONGEST_PROBE_PAUSE_S) + STEP_S
+    )
 
 
 def test_an_outage_is_noticed_while_refusals_are_selective(relay):
@@ -251,7 +253,7 @@ def test_a_probe_that_fails_for_its_own_reason_is_replaced_at_once(relay, outcom
     ids = sorted(one.write(20, "bad"))
     one.step()
     one.broker.answer = lambda message: DELIVERED if message.id in ids[2:-2] else outcome
-    one.deliver({*ids[2:-2]}, within_s=parking.FIRST_WAIT_S + STEP_S)
+    one.deliver({*ids[2:-2]}, within_s=parking.FIRST_PROBE_PAUSE_S + STEP_S)
 
 
 @pytest.mark.one_case
@@ -307,7 +309,7 @@ def test_a_destination_for_each_key_costs_bounded_rows_and_log_lines(relay, monk
         one.wait(1)
         assert one.sink.count("destinations") == pools.MOST_DESTINATIONS + 1
         one.broker.refusal, before = None, len(one.broker.batches)
-        one.deliver(waiting, within_s=parking.LONGEST_WAIT_S + 5 * STEP_S)
+        one.deliver(waiting, within_s=parking.LONGEST_PROBE_PAUSE_S + 5 * STEP_S)
     assert len(one.broker.batches) - before <= keys / 500 + 50
     assert len(events) <= (destinations.NEWS_PER_MINUTE + 10) * (1 + (one.now() - one.began) // 60)
     assert {"destination_unavailable", "destination_waiting"} <= {event["code"] for event in events}

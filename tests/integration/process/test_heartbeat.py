@@ -33,7 +33,7 @@ def test_lease_is_renewed(ordered: MakeSink) -> None:
     sink = ordered()
     claim, leases = claimed(sink), Leases()
     ((before,),) = sink.sql("update relay.claims set locked_until = now() + interval '1 second' returning now()")
-    with leases.holding(claim, 3600.0, time.monotonic()) as lease:
+    with leases.renewing(claim, 3600.0, time.monotonic()) as lease:
         beat(sink, leases)
         assert not lease.lost()
     assert sink.sql("select locked_until >= %s + interval '1 hour' from relay.claims", before) == [(True,)]
@@ -49,7 +49,7 @@ def test_lost_claim_is_noticed(ordered: MakeSink, how: str) -> None:
     else:
         sink.sql("delete from relay.claims")
     lease: Lease
-    with leases.holding(claim, 30.0, time.monotonic()) as lease:
+    with leases.renewing(claim, 30.0, time.monotonic()) as lease:
         assert not lease.lost()
         beat(sink, leases)
         assert lease.lost()

@@ -88,7 +88,7 @@ def test_a_user_counts_each_connection_that_is_new_to_it(users):
     users[0].connection()
     users[0].connection()
     assert users[0].connections == 1
-    with users[1].held(), users[2].held(), users[3].held() as taken:
+    with users[1].pinned(), users[2].pinned(), users[3].pinned() as taken:
         taken.close()
         taken.connection()
     users[0].connection()
@@ -99,12 +99,12 @@ def test_waiting_users_are_served_in_their_order_or_time_out(users):
     served = []
 
     def use(user):
-        with user.held():
+        with user.pinned():
             served.append(user.sink)
 
     pool = users[0]._pool
-    with ThreadPoolExecutor() as threads, users[0].held(), users[1].held(), ExitStack() as third:
-        third.enter_context(users[2].held())
+    with ThreadPoolExecutor() as threads, users[0].pinned(), users[1].pinned(), ExitStack() as third:
+        third.enter_context(users[2].pinned())
         with pytest.raises(DatabaseUnavailable, match="pool_size"):
             PooledDatabase(pool, "impatient", "impatient", 0.05).query("select 1")
         for count, user in enumerate((users[4], users[3]), 1):

@@ -8,7 +8,15 @@ from uuid import uuid4
 import pytest
 
 from relay.claims.claim import Claim
-from relay.claims.outcomes import LONGEST_REASON, LONGEST_WAIT_S, batch_of, merge_outcomes, not_sent, sanitize, validate
+from relay.claims.outcomes import (
+    LONGEST_REASON,
+    LONGEST_RETRY_DELAY_S,
+    batch_of,
+    merge_outcomes,
+    not_sent,
+    sanitize,
+    validate,
+)
 from sinks.base import ARRIVED, DELIVERED, Defer, Delivered, Reject, Retry
 from sinks.testing.messages import message
 
@@ -27,7 +35,13 @@ def test_deliveries_stay_what_they_are() -> None:
 
 @pytest.mark.parametrize(
     ("after", "expected"),
-    [(-1.0, 0.0), (0.5, 0.5), (math.nan, 0.0), (math.inf, LONGEST_WAIT_S), (LONGEST_WAIT_S + 1, LONGEST_WAIT_S)],
+    [
+        (-1.0, 0.0),
+        (0.5, 0.5),
+        (math.nan, 0.0),
+        (math.inf, LONGEST_RETRY_DELAY_S),
+        (LONGEST_RETRY_DELAY_S + 1, LONGEST_RETRY_DELAY_S),
+    ],
 )
 def test_a_wait_is_a_length_of_time(after: float, expected: float) -> None:
     assert validate([Retry("a\nb", after, counted=False)]) == [Retry("a b", expected, counted=False)]

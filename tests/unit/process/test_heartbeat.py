@@ -80,7 +80,7 @@ def beats(database: Answers, clock: Clock, shortest: Callable[[], float] = lambd
     with (
         patch("relay.delivery.leases.time", clock),
         patch.object(database, "query", noted),
-        leases.holding(claim(), 30.0, 0.0),
+        leases.renewing(claim(), 30.0, 0.0),
     ):
         Heartbeat(database, leases, shortest, clock).run()
     return times
@@ -124,7 +124,7 @@ def test_leases_of_one_length_are_asked_about_together() -> None:
     leases, database = Leases(), Answers()
     first, second, other = claim(), claim(), claim()
     now = time.monotonic()
-    with leases.holding(first, 30.0, now), leases.holding(other, 5.0, now), leases.holding(second, 30.0, now):
+    with leases.renewing(first, 30.0, now), leases.renewing(other, 5.0, now), leases.renewing(second, 30.0, now):
         Heartbeat(database, leases, lambda: 5.0, Shutdown()).beat()
     assert database.asked == [([first.token, second.token], 30.0), ([other.token], 5.0)]
     assert leases.active() == []
@@ -138,7 +138,7 @@ def test_only_what_was_renewed_lives_longer(answer: bool | None, lost_now: bool,
     leases, database, ours = Leases(), Answers(), nearly_over()
     if answer is not None:
         database.known = {ours.claim.token: answer}
-    with leases.holding(ours.claim, 3600.0, time.monotonic() - 3540) as lease:
+    with leases.renewing(ours.claim, 3600.0, time.monotonic() - 3540) as lease:
         Heartbeat(database, leases, lambda: 3600.0, Shutdown()).beat()
         assert lease.lost() is lost_now
         remaining = lease._valid_until - time.monotonic()
@@ -147,6 +147,6 @@ def test_only_what_was_renewed_lives_longer(answer: bool | None, lost_now: bool,
 
 def test_a_database_that_is_away_loses_nothing() -> None:
     leases, database = Leases(), Answers(True)
-    with leases.holding(claim(), 30.0, time.monotonic()) as lease:
+    with leases.renewing(claim(), 30.0, time.monotonic()) as lease:
         Heartbeat(database, leases, lambda: 30.0, Shutdown()).beat()
         assert not lease.lost()

@@ -21,13 +21,13 @@ from sinks.base import Defer, Outcome, Retry
 from sinks.contract.outcomes import MISFIT
 from sinks.contract.sources import NO_HANDLER
 
-LONGEST_HOLD_S: Final = 5.0
+LONGEST_DELAY_S: Final = 5.0
 """The seconds after which a delayed job is set aside. Most first retries have ended by then."""
 MOST_ALLOWANCE: Final = 100_000
 """The most jobs that are set aside in a row. Each failure halves the allowance."""
 EARNED: Final = 100
 """The number of jobs that each success adds to the allowance. If the allowance is used up and no kind has an outage,
-the same number is added after a wait: see `Holding._refill_at`.
+the same number is added after a wait: see `Delays._refill_at`.
 """
 OUTAGE_FAILURES: Final = 50
 """A kind has an outage once this many of its jobs have failed in a row."""
@@ -43,7 +43,7 @@ REMEMBERED: Final = 10_000
 """The most kinds with failures, and the most slow keys, that are remembered."""
 
 
-class Holding:
+class Delays:
     """One fetcher's allowance, failing kinds and slow keys. Only `note_kinds` may be called from another thread."""
 
     def __init__(self, sink: str) -> None:
@@ -65,7 +65,7 @@ class Holding:
         if len(self._failures) >= REMEMBERED:
             self._failures.clear()
         self._failures[kind] = failures = self._failures.get(kind, 0) + count
-        self._refill_at = math.inf if isinstance(outcome, Defer) else time.monotonic() + LONGEST_HOLD_S
+        self._refill_at = math.inf if isinstance(outcome, Defer) else time.monotonic() + LONGEST_DELAY_S
         if is_new := kind not in self.outages:
             self.allowance >>= count
             if failures < OUTAGE_FAILURES:
@@ -84,7 +84,7 @@ class Holding:
 
     def earn(self, successes: int) -> None:
         self.allowance = min(self.allowance + EARNED * successes, MOST_ALLOWANCE)
-        self._refill_at = time.monotonic() + LONGEST_HOLD_S
+        self._refill_at = time.monotonic() + LONGEST_DELAY_S
 
     def spend(self, jobs: int) -> int:
         """Take up to `jobs` from the allowance, and return how many that was."""
