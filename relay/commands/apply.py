@@ -313,5 +313,10 @@ def _schedule_fields(old: ScheduleRow | None, new: ScheduleRow | None) -> dict[s
 
 
 def _fields_text(row: Any) -> str:
-    facts = _json_fields(row).items()
-    return ", ".join(f"{name} {json.dumps(value)}" for name, value in facts if name not in ("kind", "sink", "shadow"))
+    """Return a row's fields for a person, who need not read of the usual `schedule`."""
+    facts = {
+        name: json.dumps(value) for name, value in _json_fields(row).items() if (name, value) != ("schedule", "relay")
+    }
+    if facts.get("share") == "[0, 100]":
+        facts["share"] = "100%"
+    return ", ".join(f"{name} {text}" for name, text in facts.items() if name not in ("kind", "sink", "shadow"))

@@ -53,10 +53,11 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
         if check:
             _check(database)
         else:
-            for migration in schema.migrate(database, on_notice=print_notice, beside_debezium=beside_debezium):
-                applied.append(str(migration))
-                if not as_json:
-                    click.echo(f"applied {migration}")
+            done = schema.migrate(database, on_notice=print_notice, beside_debezium=beside_debezium)
+            applied = [str(migration) for migration in done]
+            is_new = len(done) > 1 and done[0].version == 1
+            for text in () if as_json else [f"{done[-1]}, and all before it"] if is_new else applied:
+                click.echo(f"applied {text}")
         version = max(migrations.applied_versions(database.query))
     state = "up to date" if version == newest else f"newer than this release, which knows {newest} and works with it"
     document = {"version": version, "applied": applied, "newer": version > newest}

@@ -15,7 +15,7 @@ from relay.errors import UsageError
 
 @click.command()
 @click.option("--sink", "sinks", multiple=True, metavar="S", help="Serve only this sink; may be repeated.")
-@click.option("--drain", is_flag=True, help="Exit 0 once nothing is due or claimed; 1 after a failure or a signal.")
+@click.option("--drain", is_flag=True, help="Exit 0 once nothing is due or claimed, however long that takes.")
 @click.option(
     "--http", metavar="ADDR:PORT", help="Serve /livez, /readyz and /metrics at this address; overrides [http]."
 )

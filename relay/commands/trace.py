@@ -79,7 +79,10 @@ def trace(
         narrowed = " since that time" * (since is not None) + ("" if sink is None else f", in sink {shown(sink)}")
         click.echo(f"no such message waits, is dead, or is in a history{narrowed}")
     if without_history:
-        click.echo(f"delivered messages are not shown for sinks without the key history: {', '.join(without_history)}")
+        names = ", ".join(without_history)
+        click.echo(
+            f'delivered messages are not shown for these sinks, which keep none unless you set "history": {names}'
+        )
 
 
 def _time(at: datetime) -> str:

@@ -31,6 +31,13 @@ class Page(NamedTuple):
     """The id behind which the next page begins; 0 after the last page."""
     newest: int | None
     """The highest id that had a route among the newest unrouted messages, on whichever page."""
+    unmatched: int
+    """The number of this page's messages that no route matches."""
+
+    def warn_of_unmatched(self) -> None:
+        if self.unmatched:
+            text = "messages wait, because no route matches their kind: relay messages list --sink unrouted"
+            log.warning(text, code="messages_without_route", count=self.unmatched, capped=bool(self.next_after))
 
 
 class Rerouting(MaintenanceJob):
@@ -44,10 +51,14 @@ class Rerouting(MaintenanceJob):
         super().__init__(database)
         self._after = 0
         self._newest: int | None = None
-        self._hurries = False
+        self._hurries = self._has_warned = False
 
     def run(self) -> Result:
         page = route_page(self.database, self._after)
+        if not self._after:
+            if not self._has_warned:
+                page.warn_of_unmatched()
+            self._has_warned = page.unmatched > 0
         # A message whose dedupe_key is taken keeps its route and stays, so each id is news only once.
         has_news = page.routed > 0 or page.newest not in (None, self._newest)
         self._after, self._newest = page.next_after, page.newest
@@ -64,7 +75,7 @@ def route_page(database: Database, after: int) -> Page:
     if routed:
         log.info("messages were routed", code="messages_routed", count=routed)
     next_after = rows[-1][1] if len(rows) == MAX_MESSAGES else 0
-    return Page(routed, len(routable) - tried, next_after, rows[0][-1] if rows else None)
+    return Page(routed, len(routable) - tried, next_after, rows[0][-1] if rows else None, len(rows) - len(routable))
 
 
 def route_again(database: Database, rows: Sequence[tuple[Any, ...]], *, seconds: float) -> int:

@@ -67,11 +67,12 @@ class Drain:
         self._logged: set[str | tuple[str, str]] = set()
 
     def is_done(self) -> bool:
-        """Return whether the sinks are drained; False during a database outage. If they are not, log each paused sink
-        and unavailable destination once. Raises `RelayError` for any other database error.
+        """Return whether the sinks are drained; False during a database outage. If they are not, log each paused or
+        unavailable sink and each unavailable destination once. Raises `RelayError` for any other database error.
         """
         try:
             if is_drained(self._database, self.sinks) and self._are_sources_drained() and self._are_switches_drained():
+                route_page(self._database, 0).warn_of_unmatched()
                 return True
             self._log_obstacles()
         except DatabaseUnavailable:
@@ -97,6 +98,11 @@ class Drain:
             if name in self.sinks and known.paused is not None and name not in self._logged:
                 self._logged.add(name)
                 log.warning("waiting for a paused sink", code="drain_waits_for_sink", sink=name, reason=known.paused)
+        for name, served in list(self._served.items()):
+            if served.circuit.reason and name not in self._logged:
+                self._logged.add(name)
+                text = "waiting until the broker is back; Ctrl-C stops"
+                log.warning(text, code="drain_waits_for_sink", sink=name, reason=served.circuit.reason)
         for one in count_waiting(self._database, messages=MAX_COUNTED):
             if one.sink in self.sinks and one.waiting and (one.sink, one.name) not in self._logged:
                 self._logged.add((one.sink, one.name))

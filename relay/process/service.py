@@ -174,7 +174,7 @@ class Service:
             if not self._drained:
                 raise ActionRequired("the relay was stopped before the outbox was drained: relay status shows the rest")
             if self._unfit:
-                raise ActionRequired(f"other sinks are drained, but these were not served: {'; '.join(self._unfit)}")
+                raise ActionRequired(f"not served, and so not drained: {'; '.join(self._unfit)}")
         if self._drained:
             self._adoptions.refuse_failed()
 
@@ -316,7 +316,9 @@ class Service:
         began, cleanup_s = min(self._signalled_at, time.monotonic()), WATCHER.longest_cleanup_s
         at = StopPlan(*(began + seconds for seconds in self._plan_stop(cleanup_s)))
         claimed = self._claimed_messages()
-        log.info("draining", code="relay_draining", messages=claimed)
+        log.info(
+            "stopping, once the messages that are still claimed have been sent", code="relay_draining", messages=claimed
+        )
         self._shutdown.stop()
         self._parent.stop()
         self._wake()

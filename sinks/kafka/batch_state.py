@@ -172,4 +172,4 @@ class BatchState:
         for key, of_key in by_key.items():
             if key:
                 sizes[murmur2(key, self.partitions)] += of_key
-        return all(map(limits.hold, sizes))
+        return all(map(limits.admit, sizes))

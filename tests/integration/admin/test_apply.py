@@ -152,8 +152,8 @@ def test_what_the_file_does_not_have_is_not_removed_without_a_question(relay: Co
 
 def test_what_it_prints_are_the_words_of_the_file(relay: Command) -> None:
     printed = relay("apply")
-    assert '+ sink emails: order "none", max_attempts 20, schedule "relay"\n' in printed
-    assert '+ sink orders: order "key", shards 8, strict false, max_attempts 20, schedule "relay"\n' in printed
+    assert '+ sink emails: order "none", max_attempts 20\n' in printed
+    assert '+ sink orders: order "key", shards 8, strict false, max_attempts 20\n' in printed
     assert "hand_over" not in printed
     assert "null" not in printed
 

@@ -93,7 +93,7 @@ def test_without_a_history_it_says_what_is_known(site: Site) -> None:
     site.deliver("new")
     text = site.run("trace", str(message_id))
     assert "no such message" in text
-    assert text == Facts("not shown ... history: new")
+    assert text == Facts("not shown ... history ... new")
     site.outbox.sql("insert into relay.arrived (id, sink, message_id) values (1, 'new', %s)", message_id)
     assert [one["state"] for one in site.json("trace", str(message_id))["messages"]] == ["delivered"]
     assert "either an ID, a MESSAGE_ID or --key" in site.run("trace", code=2)

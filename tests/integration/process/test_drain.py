@@ -9,7 +9,7 @@ import pytest
 from relay.database.connection import Database
 from relay.process.drain import is_drained
 from tests.harness.cutover import PATIENT
-from tests.servers.base import wait_until
+from tests.servers.base import free_port, wait_until
 
 ROUTES = [{"kind": "made", "sink": "main"}]
 
@@ -70,3 +70,19 @@ def test_a_drain_that_a_signal_ends_has_failed(outbox, processes):
         wait_until(lambda: "drain_waits_for_sink" in relay.server.tail())
         relay.signal(signal.SIGTERM)
         assert relay.exit_code(timeout=60) == 1
+
+
+def test_messages_without_a_route_are_no_secret(outbox):
+    outbox.configure(routes=[{"kind": "order.*", "sink": "main"}])
+    outbox.sql("insert into relay.outbox (kind, payload) values ('user.created', '1')")
+    for options in (["--drain"], []):
+        with outbox.relay(*options, wait=False) as relay:
+            wait_until(lambda: relay.events("messages_without_route"))
+            assert relay.events("messages_without_route")[0]["count"] == 1
+
+
+def test_a_drain_says_that_it_waits_for_a_broker(outbox):
+    outbox.configure({"main": {"type": "redis-stream", "url": f"redis://127.0.0.1:{free_port()}"}})
+    outbox.insert()
+    with outbox.relay("--drain", wait=False) as relay:
+        wait_until(lambda: relay.events("drain_waits_for_sink"))
