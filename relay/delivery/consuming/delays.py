@@ -7,6 +7,8 @@ aside*: they are stored in the outbox, which makes room for other jobs.
 Setting jobs aside helps only if the broker has later jobs that can run, and the fetcher cannot know whether it has. So
 an *allowance* limits the number of jobs that are set aside. Successes raise the allowance, and failures cut it. In an
 outage the allowance is soon 0, and the backlog stays in the broker.
+
+Keeping only offsets, and reading the records again, would need a second reader for Kafka, and cannot work with SQS.
 """
 
 from __future__ import annotations
