@@ -156,7 +156,9 @@ class JobFunction(JobDefinition, Generic[P, R]):
             headers = {DEDUPE_SCOPE: "kind"} if is_deduped else {}
             # A job may pass its own headers on to another.
             headers |= {name: value for name, value in (given or {}).items() if name != TYPED}
-            options["headers"] = headers | ({TYPED: header_of(converted)} if converted else {})
+            options["headers"] = headers | (
+                {TYPED: header_of(converted, is_typed=bool(self.typed))} if converted else {}
+            )
         if declared := self.limits.declared:
             final: object = options.get("headers") or {}  # `enqueue` refuses what is no mapping.
             if isinstance(final, Mapping) and not is_evident(declared, options.get("sink"), options.get("key"), final):

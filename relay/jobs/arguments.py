@@ -18,17 +18,17 @@ from sinks.local.arguments.plan import has_other_keys, is_plain
 from sinks.local.definition import JobDefinition
 
 
-def payload_of(job: JobDefinition, arguments: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """Return the arguments as JSON, and the names of those that the worker has to restore.
+def payload_of(job: JobDefinition, arguments: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the arguments as JSON, and as they were passed those that the worker has to restore.
 
     Raises:
         InvalidMessage: an argument would not arrive as it is. The error names it.
     """
-    payload, converted = dict(arguments), []
+    payload, converted = dict(arguments), dict[str, Any]()
     for name, value in arguments.items():
         if job.typed or (job.typed is None and not _is_left_to_json(value)):
             payload[name], is_converted = _encode(job, name, value)
-            converted += [name] * is_converted
+            converted |= {name: value} if is_converted else {}
     return payload, converted
 
 

@@ -124,13 +124,13 @@ class JobDefinition:
 
         def restore(name: str, raw: Any) -> Any:
             try:
-                return (
-                    self.plan.decode(name, raw) if self.typed or header == ALL or name in written else PLAIN.decode(raw)
-                )
+                if name in written and (written[name] or not self.typed):  # See `header_of`.
+                    return self.plan.restore(name, raw, written[name])
+                return self.plan.decode(name, raw) if self.typed or header == ALL else PLAIN.decode(raw)
             except Mismatch as error:
                 reason = f"{MISFIT}: {error.path}: {error}"
-                # The writer has checked the values that it converted, so it must have another version of the job.
-                if error.is_other_version or name in written:
+                # The writer has checked the form of what it converted, so it must have another version of the job.
+                if error.is_other_version or (name in written and not error.is_refusal):
                     raise Misfit(reason, crc32(reason.encode())) from None
                 raise JobFailure(reason) from None
 

@@ -25,11 +25,13 @@ class Mismatch(Exception):
 
     Args:
         is_other_version: True if a name or a member is unknown or missing, as after a change of the code.
+        is_refusal: True if the value has the right form, but a constructor or a validator has refused it. That may
+            depend on the time or on other data, so no deployment needs to cure it.
     """
 
-    def __init__(self, problem: str, *, is_other_version: bool = False) -> None:
+    def __init__(self, problem: str, *, is_other_version: bool = False, is_refusal: bool = False) -> None:
         super().__init__(problem)
-        self.is_other_version = is_other_version
+        self.is_other_version, self.is_refusal = is_other_version, is_refusal
         self.path = ""
 
 
@@ -135,6 +137,12 @@ class Scalar(Codec):
             with suppress(ValueError, ArithmeticError):
                 return self.read(raw)
         raise Mismatch(f"expected a valid {self.cls.__name__}")
+
+    def writes(self, raw: Any) -> bool:
+        """Return whether `encode` gives exactly this for some value. `decode` takes further forms."""
+        with suppress(Mismatch):
+            return bool(self.write(self.decode(raw)) == raw)
+        return False
 
 
 @dataclass
@@ -333,6 +341,10 @@ class OneOf(Codec):
 
     def decode(self, raw: Any) -> Any:
         members = sorted(self.members, key=lambda one: isinstance(one, Scalar) and type(raw) is not str)
+        # A datetime takes the text of a date too, but only if no other type writes that text.
+        scalars = [one for one in members if isinstance(one, Scalar)]
+        if len(scalars) > 1 and (writer := next((one for one in scalars if one.writes(raw)), None)):
+            members = [one for one in members if one is writer or not isinstance(one, Scalar)]
         return self._first(members, raw, "decode")
 
     def _first(self, members: Sequence[Codec], given: Any, direction: str) -> Any:
@@ -345,13 +357,13 @@ class OneOf(Codec):
                     errors.append(error)
         if not errors:
             raise _unexpected("a type that its annotation names, and that jobs convert", given)
-        raise max(errors, key=lambda error: (error.is_other_version, len(error.path)))
+        raise max(errors, key=lambda error: (error.is_refusal, error.is_other_version, len(error.path)))
 
 
 def check_same(sent: Any, arrived: Any) -> None:
     """Raise `Mismatch` unless a value arrives as it was sent. A list and a tuple count as the same."""
-    if (names := _field_names(sent)) is not None and type(sent) is type(arrived):
-        for name in names:
+    if (names := field_names(sent)) is not None and type(sent) is type(arrived):
+        for name in (*names, *_private_at_default(arrived)):
             with inside(f".{name}"):
                 check_same(getattr(sent, name, None), getattr(arrived, name, None))
     elif isinstance(sent, Mapping) and isinstance(arrived, Mapping) and sent.keys() == arrived.keys():
@@ -369,12 +381,19 @@ def check_same(sent: Any, arrived: Any) -> None:
         raise Mismatch(f"expected a value that its JSON restores, but this {_name(sent)} would arrive {other}")
 
 
-def _field_names(value: Any) -> Iterable[str] | None:
+def field_names(value: Any) -> Iterable[str] | None:
     """Return the fields of a dataclass or a pydantic model that make up its value."""
     if is_dataclass(value):
         return [one.name for one in fields(value) if one.init or one.compare]
     declared = getattr(type(value), "model_fields" if hasattr(type(value), "model_dump") else "__fields__", None)
     return [*declared, *(getattr(value, "model_extra", None) or ())] if isinstance(declared, dict) else None
+
+
+def _private_at_default(model: Any) -> Iterator[str]:
+    """Yield the private attributes that a model has not built for itself, as it would a lock. JSON has none of them."""
+    for name, one in getattr(type(model), "__private_attributes__", {}).items():
+        if one.default_factory is None and getattr(model, name, one.default) == one.default:
+            yield name
 
 
 def _are_alike_sequences(sent: Any, arrived: Any) -> bool:
@@ -398,7 +417,7 @@ def _built(cls: Any, /, *args: Any, **kwargs: Any) -> Any:
     try:
         return cls(*args, **kwargs)
     except Exception as error:  # noqa: BLE001 - the application's constructor may quote the value
-        raise Mismatch(f"expected what {cls.__name__} takes, but it raised {_name(error)}") from None
+        raise Mismatch(f"expected what {cls.__name__} takes, but it raised {_name(error)}", is_refusal=True) from None
 
 
 def _unexpected(expected: str, value: Any) -> Mismatch:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from inspect import signature
 from typing import Any, Final
 
@@ -15,6 +18,16 @@ _OTHER_VERSION: Final = frozenset(
     | {"value_error.missing", "value_error.extra", "type_error.enum", "value_error.const"}
 )
 """The types of pydantic's errors for a field or a member that is unknown or missing, in its versions 2 and 1."""
+_OTHER_FORM: Final = re.compile(
+    r"_(type|parsing|than|equal|short|long|mismatch|float|inexact)$|^type_error|\.(number|any_str)\."
+)
+"""The types of its errors for a value that an annotation or a constraint rules out, whenever it is checked."""
+
+IS_FROM_MODEL: Final = ContextVar("whether a model has written the JSON", default=False)
+"""True while an argument is read that a caller has passed as its type. A key that the worker's model ignores is then a
+field of another version. In JSON that others write, it may be of no interest.
+"""
+_Path = tuple[str | int, ...]
 
 
 def model_codec(cls: type) -> Codec | None:
@@ -38,9 +51,10 @@ class Model(Codec):
         has_option = "by_name" in signature(self._adapter.validate_json).parameters
         self._options = {"by_alias": True, "by_name": True} if has_option else {}
 
-    def _dump(self, value: Any, *, by_alias: bool) -> Any:
+    def _dump(self, value: Any, *, by_alias: bool, exclude_unset: bool = False) -> Any:
         # A warning would quote the value. What it warns of is found when the value is read back.
-        return json.loads(self._adapter.dump_json(value, by_alias=by_alias, round_trip=True, warnings=False))
+        options = {"by_alias": by_alias, "exclude_unset": exclude_unset}
+        return json.loads(self._adapter.dump_json(value, round_trip=True, warnings=False, **options))
 
     def _load(self, text: str) -> Any:
         return self._adapter.validate_json(text, **self._options)
@@ -63,15 +77,37 @@ class Model(Codec):
 
     def decode(self, raw: Any) -> Any:
         try:
-            return self._load(json.dumps(raw))
+            value = self._load(json.dumps(raw))
         except Exception as error:  # noqa: BLE001 - a validator may raise anything
             raise self._mismatch(error) from None
+        if IS_FROM_MODEL.get() and (unknown := self._count_ignored(raw, value)):
+            raise Mismatch(f"expected the fields of {self._cls.__name__}: {unknown} unknown", is_other_version=True)
+        return value
+
+    def _count_ignored(self, raw: Any, value: Any) -> int:
+        """Return the number of fields in `raw`, at any depth, that have had no effect on the `value` made of it."""
+        ignored = 0
+        with suppress(Exception):  # A model that cannot be written again has nothing to compare with.
+            if (written := self._dump(value, by_alias=True)) == raw:
+                return 0
+            gone = set(_paths(raw)).difference(_paths(written), _paths(self._dump(value, by_alias=False)))
+            # An alias or a validator may have given a key's value to another field. So try each field without it.
+            fields = {tuple(step for step in path if type(step) is str): path for path in gone if path[:-1] not in gone}
+            given = self._dump(value, by_alias=False, exclude_unset=True)
+            for path in fields.values():
+                with suppress(Exception):
+                    other = self._load(json.dumps(_without(raw, path)))
+                    ignored += self._dump(other, by_alias=False, exclude_unset=True) == given
+        return ignored
 
     def _mismatch(self, error: Exception) -> Mismatch:
         listed = getattr(error, "errors", None) if type(error).__name__ == "ValidationError" else None
-        first = listed()[0] if callable(listed) else {"type": type(error).__name__, "loc": ()}
+        errors: Any = listed() if callable(listed) else [{"type": type(error).__name__, "loc": ()}]
+        # A validator's refusal counts first: each other member of a union has an error too.
+        refusals = [one for one in errors if one["type"] not in _OTHER_VERSION and not _OTHER_FORM.search(one["type"])]
+        first = (refusals or errors)[0]
         problem = f"expected a valid {self._cls.__name__} ({first['type']})"
-        mismatch = Mismatch(problem, is_other_version=first["type"] in _OTHER_VERSION)
+        mismatch = Mismatch(problem, is_other_version=first["type"] in _OTHER_VERSION, is_refusal=bool(refusals))
         # The rest of the location may have keys of the payload.
         for name, field in (self._fields or {}).items():
             if first["loc"] and first["loc"][0] in (name, field.alias):
@@ -85,8 +121,26 @@ class OldModel(Model):
     def _prepare(self) -> None:
         self._fields = self._cls.__fields__
 
-    def _dump(self, value: Any, *, by_alias: bool) -> Any:
-        return json.loads(value.json(by_alias=by_alias))
+    def _dump(self, value: Any, *, by_alias: bool, exclude_unset: bool = False) -> Any:
+        return json.loads(value.json(by_alias=by_alias, exclude_unset=exclude_unset))
 
     def _load(self, text: str) -> Any:
         return self._cls.parse_raw(text)
+
+
+def _paths(raw: Any, outer: _Path = ()) -> Iterator[_Path]:
+    """Yield the path of each key in parsed JSON."""
+    for step, one in raw.items() if type(raw) is dict else enumerate(raw) if type(raw) is list else ():
+        if type(step) is str:
+            yield (*outer, step)
+        yield from _paths(one, (*outer, step))
+
+
+def _without(raw: Any, path: _Path) -> Any:
+    """Return parsed JSON without the key at this path."""
+    changed, step = raw.copy(), path[0]
+    if path[1:]:
+        changed[step] = _without(raw[step], path[1:])
+    else:
+        del changed[step]
+    return changed

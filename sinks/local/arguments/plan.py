@@ -12,25 +12,32 @@ from collections.abc import Callable, Iterable, Mapping
 from functools import cached_property
 from inspect import Parameter, Signature
 from typing import Any, Final, get_args
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from sinks.local.arguments.annotations import codec_of, evaluated, form_of
 from sinks.local.arguments.codecs import (
     PLAIN,
     SCALARS,
     Codec,
+    Dataclass,
     Digits,
     Keys,
     Later,
+    Member,
     Mismatch,
+    OneOf,
     check_same,
     inside,
     settled,
 )
+from sinks.local.arguments.models import IS_FROM_MODEL, Model, OldModel
 from sinks.local.arguments.names import Scope, local_types
+from sinks.local.arguments.unset import restore_unset, unset_notes
 
 TYPED: Final = "relay.typed"
-"""The header with the names of the arguments to restore, joined by commas, or `ALL`."""
+"""The header with the names of the arguments to restore, joined by commas, or `ALL`. An entry `NAME:NOTE` has a
+note of `unset.py` for that argument. Earlier releases ignore it.
+"""
 ALL: Final = "*"
 
 parse_exactly: Final = json.JSONDecoder(parse_float=Digits).decode
@@ -64,6 +71,19 @@ class Plan:
             # A parameter with the default None is often annotated without it.
             return None if raw is None else codec.decode(raw)
 
+    def restore(self, name: str, raw: Any, notes: Iterable[str]) -> Any:
+        """Return an argument that `encode` has converted, as the caller passed it. Raises `Mismatch`."""
+        label, codec = self._find(name)
+        token = IS_FROM_MODEL.set(True)
+        try:
+            with inside(label):
+                if is_plain(value := codec.decode(raw)) and _names_class(settled(codec)):
+                    raise Mismatch("expected the members and fields of its class", is_other_version=True)
+        finally:
+            IS_FROM_MODEL.reset(token)
+        restore_unset(value, notes)
+        return value
+
     def _find(self, name: str) -> tuple[str, Codec]:
         """Return what an error calls an argument, and its codec. The name of a further argument is data."""
         if name in self._codecs:
@@ -85,6 +105,11 @@ class Plan:
         return is_unpacked, settled(codec_of(get_args(annotation)[0] if is_unpacked else annotation, self._scope))
 
 
+def _names_class(codec: Codec) -> bool:
+    """Return whether a codec is a union such as `Status | str`, whose plain member would take what the class lacks."""
+    return isinstance(codec, OneOf) and any(type(one) in (Member, Dataclass, Model, OldModel) for one in codec.members)
+
+
 def _encoded(codec: Codec, value: Any) -> tuple[Any, bool]:
     try:
         raw = codec.encode(value)
@@ -92,20 +117,33 @@ def _encoded(codec: Codec, value: Any) -> tuple[Any, bool]:
         if not is_plain(value):
             raise
         # The caller has written the JSON itself, such as the text of a UUID.
-        return value, value is not None and not is_plain(codec.decode(value))
+        if value is not None:
+            codec.decode(value)
+        return value, False
     check_same(value, arrived := codec.decode(raw))
     return raw, not is_plain(arrived)
 
 
-def header_of(names: Iterable[str]) -> str:
-    """Return the value of the header `TYPED`. It is ASCII, which every broker takes."""
-    return ",".join(quote(name, safe="") for name in names)
+def header_of(converted: Mapping[str, Any], *, is_typed: bool) -> str:
+    """Return the value of the header `TYPED` for these arguments. It is ASCII, which every broker takes.
+
+    With `typed=True`, each argument gets an empty note. Releases up to 1.11.0 also name the JSON that a caller has
+    written itself for such a job, and that may have keys which the job's model is meant to ignore.
+    """
+    entries = []
+    for name, value in converted.items():
+        quoted, notes = quote(name, safe=""), [""] * is_typed + unset_notes(value)
+        entries += [quoted, *(f"{quoted}:{note}" for note in notes)]
+    return ",".join(entries)
 
 
-def named_in(header: Any, names: Iterable[str]) -> set[str]:
-    """Return those of these names that the value of the header `TYPED` lists."""
-    listed = {one.strip() for one in (header.split(",") if isinstance(header, str) else ())}
-    return {name for name in names if name in listed or quote(name, safe="", errors="replace") in listed}
+def named_in(header: Any, names: Iterable[str]) -> dict[str, list[str]]:
+    """Return those of these names that the value of the header `TYPED` lists, each with its notes."""
+    listed: dict[str, list[str]] = {}
+    for entry in header.split(",") if isinstance(header, str) else ():
+        name, colon, note = entry.strip().partition(":")
+        listed.setdefault(unquote(name), []).extend([note] if colon else [])
+    return {name: listed[name] for name in names if name in listed}
 
 
 def is_plain(value: Any) -> bool:

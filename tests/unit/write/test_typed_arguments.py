@@ -8,6 +8,7 @@ import functools
 import json
 import subprocess
 import sys
+import threading
 import warnings
 from collections.abc import Mapping, Sequence  # noqa: F401 - for the annotations that are text
 from dataclasses import dataclass, field
@@ -28,7 +29,7 @@ from typing import (
     TypeVar,
     Unpack,
 )
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -153,6 +154,23 @@ class Open(pydantic.BaseModel, extra="allow"):
     pass
 
 
+class Change(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+    id: UUID = pydantic.Field(default_factory=uuid4)
+    _lock = pydantic.PrivateAttr(default_factory=threading.Lock)
+    _author: str = ""
+
+    def by(self, author):
+        self._author = author
+        return self
+
+
+class OldChange(pydantic.v1.BaseModel):
+    name: str | None = None
+    email: str | None = None
+
+
 class OldCustomer(pydantic.v1.BaseModel):
     id: UUID = pydantic.v1.Field(alias="customerId")
 
@@ -179,6 +197,8 @@ ROUND_TRIPS = [
     ("time", time(9, 30), "09:30:00"),
     ("datetime", datetime(2026, 1, 2, 3, 4, 5, 6, UTC), "2026-01-02T03:04:05.000006+00:00"),
     ("date | datetime", datetime.fromisoformat("2026-01-02"), "2026-01-02T00:00:00"),
+    ("datetime | date", DAY, "2026-12-30"),
+    ("timedelta | Decimal", Decimal(10), "10"),
     ("time | date", DAY, "2026-12-30"),
     ("timedelta", timedelta(days=2, seconds=10), "P2DT10S"),
     ("timedelta", timedelta(microseconds=-1), "-PT0.000001S"),
@@ -303,6 +323,7 @@ def cyclic():
         ("Login", Login(password=SECRET), "value.password"),
         ("pydantic.SecretStr", pydantic.SecretStr(SECRET), "value"),
         ("Hiding", Hiding(note=SECRET), "value.note"),
+        ("Change", Change().by(SECRET), "value._author"),
         ("Open", Open(more=ID), "value.more"),
         ("Tree", cyclic(), "value"),
     ],
@@ -370,6 +391,84 @@ def test_a_payload_that_cannot_be_converted_is_named_without_its_value(annotatio
 def test_a_value_that_another_version_has_converted_waits():
     with pytest.raises(Misfit):
         echo("date").handle(message_of(echo("datetime").prepare(datetime.now(UTC))))
+
+
+@pytest.mark.parametrize("model", [Change, OldChange])
+def test_a_model_s_unset_fields_stay_unset(model):
+    changes = [model(name="new"), model(email=None), model()]
+    call = echo(list[model]).prepare(changes)
+    arrived = echo(list[model]).handle(message_of(call))
+    dump = model.model_dump if model is Change else model.dict
+    assert [dump(one, exclude_unset=True) for one in arrived] == [{"name": "new"}, {"email": None}, {}]
+    assert list(map(dump, arrived)) == list(map(dump, changes))
+    # Earlier releases find the name, and every field.
+    assert (call.headers["relay.typed"].split(",")[0], call.args["value"][0]["email"]) == ("value", None)
+
+
+def test_a_model_that_an_earlier_release_has_written_arrives():
+    written = {"value": {"name": "new", "email": None, "id": str(ID)}}
+    arrived = echo("Change").handle(Message.build("any", written, headers={"relay.typed": "value"}))
+    assert arrived.model_dump(exclude_unset=True) == {"name": "new", "email": None, "id": ID}
+
+
+@pytest.mark.parametrize("library", [pydantic, pydantic.v1])
+def test_a_field_that_the_worker_s_model_lacks_makes_only_a_passed_model_wait(library):
+    old = library.create_model("Refund", order_id=(int, ...))
+    new = library.create_model("Refund", order_id=(int, ...), only_cents=(int, 0))
+    message = message_of(echo(new).prepare(new(order_id=7, only_cents=500)))
+    for annotation in (old, old | None, old | dict):
+        with pytest.raises(Misfit):
+            echo(annotation).handle(message)
+    typed, written = echo(old, typed=True), {"order_id": 7, "of_no_interest": 1}
+    with pytest.raises(Misfit):
+        typed.handle(message_of(echo(new, typed=True).prepare(new(order_id=7, only_cents=500))))
+    of_earlier_release = Message.build("any", {"value": written}, headers={"relay.typed": "value"})
+    assert through(typed, written) == typed.handle(of_earlier_release) == old(order_id=7)
+
+
+def test_a_renamed_field_whose_old_name_is_an_alias_does_not_wait():
+    field = pydantic.Field("", validation_alias=pydantic.AliasChoices("city", "town"))
+    old, new = pydantic.create_model("Place", town=(str, "")), pydantic.create_model("Place", city=(str, field))
+    for town in ("Bern", ""):
+        assert echo(new).handle(message_of(echo(old).prepare(old(town=town)))).city == town
+
+
+def test_a_new_member_does_not_arrive_as_the_text_of_its_union():
+    newer = enum.Enum("Status", {"OPEN": "open"})
+    with pytest.raises(Misfit):
+        echo("Status | str").handle(message_of(echo(newer).prepare(newer.OPEN)))
+
+
+def test_a_member_whose_value_is_none_arrives():
+    answer = enum.Enum("Answer", {"UNKNOWN": None})
+    assert through(echo(answer), answer.UNKNOWN) is answer.UNKNOWN
+
+
+@pytest.mark.parametrize("decorate", [dataclass, pydantic.dataclasses.dataclass])
+def test_a_value_that_its_class_refuses_by_now_fails_and_does_not_wait(decorate):
+    in_stock = {"book"}
+
+    @decorate
+    class Order:
+        item: str
+
+        def __post_init__(self):
+            assert self.item in in_stock
+
+    function = echo(Order | None)
+    message = message_of(function.prepare(Order("book")))
+    in_stock.clear()
+    with pytest.raises(JobFailure) as raised:
+        function.handle(message)
+    assert not isinstance(raised.value, Misfit)
+
+
+@pytest.mark.parametrize(("annotation", "waits"), [(pydantic.PastDate, False), (int, True)])
+def test_a_model_waits_for_another_type_but_not_for_another_time(annotation, waits):
+    caller, worker = (pydantic.create_model("Offer", until=(one, ...)) for one in (date, annotation))
+    with pytest.raises(JobFailure) as raised:
+        echo(worker).handle(message_of(echo(caller).prepare(caller(until=date.max))))
+    assert isinstance(raised.value, Misfit) == waits
 
 
 def passing_on(function):
