@@ -44,6 +44,8 @@ _WORDS: Final = re.compile(
     rf"(?:every |on )?(?P<days>day|daily|weekdays?|weekends?|{_DAY}s?(?:(?:,| and |-| to ){_DAY}s?)*)"
     r"(?: (?:at )?(?P<time>noon|midnight|(?P<hour>\d\d?)(?::(?P<minute>\d\d))? ?(?P<half>[ap]m)?))?"
 )
+_TIME_FIRST: Final = re.compile(r"(at .+?) ((?:every|on) .+|daily)")
+_PAST_THE_HOUR: Final = re.compile(r"(?:every (?:(\d\d?) )?hours?|hourly) at minute (\d\d?)")
 _CALENDAR: Final = re.compile(
     rf"(?:(?P<days>{_DAY}(?:(?:,|\.\.|-){_DAY})*),? ?)?"
     r"(?:(?:(?P<year>[\d*.,/]+)-)?(?P<month>[\d*.,/]+)(?P<day>[-~][\d*.,/]+)(?: |\Z))?"
@@ -74,7 +76,9 @@ def translated(text: str) -> str:
     if interval := _INTERVAL.fullmatch(text):
         amounts = re.findall(_AMOUNT, interval[1]) or [("1", interval[1])]
         return _every(sum(int(number) * _UNITS[unit] for number, unit in amounts))
-    if words := _WORDS.fullmatch(text):
+    if hours := _PAST_THE_HOUR.fullmatch(text):
+        return " ".join([str(int(hours[2])), *_every(int(hours[1] or 1) * _UNITS["hour"]).split()[1:]])
+    if words := _WORDS.fullmatch(_TIME_FIRST.sub(r"\2 \1", text)):
         return _from_words(words)
     if event and (calendar := _CALENDAR.fullmatch(event)):
         return _from_systemd(calendar)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
@@ -30,6 +31,8 @@ def objections(settings: Settings) -> Iterator[Objection]:
 def _check(schedule: Schedule, settings: Settings) -> Iterator[tuple[str, str]]:
     if text := misreading(schedule.timezone):
         yield "timezone", text
+    if text := _either_day(schedule.cron):
+        yield "cron", text
     routed = [route.sink for route in settings.routes if matches(route.kind, schedule.kind)]
     if schedule.sink is None and not routed:
         yield "kind", "no route matches it, so no tick is written: add a route"
@@ -39,6 +42,20 @@ def _check(schedule: Schedule, settings: Settings) -> Iterator[tuple[str, str]]:
             if _consumes(consumer, sink, schedule.kind):
                 yield from _check_sink(schedule, consumer, settings, is_shared=True)
         yield from _check_sink(schedule, sink, settings, is_shared=False)
+
+
+def _either_day(cron: str) -> str | None:
+    """Return a warning if both fields of days are set, and the expression probably means that both must match."""
+    fields = cron.split()
+    days, weekdays = fields[-3], fields[-1]
+    span = re.fullmatch(r"(\d+)-(\d+)", days)
+    # Spring has six fields, and wants both to match. A span of a week stands for "the first Monday", and the like.
+    if days[0] == "*" or weekdays[0] == "*" or not (len(fields) == 6 or (span and int(span[2]) - int(span[1]) == 6)):
+        return None
+    return (
+        f"it ticks on the days {days} of each month, and also on every {weekdays}, as in cron and unlike in Spring: "
+        'the first Monday is "0 9 * * MON#1"'
+    )
 
 
 def _consumes(sink: SinkSettings, source: SinkSettings, kind: str) -> bool:
