@@ -98,12 +98,16 @@ class _Examination:
         for name in (name for one in paths.local.values() for name in one.options.handlers.values()):
             self._jobs |= {job.function: job for job in reader.named(name)}
         self._reader = reader
+        # A running relay ignores routes, so its own file needs none.
+        self._needs_routes = with_project or bool(paths.routes)
 
     def findings(self) -> Iterator[Finding]:
         yield from self._twice()
         for job in (self._jobs | {job.function: job for job in self._project.jobs}).values():
             yield from self._job(job)
         for name, sink in self._local.items():
+            if self._needs_routes and sink.options.handlers and not (self._paths.routes or sink.options.consume):
+                yield NOT_RUN.found(f'no route leads to the handlers of sink "{name}"')
             yield from (OPTION_IGNORED.found(f'sink "{name}": {what}') for what in _ignored_keys(sink))
 
     def _functions(self, sink: str, kind: str) -> set[str]:
@@ -177,10 +181,8 @@ class _Examination:
         return any(job.function in one.options.handlers.values() for one in self._local.values())
 
     def _is_unrouted(self, job: SourceJob) -> bool:
-        # A file without routes may be for workers only.
-        routes = self._paths.routes
         is_listed = job.function in self._jobs and not self._is_mapped(job)
-        return is_listed and bool(routes) and not any(matches(route.kind, job.kind) for route in routes)
+        return is_listed and self._needs_routes and not any(matches(one.kind, job.kind) for one in self._paths.routes)
 
     def _options(self, job: SourceJob, sink: str, *, is_consumed: bool) -> Iterator[Finding]:
         keys, name = self._local[sink].keys, job.function.partition(":")[2]

@@ -112,6 +112,8 @@ USING = {"views": "import app\napp.jobs.mail.using(key=str(1)).delay()"}
         (STARTER + 'fair_by = "{key}"\n' + ALL, USING, []),
         (STARTER + 'order = "key"\n' + local("slow") + ALL, {"jobs": QUEUED, **USING}, []),
         (STARTER + route("mail", "jobs"), {}, ["job_not_run"]),
+        (STARTER, {"jobs": "@job\ndef mail(): ..."}, ["job_not_run"]),
+        (local("a", 'handlers.mail = "app.h:f"'), {}, ["job_not_run"]),
         (STARTER + ALL, {"billing": "@job\ndef charge(): ..."}, ["job_not_run"]),
         (STARTER + local("slow") + ALL, {"billing": '@job(queue="slow")\ndef charge(): ...'}, ["job_queue_missing"]),
         (STARTER + ALL, {"test_billing": "@job\ndef charge(): ..."}, []),
