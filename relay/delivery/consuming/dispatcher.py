@@ -250,10 +250,12 @@ class Dispatcher:
                 # scheduler give back all unstarted jobs that were scheduled together with this one.
                 job.origin.start_by = -math.inf
             self._takeover = Takeover({job: due[job] for job in jobs})
+            self._takeover.bind_calls()
             self._store.take_over(self._takeover)
 
     def _end_takeover(self, takeover: Takeover) -> None:
         self._takeover, self._take_over_at = None, time.monotonic() + (START_WITHIN_S if takeover.has_failed else 0.0)
+        takeover.lift_deadline()
         if takeover.claim is not None:
             self._link.take_over(takeover, takeover.claim)
             self._acknowledge([job for job in takeover.taken if job in self.jobs.taken], are_stored=True)

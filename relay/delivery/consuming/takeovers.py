@@ -8,10 +8,12 @@ A takeover that has committed is never undone. Another consumer may have found i
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -25,6 +27,7 @@ from relay.delivery.consuming.fetched import FetchedJob
 from relay.delivery.consuming.rows import StoredRows, is_refused
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
+from sinks.base import Cancellation
 from sinks.runtime.scheduling.jobs import ScheduledCall
 
 
@@ -38,10 +41,26 @@ class Takeover:
     """The job of each of the claim's messages."""
     asked_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
+    stop_at: float = math.inf
+    """The `time.monotonic()` at which the claim's lease may run out, while it is unknown whether the claim exists."""
     has_failed: bool = False
     """True if the takeover has failed through a fault of the database, and not because a job was refused."""
     ended: list[FetchedJob] = field(default_factory=list)
     """The jobs that ended while the request was under way."""
+
+    def bind_calls(self) -> None:
+        """Make the jobs stop at `stop_at`. After a commit without an answer, another relay would run them from then."""
+        for call in self.calls.values():
+            lost, stopping = call.origin.cancellation.lost, call.origin.cancellation.stopping
+            call.origin = replace(call.origin, cancellation=Cancellation(partial(self._is_lost, lost), stopping))
+
+    def _is_lost(self, has_lost_record: Callable[[], bool]) -> bool:
+        return has_lost_record() or time.monotonic() >= self.stop_at
+
+    def lift_deadline(self) -> None:
+        """Let the jobs go on, because the answer has come. A deadline that has passed stays."""
+        if time.monotonic() < self.stop_at:
+            self.stop_at = math.inf
 
 
 class _Unclaimable(Exception):
@@ -69,7 +88,9 @@ class Takeovers:
         try:
             with suppress(_Unclaimable), self._database.transaction() as conn:
                 jobs = self._store(conn, [job for job in takeover.calls if not job.record.lease.is_lost()])
+                takeover.asked_at = time.monotonic()
                 takeover.claim, takeover.taken = self._claim(conn, jobs)
+                takeover.stop_at = takeover.asked_at + self._settings.lease
         except (RelayError, ValueError, RecursionError) as error:
             if takeover.claim is not None:  # Only the commit has failed.
                 raise

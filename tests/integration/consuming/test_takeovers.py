@@ -15,9 +15,10 @@ from relay.delivery.consuming.takeovers import Takeover, Takeovers
 from relay.errors import DatabaseUnavailable
 from relay.telemetry.metrics import Metrics
 from sinks.contract.sources import BrokerLease
+from tests.contract.promises.suite import distant_worker
 from tests.harness.consuming import Shop, new_broker, numbered
 from tests.security.test_foreign_schema import role
-from tests.servers.base import wait_until
+from tests.servers.base import autocommit, wait_until
 
 QUICK_TAKEOVER = {"lease": "3s", "send_timeout": "1s"}
 
@@ -113,6 +114,37 @@ def test_a_takeover_whose_commit_has_no_answer_goes_on(shop, outbox, monkeypatch
             takeovers.claim(takeover)
         takeovers.claim(takeover)
     assert (takeover.taken, outbox.sql("select token from relay.claims")) == ([job], [(takeover.claim.token,)])
+
+
+SLOW_COMMIT = """
+create function wait_for_the_test() returns trigger language plpgsql
+as $$ begin perform pg_advisory_xact_lock_shared(1); return null; end $$;
+create constraint trigger slow_commit after insert on relay.claims deferrable initially deferred
+for each row when (new.sink = 'billing') execute function wait_for_the_test()
+"""
+
+
+@pytest.mark.one_case
+@pytest.mark.parametrize("executor", ["thread", "process"])
+def test_a_job_stops_with_its_lease_if_the_database_is_lost_during_the_takeover_s_commit(
+    request, shop, outbox, executor
+):
+    shop = shop(executor=executor, concurrency=1)
+    shop.write({"n": 0, "until": "go"})
+    shop.send()
+    outbox.sql(SLOW_COMMIT)
+    waiting = "select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'"
+    with autocommit(outbox.url) as holder:
+        holder.execute("select pg_advisory_lock(1)")
+        with distant_worker(request, shop) as (_, database):
+            wait_until(lambda: outbox.sql(waiting), what="the takeover's commit")
+            database.stall()
+            holder.execute("select pg_advisory_unlock(1)")
+            with outbox.relay():
+                shop.wait_for(2, "begun")
+                shop.touch("go")
+                shop.wait_for(1)
+    assert [note["what"] for note in shop.notes(...)][:4] == ["begun", "failed", "begun", "done"]
 
 
 def test_a_job_that_the_database_refuses_keeps_no_other_from_its_takeover(shop, outbox):
