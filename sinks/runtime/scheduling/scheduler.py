@@ -7,6 +7,7 @@ owner, which may be busy with its source of messages.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import threading
 import time
@@ -14,6 +15,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
+from typing import Final
 
 from sinks.base import DELIVERED, Defer, Message, Outcome
 from sinks.contract.concurrency import Call, Capacity, Concurrent, Doubt, Origin, Result
@@ -28,6 +30,9 @@ from sinks.runtime.scheduling.jobs import (
     ScheduledJob,
 )
 from sinks.runtime.scheduling.judge import RECENT_S, Judge, RecentCalls
+
+LOCK_POLL_S: Final = 0.0005
+"""Seconds between the tries of an ended call to get the scheduler's lock."""
 
 
 class _Pace:
@@ -411,7 +416,9 @@ class Scheduler:
             state["calls"] = None
 
     def _end(self, call: Call, results: Sequence[Result]) -> None:
-        with self._lock:
+        if not self._lock.acquire(blocking=False):
+            _acquire_without_convoy(self._lock)
+        try:
             if not isinstance(call, ScheduledCall) or call.ended:
                 return
             if call in self._stuck_calls:  # Count its slot again, because `_close` frees one.
@@ -437,6 +444,8 @@ class Scheduler:
                 if feed.ended and not calls:
                     feed.collect_at = min(feed.collect_at, now + GATHER_S if self._calls else 0.0)
             due = self._newly_due(has_free_slot=not calls)
+        finally:
+            self._lock.release()
         self._act(due, calls)
 
     def _close(self, call: ScheduledCall, one: _Destination) -> None:
@@ -551,6 +560,21 @@ class Scheduler:
         fitting = (self._most_bytes - self._running_bytes) / max(one.message_bytes, 1)
         # An idle destination has room for at least one job, because only the end of a call unparks more.
         return int(max(min(free + one.pace.count(now), fitting), not one.running)) - len(one.waiting)
+
+
+def _acquire_without_convoy(lock: threading.Lock) -> None:
+    """Poll for a lock, except on an event loop, which must not sleep.
+
+    A thread that blocks in `acquire` gets the lock before it has the GIL, so the running thread blocks at its next end.
+    Once that has begun, most quick calls cost a change of threads.
+    """
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        while not lock.acquire(blocking=False):
+            time.sleep(LOCK_POLL_S)
+    else:
+        lock.acquire()
 
 
 def _rank(one: _Destination) -> tuple[bool, int, int]:
