@@ -88,16 +88,20 @@ class CallEngine(Engine):
         expect_work_done_by(self._oldest_call_ends_by)
         self._settle_ended()
         active = self._suspects.waiting() or self._claim(self._room())
-        if self._settings.ordered and self._share_shards(has_found_nothing=active is None):
+        if self._settings.ordered and active is None and self._share_shards(has_found_nothing=True):
             active = self._claim(self._room())
-        if not isinstance(active, ActiveClaim):
-            return active
+        if isinstance(active, ActiveClaim):
+            self._take_up(active)
+        if self._settings.ordered and active is not None:
+            self._share_shards(has_found_nothing=False)
+        return 0.0 if isinstance(active, ActiveClaim) else active
+
+    def _take_up(self, active: ActiveClaim) -> None:
         if not active.claim.is_suspect or active is self._suspects.current:
             self._work_on(active, self._check_and_start)
             self._start_split(active)
         elif not self._suspects.admit(active):
             self._work_on(active, self._postpone)
-        return 0.0
 
     def until_due(self) -> float | None:
         if self.has_claims:
@@ -110,16 +114,22 @@ class CallEngine(Engine):
     def _settle_ended(self) -> None:
         # If a claim follows anyway, collect at once: the settle can share that claim's round trip.
         jobs = self._scheduler.collect(self._feed, early=not self._claimer.knows_next and self._room() > 0)
-        if self._link is not None:
-            self._link.receive(jobs)
+        # Queue the jobs before any other step. If an error dropped them, their claims would be renewed for ever.
+        try:
+            stuck = self._scheduler.stuck_jobs(self._feed)
+            self._to_settle += self._groups.of(jobs, stuck)
+        except BaseException:
+            self._to_settle += [EndedJobs(jobs)] if jobs else []
+            raise
+        finally:
+            if self._link is not None:
+                self._link.receive(jobs)
         for job in [job for job in jobs if job.cause is CANCELLED]:
-            with suppress(SchemaMismatch):  # The collected jobs must reach a settle, or their claims would never end.
+            with suppress(SchemaMismatch):  # The settle reports that.
                 self._calls.retry(partial(self._delete_cancelled, job), lost=LostClaim)
         self._time_calls(jobs)
-        stuck = self._scheduler.stuck_jobs(self._feed)
         self._with_stuck_job = {cast(ClaimOrigin, job.origin).active.claim.token for job in stuck}
         self._suspects.dismiss(self._with_stuck_job)
-        self._to_settle += self._groups.of(jobs, stuck)
         while self._to_settle:
             self._settle(self._to_settle.popleft())
         if self._surplus.refill(jobs):
