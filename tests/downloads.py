@@ -31,6 +31,7 @@ from tests.servers.packages import MAVEN, conda_program, java_program, maven_jar
 from tests.servers.pythons import python_with
 
 CELERY_5_6 = ("celery[redis,sqs]==5.6.*", "django==5.2.*", "sqlalchemy==2.0.*", "psycopg2-binary")
+GREEN_THREADS = ("gevent", "eventlet")
 AIOHTTP_TRACER = (
     "aiohttp>=3.14,<4",
     "pydantic",
@@ -96,6 +97,7 @@ DOWNLOADS = PROMISES | {
     "PgBouncer 1.26, from Debian, which keeps prepared statements": [(debian_root, "sid", "pgbouncer")],
     "Celery 5.6, from PyPI, as the version that most applications have": [(python_with, None, *CELERY_5_6)],
     "OpenTelemetry's tracer of aiohttp, from PyPI, for webhooks": [(python_with, None, *AIOHTTP_TRACER)],
+    "gevent and eventlet, from PyPI, whose patches an application may apply": [(python_with, None, *GREEN_THREADS)],
     "Earlier releases of ours, from git history and PyPI, for upgrades": [
         (releases.install, schema) for schema in sorted({releases.PREVIOUS, releases.MIGRATED})
     ],

@@ -71,7 +71,7 @@ ENGINE = (
     *_files("contract", "contract consuming_contract local_contract"),
     "contract/promises/",
     *_files("integration", "plans"),
-    *_files("e2e", "jobs local python_jobs running_jobs"),
+    *_files("e2e", "changed_process jobs local python_jobs running_jobs"),
 )
 """The tests of `make test-engine`, without those that are marked `long`: the engine, jobs and consumers."""
 PATHS_BY_MARKER = {"fast": FAST, "core": CORE, "promises": PROMISES, "engine": ENGINE}

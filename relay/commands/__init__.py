@@ -7,6 +7,7 @@ Shared code is in `options.py`, `message_ids.py`, `output.py`, `examples.py`, `c
 from __future__ import annotations
 
 import os
+from collections import ChainMap
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -32,6 +33,8 @@ class Globals:
     """True once the command has begun to print a JSON list, so that no second document may follow."""
     warned: set[str] = field(default_factory=set)
     """The warnings about the configuration that were printed."""
+    first_env: dict[str, str] | None = None
+    """The environment at the first call of `usable`. A relay's jobs may add variables, but not change these."""
 
     def base(self, *, warn: bool = True) -> BaseSettings:
         """Load `[database]`, `[log]`, `[http]` and each sink's number of shards, for a command that needs no broker.
@@ -87,4 +90,5 @@ class Globals:
         """
         from relay.config.load import load_usable
 
-        return load_usable(self.config, os.environ)
+        self.first_env = self.first_env or dict(os.environ)
+        return load_usable(self.config, ChainMap(self.first_env, os.environ))

@@ -19,6 +19,7 @@ from relay.config.rds_iam import with_token
 from relay.config.text import BadText, parse_toml, read_text
 from relay.config.types import server_name
 from relay.errors import ConfigError, DatabaseUnavailable
+from sinks.basics.start_folder import START_FOLDER
 
 T = TypeVar("T")
 
@@ -216,7 +217,7 @@ def read_sources(config: Path | None, env: Mapping[str, str], known: Mapping[str
     """
     path = config_file(config, env)
     explicit = config is not None or bool(env.get("RELAY_CONFIG"))
-    tree = _read(path) if explicit or path.exists() else None
+    tree = _read(path) if explicit or Path(START_FOLDER.locate(path)).exists() else None
     problems: list[str] = []
     merged: dict[str, Any] = tree or {}
     warnings: list[str] = []
@@ -260,7 +261,8 @@ def _read_pipe(path: Path) -> str:
 
 def _read(path: Path) -> dict[str, Any]:
     try:
-        tree = parse_toml(_read_pipe(path) if path.is_fifo() else read_text(path, MAX_FILE_MIB))
+        is_pipe = Path(START_FOLDER.locate(path)).is_fifo()
+        tree = parse_toml(_read_pipe(path) if is_pipe else read_text(path, MAX_FILE_MIB))
         check_limits(tree)
     except OSError as error:
         raise ConfigError([f"{path}: expected a readable file, got: {error.strerror}"]) from error

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from relay.config.key_paths import MAX_DEPTH
+from sinks.basics.start_folder import START_FOLDER
 
 BOM: Final = "\N{ZERO WIDTH NO-BREAK SPACE}"
 """The byte-order mark, as a character."""
@@ -51,7 +52,7 @@ def read_text(path: Path, max_mib: int) -> str:
         OSError: it cannot be read.
         BadText: it is larger than `max_mib` MiB, or is no text. The error does not quote it.
     """
-    with path.open("rb") as file:
+    with open(START_FOLDER.locate(path), "rb") as file:
         data = file.read(max_mib * 2**20 + 1)
     if len(data) > max_mib * 2**20:
         raise BadText(f"at most {max_mib} MiB", "more")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
-import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from typing import Any, Self
@@ -19,6 +18,7 @@ from relay.dashboard.app import application
 from relay.dashboard.site import Site
 from relay.errors import UsageError
 from relay.runtime.log import log
+from sinks.runtime.executors import VitalThread
 
 STOP_TIMEOUT_S = 2
 """Seconds that a shutdown waits for open requests."""
@@ -70,7 +70,7 @@ class Server:
     @contextmanager
     def in_thread(self) -> Iterator[Self]:
         """Serve from a background thread for the length of a `with` block, then stop the server and its actions."""
-        thread = threading.Thread(target=self._serve, name="dashboard", daemon=True)
+        thread = VitalThread(self._serve, "dashboard")
         thread.start()
         try:
             yield self

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from traceback import walk_tb
+
 import django
 from django.apps import apps
 
 from relay.django import task_runner
-from sinks.local import Defer, Message, Reject
+from sinks.local import Defer, JobFailure, Message, Reject
 
 if not apps.ready:  # The application may name its settings only when it is imported.
     django.setup()
@@ -26,4 +28,11 @@ def run_task(message: Message) -> None:
         raise Defer(f"the task cannot be imported: {error}") from error
     except task_runner.NotATask as error:
         raise Reject(str(error)) from error
-    task_runner.run(task, message.payload, message.attempts - 1)
+    try:
+        task_runner.run(task, message.payload, message.attempts - 1)
+    except TypeError as error:
+        # If the task never began, the traceback has only the framework's frames, which do not say what is wrong.
+        modules = [frame.f_globals.get("__name__") for frame, _ in walk_tb(error.__traceback__)]
+        if task.func.__module__ in modules:
+            raise
+        raise JobFailure(f"TypeError in the call of {message.kind}: its arguments may have changed") from error

@@ -12,6 +12,7 @@ from relay.process.processes import ChildRelay
 from relay.process.supervisor import STARTING, SinkState, Supervisor
 from relay.runtime.liveness import stuck_threads
 from relay.telemetry.http import HealthResult
+from sinks.runtime.executors import VitalThread
 from sinks.runtime.hosting.watcher import WATCHER
 
 READY_STATES: Final = ("ok", "paused", "waiting")
@@ -44,7 +45,7 @@ class Health:
         """Fail if a restart would help: a thread is stuck or has ended unexpectedly, or too many jobs are stuck."""
         stuck = stuck_threads(self._after) + WATCHER.stuck_places(self._after)
         whole = all(thread.is_alive() for thread in self.threads) and self._supervisor.healthy()
-        ended = not whole and not self._context.shutdown.is_set()
+        ended = (not whole or bool(VitalThread.dead)) and not self._context.shutdown.is_set()
         for child in self._running_children():
             if child.is_silent(self._after):
                 stuck.append(f"process {child.pid}")

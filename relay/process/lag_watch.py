@@ -7,7 +7,6 @@ it only while no older relay has a measurement, so the broker's load does not gr
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable
 from contextlib import closing
@@ -23,6 +22,7 @@ from relay.telemetry.source_stats import fields_of
 from relay.telemetry.stats import STALE_S
 from relay.telemetry.stats_collector import INTERVAL_PER_DURATION, INTERVAL_S, MAX_INTERVAL_S, MAX_TEXT_LENGTH
 from sinks.contract.sources import Measurement
+from sinks.runtime.executors import VitalThread
 
 SILENT: Final = f"the broker has not answered for {STALE_S:g} s"
 
@@ -66,7 +66,7 @@ class LagWatch:
         self._estimate = AgeEstimate(time.time())
         self._last: tuple[float, dict[str, Any] | None] = time.monotonic(), None
         # Neither a stop nor `/livez` waits for a broker that does not answer.
-        threading.Thread(target=self._run, name=f"lag {sink.name}", daemon=True).start()
+        VitalThread(self._run, f"lag {sink.name}").start()
 
     def stop(self) -> None:
         self._shutdown.stop()

@@ -19,8 +19,10 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from types import FrameType
+from typing import NoReturn
 
 from prometheus_client import CollectorRegistry
 
@@ -32,7 +34,7 @@ from relay.database.schema import check_version
 from relay.delivery.call_engine import CallEngine
 from relay.delivery.leases import Heartbeat
 from relay.delivery.running import RunningJobs
-from relay.errors import ActionRequired, DatabaseUnavailable, RelayError
+from relay.errors import ActionRequired, DatabaseUnavailable, RelayError, UsageError
 from relay.process.context import Context
 from relay.process.drain import Drain
 from relay.process.health import Health
@@ -53,8 +55,10 @@ from relay.telemetry.combined_metrics import CombinedMetrics
 from relay.telemetry.http import HttpServer
 from relay.telemetry.stats_collector import TIMEOUT_S, StatsCollector
 from relay.telemetry.stats_gauges import Gauges
+from sinks.basics.start_folder import START_FOLDER
 from sinks.runtime.hosting import signals
 from sinks.runtime.hosting.main_thread import MAIN_THREAD
+from sinks.runtime.hosting.patches import REMEDY, patching_library
 from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
 from sinks.runtime.hosting.watcher import WATCHER, Phase
 from sinks.runtime.scheduling.scheduler import Scheduler
@@ -62,8 +66,8 @@ from sinks.runtime.scheduling.scheduler import Scheduler
 FULL_COLLECTION_INTERVAL_S = 60.0
 """Seconds between full garbage collections. With our threshold Python would wait for hours, and keep the broker clients
 and the exceptions of every outage until then."""
-INTERRUPT_WAIT_S = 0.7
-"""Seconds for an interrupt to reach a job, and for the settle after its end."""
+SETTLE_WAIT_S = 0.7
+"""Seconds for the settle after a stopped job's end."""
 ECHO_S = 1.0
 """Seconds in which a relay with jobs takes a further stop signal for a copy of the first. If a whole process group is
 signalled, a parent such as tini or `uv run` passes its own copy on."""
@@ -84,6 +88,12 @@ def tune_garbage_collector() -> None:
 def _wait(wait: Callable[[float | None], object], deadline: float) -> None:
     """Call a function that takes a timeout, with the time that is left until `deadline`, which may be infinite."""
     wait(None if deadline == math.inf else max(0.0, deadline - time.monotonic()))
+
+
+def _exit_for_patches(library: str) -> NoReturn:
+    """End the process at once. After such patches, its threads could neither work nor stop in order."""
+    log.error("the application has applied monkey patches", code="process_patched", library=library, remedy=REMEDY)
+    os._exit(UsageError.exit_code)
 
 
 class Service:
@@ -147,6 +157,8 @@ class Service:
             RelayError: the relay could not start; or, with `drain`, a sink or an adoption could not be served, or a
                 signal came first; or a child process failed.
         """
+        with suppress(OSError):  # The folder may have been removed.
+            START_FOLDER.keep()
         stop_signals = (*STOP_SIGNALS, ABORT_SIGNAL) if self._link else STOP_SIGNALS
         for number in stop_signals:
             signals.handle(number, self._on_signal)
@@ -298,6 +310,8 @@ class Service:
         collection = Interval(FULL_COLLECTION_INTERVAL_S)
         while not (self._drained or self._signalled(0.1) or self._parent.lost_child(drain=self._drain)):
             MAIN_THREAD.run_pending()
+            if MAIN_THREAD.has_application and (library := patching_library()):
+                _exit_for_patches(library)
             if collection.fire():
                 gc.collect()
             idle = (
@@ -339,28 +353,28 @@ class Service:
         if not WATCHER.runs:
             _wait(hooks, at.exit)
         self._context.metrics.traces.close()
-        self._parent.wait(at.patience + 2 * cleanup_s + EXIT_TIMEOUT_S)
+        self._parent.wait((at.kill + cleanup_s if cleanup_s else at.patience) + EXIT_TIMEOUT_S)
         log.info("relay stopped", code="relay_stopped", delivered=self._context.metrics.delivered())
 
     def _end_work(self, at: StopPlan) -> bool:
         """Wait for sends and jobs, and stop the jobs that take too long. Return True if a second signal came."""
         WATCHER.enter(Phase.GRACE)
-        is_hurried = self._wait_for_workers(at.interrupt, at.kill)
-        settled_by = time.monotonic() + (INTERRUPT_WAIT_S if WATCHER.runs else 0.0)
+        is_hurried = self._wait_for_workers(at.interrupt, at.interrupt)
+        settled_by = time.monotonic() + (SETTLE_WAIT_S if WATCHER.runs else 0.0)
         WATCHER.enter(Phase.CLEANUP)  # Also in a hurry: a job that is killed without it would count as crashed.
         is_hurried = is_hurried or self._wait_for_workers(max(at.patience, settled_by), at.kill)
         WATCHER.kill()
         return is_hurried
 
     def _wait_for_workers(self, deadline: float, latest: float) -> bool:
-        """Wait for the workers' end until `deadline`, or up to `latest` while jobs clean up. Return True if a signal
+        """Wait for the workers' end until `deadline`, or up to `latest` while jobs run. Return True if a signal
         came first.
         """
         while self._supervisor.alive() and time.monotonic() <= min(deadline, latest):
             if self._signalled(0.02):
                 return True
-            if WATCHER.is_cleaning_up():
-                deadline = max(deadline, time.monotonic() + INTERRUPT_WAIT_S)
+            if WATCHER.runs:
+                deadline = max(deadline, time.monotonic() + SETTLE_WAIT_S)
         return False
 
     def _begin_hooks(self, *, is_hurried: bool) -> Callable[[float | None], object]:

@@ -19,9 +19,9 @@ class StopPlan(NamedTuple):
     interrupt: float
     """The end of the grace period, when running jobs are interrupted."""
     patience: float
-    """The end of the wait for sends, and for jobs that no interrupt has reached."""
+    """The end of the wait for sends."""
     kill: float
-    """The end of the wait for jobs that clean up."""
+    """The end of the wait for jobs. One in a blocking call gets its interrupt only when that call returns."""
     give_back: float
     """The end of the wait for `on_stop`, if there are claims to give back."""
     exit: float
@@ -43,4 +43,9 @@ def plan_stop(grace_s: float | None, timeout_s: float | None, cleanup_s: float) 
     give_back = timeout_s - step_s
     kill = give_back - step_s if cleanup_s else give_back
     patience = kill if grace_s is None else min(grace_s, kill)
-    return StopPlan(max(0.0, min(patience, kill - cleanup_s)), patience, kill, give_back, timeout_s - step_s / 2)
+    interrupt = max(0.0, min(patience, kill - cleanup_s))
+    if cleanup_s:
+        # Jobs get their time to clean up, and all further time that `on_stop` does not need.
+        spare = give_back - cleanup_s if timeout_s < math.inf else 0.0
+        kill = min(kill, max(interrupt + cleanup_s + STEP_S, spare))
+    return StopPlan(interrupt, patience, kill, give_back, timeout_s - step_s / 2)

@@ -303,6 +303,8 @@ class Supervisor:
     def _reload(self) -> None:
         try:
             settings = self._load()
+            if (file := self._settings.sources.file) and not settings.sources.file:
+                raise ConfigError([f"{file}: expected the file that the relay has started with, got none"])
         except ConfigError as error:
             log.error("configuration was rejected", code="config_rejected", problems=error.problems)
             return

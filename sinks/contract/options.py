@@ -12,6 +12,8 @@ from typing import Any, Final
 
 from pydantic import BaseModel, ConfigDict
 
+from sinks.basics.start_folder import START_FOLDER
+
 MAX_AGE_S: Final = 30.0
 """The age in seconds from which a connection gets no further request, so that a busy sink follows a change of DNS."""
 
@@ -80,13 +82,15 @@ def tls_context(ca_file: str | None, cert_file: str | None, key_file: str | None
         BadOption: a file cannot be used.
     """
     try:
-        context = ssl.create_default_context(cafile=ca_file)
+        context = ssl.create_default_context(cafile=ca_file and START_FOLDER.locate(ca_file))
     except OSError as error:
         raise BadOption("ca_file", f"a PEM file of certificates ({error.strerror})") from None
     if cert_file:
         try:
             # Without a password, OpenSSL would ask for that of an encrypted key on the terminal.
-            context.load_cert_chain(cert_file, key_file, password="")
+            context.load_cert_chain(
+                START_FOLDER.locate(cert_file), key_file and START_FOLDER.locate(key_file), password=""
+            )
         except OSError as error:
             expected = f"a PEM file of a certificate, with its unencrypted key there or in key_file ({error.strerror})"
             raise BadOption("cert_file", expected) from None

@@ -19,6 +19,7 @@ import aiohttp
 from aiohttp.http import HttpProcessingError
 
 from sinks.base import BadOption, SinkConfig, SinkUnavailable
+from sinks.basics.start_folder import START_FOLDER
 from sinks.contract.concurrency import Call, Result, failed
 from sinks.contract.options import tls_context
 from sinks.http.errors import Failure, failure_of_error, failure_of_status, retry_after
@@ -140,7 +141,7 @@ class HttpClient:
     def _file_times(self) -> list[int]:
         paths = self._options.ca_file, self._options.cert_file, self._options.key_file
         try:
-            return [os.stat(path).st_mtime_ns for path in paths if path]
+            return [os.stat(START_FOLDER.locate(path)).st_mtime_ns for path in paths if path]
         except OSError:
             return []
 

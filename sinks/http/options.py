@@ -12,6 +12,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, ValidationInfo, fie
 from pydantic_core import PydanticKnownError
 
 from sinks.base import BadClient, BadOption, SinkConfig, SinkOptions
+from sinks.basics.start_folder import START_FOLDER
 from sinks.http.url import UrlTemplate
 from sinks.quantities import Seconds
 from sinks.shared.envelopes.cloudevents import Source
@@ -80,7 +81,7 @@ def _check_proxy(url: str) -> str:
 
 
 def _check_file(path: str) -> str:
-    if not (os.path.isfile(path) and os.access(path, os.R_OK)):
+    if not (os.path.isfile(file := START_FOLDER.locate(path)) and os.access(file, os.R_OK)):
         raise ValueError("a file that can be read")
     return path
 

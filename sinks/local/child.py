@@ -13,6 +13,7 @@ import signal
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
 from multiprocessing.connection import Connection
@@ -32,8 +33,9 @@ from sinks.local.options import LocalOptions
 from sinks.local.process import Abandon, Stop, Work, dump_ending
 from sinks.local.programs import record_programs
 from sinks.local.queries import cancel_all, query_of
-from sinks.local.tracing import stack_from, stacks, this_thread
+from sinks.local.tracing import IS_TESTED, stack_from, stacks, this_thread
 from sinks.runtime.hosting import signals
+from sinks.runtime.hosting.patches import REMEDY, patching_library
 from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
 from sinks.runtime.hosting.watcher import KILL_DELAY_S, TICK_S, WATCHER
 
@@ -70,16 +72,39 @@ class ChildProgram:
             try:
                 application = start_application(options, wait)
             except NotImportable as error:
-                self._send(json.dumps(str(error)).encode())
+                library = patching_library()
+                hint = f", after the monkey patches of {library}: {REMEDY}" if library else ""
+                self._send(json.dumps([f"{error}{hint}", error.trace(options)]).encode())
                 return
             signals.handle(INTERRUPT_SIGNAL, lambda number, frame: self._on_interrupt(frame))
             self._send(json.dumps({kind: one.limits for kind, one in application.handlers.by_kind.items()}).encode())
             failures = Failures(application.hooks, wait, options, application.handlers)
             while (received := self._inbox.get()) is not None:
-                self._send(dump_ending(copy_context().run(_run, application, failures, *received)))
-                del received  # An idle child must not keep a payload alive.
+                work, execution = received
+                self._send(dump_ending(copy_context().run(self._run, application, failures, work, execution)))
+                if execution.must_stop and execution.programs.threads:
+                    self._abandon()  # A thread of the stopped job could still commit.
+                del received, work, execution  # An idle child must not keep a payload alive.
             for on_stop in WATCHER.at_exit.values():
                 on_stop()
+
+    def _run(self, application: Application, failures: Failures, work: Work, execution: Execution) -> Ending:
+        if (error := cast(BaseException | None, work.failure)) is None:
+            # The parent sends only kinds that this child has listed.
+            handler = cast(Handler, application.handlers.handler(work.message.kind))
+            error = execution.run(handler.run, partial(self._wake, execution), failures.wait)
+        if error is None:
+            return DONE
+        conclude = partial(failures.conclude, error, work.message, execution.stop_outcome)
+        if execution.interrupter is None or not failures.hooks:
+            return conclude()
+        with ThreadPoolExecutor(1) as other:  # In this thread, a hook could commit what the job has left half done.
+            return other.submit(copy_context().run, conclude).result()
+
+    def _wake(self, execution: Execution) -> None:
+        """Signal a job that has reached no safe place in time. That harms no other job: the child is then replaced."""
+        if not IS_TESTED or (execution.interrupter is not None and execution.interrupter.waited_s() >= TICK_S / 2):
+            signal.pthread_kill(self._main.ident, INTERRUPT_SIGNAL)
 
     def _on_interrupt(self, frame: FrameType | None) -> None:
         # A query is cancelled instead, so that the job's cleanup can still use the connection.
@@ -116,6 +141,8 @@ class ChildProgram:
             self._inbox.put(None)
             self._connection.recv()  # Wait for the relay's end: no thread or `on_stop` may outlive it.
         except (EOFError, OSError):
+            pass
+        finally:  # Also after a fault of ours: a child that does not listen could not be stopped.
             self._abandon()
 
     def _abandon(self) -> None:
@@ -130,21 +157,6 @@ class ChildProgram:
             cancel_all(KILL_DELAY_S)
         finally:
             _kill_process_group()
-
-
-def _run(application: Application, failures: Failures, work: Work, execution: Execution) -> Ending:
-    if (error := cast(BaseException | None, work.failure)) is None:
-        # The parent sends only kinds that this child has listed.
-        handler = cast(Handler, application.handlers.handler(work.message.kind))
-        error = execution.run(handler.run, partial(_wake_main_thread, execution), failures.wait)
-    return DONE if error is None else failures.conclude(error, work.message, execution.stop_outcome)
-
-
-def _wake_main_thread(execution: Execution) -> None:
-    """Signal a job that has reached no safe place in time. That harms no other job, as the child is then replaced."""
-    interrupter = execution.interrupter
-    if interrupter is not None and interrupter.waited_s() >= TICK_S / 2:
-        signal.pthread_kill(threading.main_thread().ident or 0, INTERRUPT_SIGNAL)
 
 
 def _kill_process_group() -> None:

@@ -11,6 +11,7 @@ from importlib import import_module, invalidate_caches
 from importlib.util import find_spec
 from typing import Final
 
+from sinks.basics.start_folder import START_FOLDER
 from sinks.local.handlers import NotImportable
 from sinks.local.tracebacks import describe_error
 
@@ -18,7 +19,7 @@ SETTINGS: Final = "DJANGO_SETTINGS_MODULE"
 PATH: Final = "OUTBOX_RELAY_DJANGO_PATH"
 """The variable in which `manage.py relay` passes its `sys.path` on to child processes."""
 
-_failure: str | None = None
+_failure: BaseException | None = None
 """Why the apps could not be loaded. Django allows one try in a process, and a second would hide the cause."""
 
 
@@ -32,13 +33,13 @@ def django_set_up() -> Iterator[None]:
     if not os.environ.get(SETTINGS) or not find_spec("django") or _is_ready():
         yield
         return
-    folders = [*filter(None, os.environ.get(PATH, "").split(os.pathsep)), os.getcwd()]
+    folders = [*filter(None, os.environ.get(PATH, "").split(os.pathsep)), START_FOLDER.path()]
     sys.path[:0] = [folder for folder in dict.fromkeys(folders) if folder not in sys.path]
     invalidate_caches()
     try:
         _ = import_module("django.conf").settings.INSTALLED_APPS
     except (Exception, SystemExit) as error:  # noqa: BLE001 - the settings are the application's code
-        problem = _describe(error)
+        problem = error
     else:
         _load_apps()
         yield
@@ -47,9 +48,9 @@ def django_set_up() -> Iterator[None]:
     try:
         yield
     except NotImportable as error:
-        raise NotImportable(f"{problem}; then {error}") from error
+        raise NotImportable(f"{_describe(problem)}; then {error}") from problem
     if "django.db" in sys.modules and not _is_ready():
-        raise NotImportable(problem)
+        raise NotImportable(_describe(problem)) from problem
 
 
 def _is_ready() -> bool:
@@ -62,13 +63,13 @@ def _load_apps() -> None:
         try:
             import_module("django").setup()
         except (Exception, SystemExit) as error:  # noqa: BLE001 - the apps are the application's code
-            _failure = _describe(error)
+            _failure = error
     # `LOGGING` disables the loggers that exist already, unless it says otherwise. Under `manage.py`, ours come later.
     for name in list(logging.root.manager.loggerDict):
         if name.partition(".")[0] in ("relay", "sinks"):
             logging.getLogger(name).disabled = False
     if _failure is not None:
-        raise NotImportable(_failure)
+        raise NotImportable(_describe(_failure)) from _failure
 
 
 def _describe(error: BaseException) -> str:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
+from traceback import format_tb
 from typing import Any, Final, NamedTuple, TypeGuard
 
 from sinks import base
@@ -62,9 +64,13 @@ class Failures(NamedTuple):
             if _is_counted(stop_outcome):
                 return self._conclude(_timed_out(stop_outcome.reason, error), message)
             return Ending(stop_outcome)
+        except BaseException as fault:  # noqa: BLE001 - each attribute of the exception may be the application's code
+            kind = base.Reject if self._is_fatal(error, message.kind) else base.Retry
+            return Ending(kind(type(error).__name__), after_fault(fault).traceback)
         finally:
             end_span(message)
-            release_frames(error)
+            with suppress(BaseException):
+                release_frames(error)
 
     def _conclude(self, error: BaseException, message: Message) -> Ending:
         if isinstance(error, Misfit) and not self._rejects_misfits(message.kind):
@@ -114,6 +120,12 @@ class Failures(NamedTuple):
         return format_error(error, with_text=self.options.log_error_text) + hint
 
 
+def after_fault(error: BaseException) -> Ending:
+    """Return the ending of a run after an exception outside its handler."""
+    reason = f"{type(error).__name__} outside the job's function"
+    return Ending(base.Retry(reason), "".join([*format_tb(error.__traceback__), reason]))
+
+
 def not_started(error: Exception) -> Ending:
     """Return the ending of a job for which there is no thread or process."""
     return Ending(base.Defer(error.reason if isinstance(error, base.SinkUnavailable) else f"not started: {error}"))
@@ -137,7 +149,7 @@ def _timed_out(reason: str, error: BaseException) -> TimedOut:
 
 def _is_one_of(error: BaseException, classes: tuple[type[BaseException], ...]) -> bool:
     """Return whether an exception, or else each member of its group, is of one of these classes."""
-    if isinstance(error, classes):
+    if issubclass(type(error), classes):
         return True
     return isinstance(error, BaseExceptionGroup) and all(_is_one_of(one, classes) for one in error.exceptions)
 

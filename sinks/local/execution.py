@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import threading
+import time
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass, field
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate, isasyncgen, isawaitable, iscoroutine, isgenerator
 from typing import Any, Final
 
-from sinks.base import Outcome
+from sinks.base import Outcome, Retry
 from sinks.local.event_loop import Wait
 from sinks.local.interrupts import Interrupter
 from sinks.local.message import JobFailure, Message
@@ -19,6 +21,10 @@ from sinks.local.queries import wait_for_asyncpg
 from sinks.local.running import RUNNING, Interrupted, Running
 from sinks.local.spans import TRACEPARENT, end_span, start_span
 from sinks.local.tracing import TracedThread, this_thread
+
+FINISH_S: Final = 1.0
+"""The seconds that a stopped job has to return, if it may just have committed. An interrupt would repeat its work."""
+LOST: Final = Retry("stopped: its lease was lost", counted=False)
 
 _NOTHING: Final = object()
 
@@ -44,6 +50,7 @@ class Execution(Running):
     _thread: TracedThread | None = None
     """The thread of a plain handler; None before and after its run."""
     _wake: Callable[[], None] | None = None
+    _finish_by: float = math.inf
 
     def stop(self, outcome: Outcome | None, *, by_force: bool) -> None:
         """Make `should_stop` return True, and interrupt the job. A job that polls `should_stop` is interrupted only
@@ -61,9 +68,9 @@ class Execution(Running):
             self.must_stop = self.programs.is_ending = True
             if self._thread is not None and self._wake is not None and not self.is_interrupted:
                 earlier, base = self.interrupter, Execution.run.__code__
-                self.interrupter = earlier or Interrupter(self._thread, base, self._error, self.packages)
-                self.interrupter.advance()
-                if earlier is None or not earlier.is_spared:
+                self.interrupter = interrupter = earlier or Interrupter(self._thread, base, self._error, self.packages)
+                interrupter.advance()
+                if not (earlier or interrupter.may_have_committed) or not (interrupter.is_spared or self._may_finish()):
                     self._wake()
         for helper in list(self.programs.threads.values()):
             if not helper.is_cleanup:
@@ -82,17 +89,11 @@ class Execution(Running):
     def end_queries(self) -> bool:
         """Cancel all of the job's queries, even those of its cleanup. Return True while one still runs."""
         interrupters = [helper.interrupter for helper in list(self.programs.threads.values())]
-        interrupters += [self.interrupter] if self.interrupter is not None else []
-        return sum(one.advance(is_overdue=True) for one in interrupters) > 0
-
-    @property
-    def is_unwinding(self) -> bool:
-        """True if the job has to stop, and no longer waits in the call that it was in."""
-        return self.is_interrupted or (self.interrupter is not None and self.interrupter.has_moved)
+        return sum(one.advance(is_overdue=True) for one in (*interrupters, self.interrupter) if one is not None) > 0
 
     def raise_if_due(self) -> None:
         """Raise `Interrupted` if the handler runs and has to stop. It is for a signal handler in the job's thread."""
-        if self.must_stop and self._thread is not None and not self.is_interrupted:
+        if self.must_stop and self._thread is not None and not (self.is_interrupted or self._may_finish()):
             raise Interrupted
 
     def run(self, handler: Callable[[Message], Any], wake: Callable[[], None], wait: Wait) -> BaseException | None:
@@ -103,6 +104,7 @@ class Execution(Running):
             wait: runs the handler's result, if that is awaitable.
         """
         RUNNING.set(self)
+        PROGRAMS.set(self.programs)
         if is_traced := TRACEPARENT in self.message.headers:
             start_span(self.message)
         result, self._wake = _NOTHING, wake
@@ -166,19 +168,31 @@ class Execution(Running):
             self.task.cancel()
 
     def _error(self, task: asyncio.Task[Any] | None = None) -> BaseException | None:
-        """Return the interrupt for the job's thread, or for one of its tasks; None if the job has had one."""
-        if self.is_interrupted:
+        """Return the interrupt for the job's thread, or for one of its tasks; None if it must not get one now."""
+        if self.is_interrupted or self._may_finish():
             return None
         self.is_interrupted = task is None or task is self.task
         return Interrupted() if task is None else asyncio.CancelledError()
 
+    def _may_finish(self) -> bool:
+        """Return whether the job is within its `FINISH_S`. It gets none after a cancel or a lost lease."""
+        if self.interrupter is None or not self.interrupter.may_have_committed or self._is_cut_short():
+            return False
+        self._finish_by = min(self._finish_by, (now := time.monotonic()) + FINISH_S)
+        return now < self._finish_by and isinstance(self.stop_outcome, Retry) and self.stop_outcome != LOST
+
+    def _is_cut_short(self) -> bool:
+        """Return whether the relay has ended a query or a program of the job."""
+        has_failed_query = self.interrupter is not None and self.interrupter.queries.has_failed_query
+        return has_failed_query or self.programs.has_ended_one
+
     def _missed(self, kind: type[BaseException], error: BaseException | None = None) -> BaseException | None:
-        """Return an interrupt for a job that had to stop, but ended before it could be interrupted; else None. Its
-        query or program may have been cut short, so neither its return nor its `error` counts.
+        """Return an interrupt for a job whose query or program was cut short, and that has not ended with one; else
+        None. Neither its return nor its `error` counts. Any other job that returns has done its work.
         """
-        if self.is_interrupted or self.interrupter is None or self.interrupter.traceback is None:
+        if self.interrupter is None or not self._is_cut_short() or (error is not None and self.is_interrupted):
             return None
-        return kind().with_traceback(error.__traceback__ if error else self.interrupter.traceback)
+        return kind().with_traceback(self.interrupter.traceback if error is None else error.__traceback__)
 
 
 def _refuse_unstarted(result: object) -> None:

@@ -75,6 +75,13 @@ def is_finalizing(stack: Iterable[FrameType]) -> bool:
     return False
 
 
+def may_commit(frame: FrameType, offset: int, packages: Collection[str]) -> bool:
+    """Return whether a frame may commit a transaction at this offset, as at the end of the application's `with`."""
+    # A decorator such as `@transaction.atomic` has its `with` block in contextlib.
+    is_own = is_application(frame, packages) or module_of(frame) == "contextlib"
+    return frame.f_code.co_name == "commit" or (is_own and offset in places_of(frame.f_code).cleanup)
+
+
 def is_cleaning_up(stack: Sequence[FrameType], offset: int | None = None) -> bool:
     """Return whether a stack is in a `finally` or `except` block, or enters or leaves a `with` block.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import importlib
-import os
 import pkgutil
 import sys
 from collections.abc import Callable, Iterator, Mapping
@@ -13,10 +12,11 @@ from types import FunctionType
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from sinks.basics.patterns import matches
+from sinks.basics.start_folder import START_FOLDER
 from sinks.local.definition import JobDefinition, Limits
 from sinks.local.message import Message
 from sinks.local.options import HOOKS, LocalOptions
-from sinks.local.tracebacks import describe_error
+from sinks.local.tracebacks import describe_error, format_error
 
 T = TypeVar("T")
 
@@ -25,6 +25,10 @@ NO_JOBS: Final = "expected a module with functions that have @job; of a package,
 
 class NotImportable(Exception):
     """A function of the application cannot be used. The text names the function and the cause."""
+
+    def trace(self, options: LocalOptions) -> str | None:
+        """Return the cause's traceback for the log. Unlike the text, it is neither stored nor served."""
+        return None if self.__cause__ is None else format_error(self.__cause__, with_text=options.log_error_text)
 
 
 class Handler(NamedTuple):
@@ -60,12 +64,12 @@ class Application(NamedTuple):
 
 
 def load(options: LocalOptions) -> Application:
-    """Import what a sink's options name. Adds the current directory to `sys.path`.
+    """Import what a sink's options name. Adds the start folder to `sys.path`.
 
     Raises:
         NotImportable: an import fails, or gives something that could never run a message.
     """
-    here = os.getcwd()
+    here = START_FOLDER.path()
     if here not in sys.path:
         sys.path.insert(0, here)
     # A module may have appeared since a first try failed.

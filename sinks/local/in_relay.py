@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import threading
 import time
 from collections.abc import Hashable
-from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
 
@@ -17,10 +17,12 @@ from sinks.local.endings import DONE, Failures
 from sinks.local.event_loop import shared_loop, wait_on_shared_loop
 from sinks.local.execution import Execution
 from sinks.local.handlers import Handler
+from sinks.local.leftovers import free_leftovers
 from sinks.local.loop_watch import Block
 from sinks.local.programs import Programs
 from sinks.local.runs import Report, Run, Runner
 from sinks.local.tracing import this_thread
+from sinks.runtime.executors import Work
 from sinks.runtime.hosting.watcher import WATCHER, Phase
 
 log = Events("sinks.local")
@@ -75,7 +77,6 @@ class InRelay(Run):
             self._execution.programs.signal(signal.SIGKILL)
 
     def _overrun(self) -> None:
-        self.end_queries()
         if self not in (stuck := self._runner.stuck_jobs):
             self.kill()
             stuck[self] = None
@@ -86,6 +87,7 @@ class InRelay(Run):
         # Only `concurrency` stuck jobs release their slots, which limits the threads. With more, `/livez` fails.
         if self in list(stuck)[: self._runner.options.concurrency]:
             self.call.release_slot()
+        self.end_queries()
 
     def _conclude(self, execution: Execution, error: BaseException | None, failures: Failures) -> Report:
         """Wait for the programs of an interrupted job, and call the hooks. Both may block."""
@@ -94,6 +96,13 @@ class InRelay(Run):
         ending = DONE if error is None else failures.conclude(error, execution.message, execution.stop_outcome)
         return partial(self.end, ending)
 
+    def _conclude_elsewhere(self, work: Work, execution: Execution, error: BaseException | None) -> None:
+        """Have another thread of the pool do `work`, which concludes the run. Without one, the hooks are left out."""
+        try:
+            self._runner.threads.run(partial(copy_context().run, work), self.fail)
+        except RuntimeError:
+            self._conclude(execution, error, self._runner.failures._replace(hooks={}))()
+
 
 def _will_time_out(block: Block | None) -> bool:
     """Return whether a running job has blocked the loop, and not a callback or a task that a job has left behind."""
@@ -101,7 +110,10 @@ def _will_time_out(block: Block | None) -> bool:
 
 
 class InThread(InRelay):
-    """The run of a plain function in a thread of the pool. A stop raises `Interrupted` at the next safe place."""
+    """The run of a plain function in a thread of the pool. A stop raises `Interrupted` at the next safe place.
+
+    The thread of a stopped job then ends, because its thread-local state may be half changed.
+    """
 
     def start(self) -> None:
         # A new context, or the job would see the variables of the thread's last job.
@@ -109,18 +121,28 @@ class InThread(InRelay):
 
     def _run(self) -> Report:
         execution = self._new_execution()
-        error = execution.run(
-            self._handler, partial(self._wake, this_thread().native_id, execution.programs), wait_on_shared_loop
+        wake = partial(self._wake, this_thread().native_id, execution.programs)
+        error = execution.run(self._handler, wake, wait_on_shared_loop)
+        if execution.interrupter is None:
+            return self._conclude(execution, error, self._runner.failures)
+        self._runner.threads.retire()
+        execution.interrupter = None  # It refers to the job's frames.
+        if error is not None:
+            wake()  # The job may have started a program since the last check.
+        self._conclude_elsewhere(
+            partial(self._conclude_after, threading.current_thread(), execution, error), execution, error
         )
+        return lambda: None
+
+    def _conclude_after(self, retired: threading.Thread, execution: Execution, error: BaseException | None) -> Report:
+        """Conclude the run of a stopped job, after its thread has ended."""
+        free_leftovers(retired, error)
         return self._conclude(execution, error, self._runner.failures)
 
     def _wake(self, native_id: int, programs: Programs) -> None:
         """Terminate the job's programs. A thread that waits for one cannot be interrupted until it has ended."""
         programs.add_of_thread(native_id, time.monotonic() - self._deadline + self._timeout_s())
         programs.signal(signal.SIGTERM)
-
-    def is_cleaning_up(self) -> bool:
-        return self._execution is not None and self._execution.is_unwinding and super().is_cleaning_up()
 
 
 class InTask(InRelay):
@@ -134,11 +156,17 @@ class InTask(InRelay):
 
     def _create_task(self) -> None:
         # A new context, or the job would see the variables of the previous job, whose end has started this one.
-        self._task = self._events.loop.create_task(self._run(), context=Context())
+        try:
+            self._task = self._events.loop.create_task(self._run(), context=Context())
+        except BaseException as error:  # noqa: BLE001 - an application may have set the loop's task factory
+            self.fail(error)
 
     async def _run(self) -> None:
-        execution = self._new_execution()
-        self._done(execution, await execution.run_async(self._handler, self._task))
+        try:
+            execution = self._new_execution()
+            self._done(execution, await execution.run_async(self._handler, self._task))
+        except BaseException as error:  # noqa: BLE001 - nobody awaits this task
+            self.fail(error)
 
     def check(self, now: float, phase: Phase) -> None:
         # If another job cancels all tasks, a task that has not begun never runs, and cannot report its own end.
@@ -154,11 +182,9 @@ class InTask(InRelay):
         if execution.must_stop:
             execution.programs.signal(signal.SIGTERM)
         if execution.must_stop or failures.hooks:
-            with suppress(RuntimeError):  # Without a thread, the hooks are left out.
-                conclude = partial(copy_context().run, self._conclude, execution, error, failures)
-                self._runner.threads.run(conclude, self.fail)
-                return
-        self._conclude(execution, error, failures._replace(hooks={}))()
+            self._conclude_elsewhere(partial(self._conclude, execution, error, failures), execution, error)
+        else:
+            self._conclude(execution, error, failures)()
 
     def _is_on_loop(self) -> bool:
         return self._execution is None or super()._is_on_loop()

@@ -14,10 +14,10 @@ from collections.abc import Callable, Collection
 from types import CodeType, FrameType, TracebackType
 from typing import Final
 
-from sinks.local.frames import is_application, is_cleaning_up, is_finalizing, is_ours, is_sharing
+from sinks.local.frames import is_application, is_cleaning_up, is_finalizing, is_ours, is_sharing, may_commit
 from sinks.local.places import places_of
-from sinks.local.queries import Query, may_be_anothers, query_of, start_cancel
-from sinks.local.tracing import TracedThread, stack_from, stacks
+from sinks.local.queries import Canceller, query_of
+from sinks.local.tracing import IS_TESTED, TracedThread, stack_from, stacks
 
 PATIENCE_S: Final = 0.25
 """The seconds after which a library's loop is interrupted, and so is cleanup that began before the stop."""
@@ -40,20 +40,20 @@ class Interrupter:
         packages: Collection[str] = (),
     ) -> None:
         self._thread, self.base, self._error, self._packages = thread, base, error, packages
-        self.has_moved = False
-        """True once the thread has run Python code since the stop, so it is not in the same blocking call."""
+        self.queries = Canceller()
+        self.may_have_committed = False
+        """True if the thread was in a commit at the stop, or has left a `with` block since, without an exception."""
         self.is_spared = False
         """True if the last `advance` found the thread in a query, or in cleanup that must not be disturbed."""
         self.traceback: TracebackType | None = None
         """The stack of the work at the first `advance`."""
-        self._is_closed = self._is_overdue = self._began_in_cleanup = False
+        self._is_closed = not IS_TESTED
+        self._is_overdue = self._began_in_cleanup = False
         self._seen: dict[FrameType, float] = {}
         """The frames of the latest stack, each with the `time.monotonic()` at which it was first seen."""
         self._cleanup_since = self._waits_since = math.inf
         self._calls = 0
         self._lock = threading.Lock()
-        self._cancelling = threading.Lock()
-        """Held during a query's cancel. The thread waits for it, or the cancel could hit the connection's next user."""
 
     def advance(self, *, is_overdue: bool = False) -> bool:
         """Watch the thread's current frames, cancel its query, and return whether it has one. Call this repeatedly.
@@ -70,6 +70,7 @@ class Interrupter:
                 if is_cleaning_up(list(filter(is_ours, stack))):  # The handler may have ended in time.
                     return False
                 self._began_in_cleanup = in_cleanup
+                self.may_have_committed = any(may_commit(one, one.f_lasti, self._packages) for one in stack)
                 for frame in stack:
                     self.traceback = TracebackType(self.traceback, frame, frame.f_lasti, frame.f_lineno or 0)
             self._seen = {frame: self._seen.get(frame, now) for frame in stack}
@@ -77,7 +78,7 @@ class Interrupter:
             if self._error is not None or query is not None:
                 self._thread.watch([frame for frame in stack if not is_ours(frame)], self._step)
             if query is not None and (may_disturb or is_overdue):
-                self._cancel(query)
+                self.queries.cancel(query, self.stack)
             self.is_spared = query is not None or not may_disturb
             self._waits_since = now if self.is_spared else min(self._waits_since, now)
             return query is not None
@@ -104,19 +105,6 @@ class Interrupter:
                 return stack[: depth + 1]
         return []
 
-    def _cancel(self, query: Query) -> None:
-        if not self._cancelling.acquire(blocking=False):
-            return
-        is_started = False
-        try:
-            # Look again: the thread may have left the query before the lock was taken, but now it waits for the lock.
-            if query_of(self.stack()) == query and not may_be_anothers(query):
-                start_cancel(query, self._cancelling.release)
-                is_started = True
-        finally:
-            if not is_started:
-                self._cancelling.release()
-
     def _may_disturb(self, *, in_cleanup: bool) -> bool:
         """Return whether to interrupt now. Cleanup that began after the stop gets its full time."""
         if not in_cleanup:
@@ -126,10 +114,9 @@ class Interrupter:
         return (self._began_in_cleanup or self._is_overdue) and now >= self._cleanup_since + PATIENCE_S
 
     def _step(self, frame: FrameType, offset: int) -> None:
-        self.has_moved = True
-        if self._cancelling.locked():
-            with self._cancelling:
-                pass
+        self.queries.step(frame, offset)
+        if offset in places_of(frame.f_code).calls and sys.exception() is None:
+            self.may_have_committed |= may_commit(frame, offset, self._packages)
         if self._error is not None and self._is_safe(frame, offset) and (error := self._error()) is not None:
             self._error = None
             self._thread.unwatch(self._step)

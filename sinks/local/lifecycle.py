@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from functools import lru_cache, partial
 from typing import Any
 
 from sinks.basics.events import Events
@@ -27,6 +29,8 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
     Raises:
         NotImportable: an import or `on_start` has failed.
     """
+    with suppress(AttributeError, ValueError):  # The application may have replaced or closed the stream.
+        sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # A crash would lose what jobs print.
     with django_set_up():
         application = _hosted(load(options))
         if options.on_start is not None and options.on_start not in _started:
@@ -37,6 +41,13 @@ def start_application(options: LocalOptions, wait: Wait) -> Application:
     if options.on_stop is not None:
         WATCHER.at_exit[options.on_stop] = partial(_stop, application.hooks["on_stop"], wait, options.log_error_text)
     return application
+
+
+@lru_cache(64)
+def log_import_failure(reason: str, trace: str | None) -> None:
+    """Log a failure of `start_application` once, although the relay keeps trying."""
+    if trace is not None:
+        log.warning("jobs cannot be started", code="import_failed", reason=reason, exception=trace)
 
 
 def _hosted(application: Application) -> Application:

@@ -43,9 +43,8 @@ def places_of(code: CodeType) -> Places:
     loops, clauses = frozenset(flow.loops()), frozenset(flow.clauses())
     # A calling frame may point into the cache entries behind its instruction.
     cleanup = frozenset(one for start in {*flow.handlers(), *_exits(listed)} for one in range(start, flow.after[start]))
-    exits = {one.offset for one in listed if one.opname == "WITH_EXCEPT_START"}
     handlers = frozenset(one.offset for one in listed if one.opname == "PUSH_EXC_INFO")
-    return Places(calls, loops, clauses, cleanup, calls | loops | clauses | exits, handlers)
+    return Places(calls, loops, clauses, cleanup, calls | loops | clauses | handlers, handlers)
 
 
 @lru_cache(maxsize=1024)

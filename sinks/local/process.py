@@ -16,15 +16,17 @@ from pathlib import Path
 from typing import Final, NamedTuple, cast
 
 from sinks.base import Defer, Delivered, Outcome, Reject, Retry, SinkUnavailable
+from sinks.basics.start_folder import START_FOLDER
 from sinks.local import last_stack
 from sinks.local.definition import Limits
 from sinks.local.endings import DONE, Ending
 from sinks.local.handlers import HandlerMap
+from sinks.local.lifecycle import log_import_failure
 from sinks.local.message import JobFailure, Message, ProcessDied
 from sinks.local.options import LocalOptions
 
-START_TIMEOUT_S: Final = 60.0
-"""Seconds for a child to import the handlers; an application's imports may be slow."""
+START_TIMEOUT_S: Final = 3600.0
+"""Seconds for a child's imports and `on_start`, which may download a large model."""
 EXIT_TIMEOUT_S: Final = 2.0
 _ROOT: Final = str(Path(__file__).resolve().parents[2])
 # An application's own folder named `sinks` must not shadow our package, wherever it is on the path.
@@ -164,12 +166,20 @@ class ChildProcess:
 
     def _start(self) -> _Spawned:
         ours, theirs = socket.socketpair()
+        for end in (ours, theirs):
+            end.setblocking(True)  # An application may have called `socket.setdefaulttimeout`.
         stack_pipe, their_pipe = last_stack.new_pipe()
         with theirs, open(their_pipe, "wb"):
             files = [theirs.fileno(), their_pipe]
             argv = [sys.executable, "-P", "-c", _CHILD, _ROOT, *map(str, files)]
             try:
-                process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, pass_fds=files, start_new_session=True)
+                process = subprocess.Popen(
+                    argv,
+                    stdin=subprocess.DEVNULL,
+                    cwd=START_FOLDER.kept or None,
+                    pass_fds=files,
+                    start_new_session=True,
+                )
             except OSError as error:
                 ours.close()
                 os.close(stack_pipe)
@@ -185,7 +195,8 @@ class ChildProcess:
                 if isinstance(reply, dict):
                     self.limits = HandlerMap({kind: Limits(*limits) for kind, limits in reply.items()})
                     return child
-                problem = str(reply)
+                problem, trace = reply if isinstance(reply, list) else (str(reply), None)
+                log_import_failure(problem, trace)
             elif process.poll() is None:
                 problem = f"no answer within {START_TIMEOUT_S:g} s"
         ended = self._discard(child)

@@ -2,6 +2,9 @@
 outlast an interrupt, but must not run beside the job's next attempt.
 
 The programs are found in /proc, so only on Linux. A job in a child process has a process group instead.
+
+A thread that waits for a program cannot be interrupted, so the relay ends the program first. The wait then raises an
+exception, because a job that ignores exit codes would go on as if the program had done its work.
 """
 
 from __future__ import annotations
@@ -9,17 +12,20 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import subprocess
 import sys
+import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import partial
+from functools import cache, partial, wraps
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from sinks.local.interrupts import Interrupter
+from sinks.local.running import RUNNING, Interrupted
 from sinks.local.tracing import this_thread
 
 POLL_INTERVAL_S: Final = 0.02
@@ -37,16 +43,25 @@ class Helper(NamedTuple):
 
 
 class Programs:
-    __slots__ = ("_signalled", "_starts", "is_ending", "threads")
+    """The programs and helper threads of one job."""
+
+    __slots__ = ("_signalled", "_starts", "_to_tell", "is_ending", "threads")
 
     def __init__(self) -> None:
         self._starts: dict[int, float] = {}
         """The start time of each program, by its process id. It tells the program from a later one with that id."""
         self._signalled: Collection[tuple[int, int]] = ()
+        self._to_tell: Collection[int] = ()
+        """The native ids of the threads that have started a signalled program, until `tell` has raised in them."""
         self.threads: dict[int, Helper] = {}
         """The threads that work for an async job, by native id."""
         self.is_ending = False
         """True once the job has been interrupted."""
+
+    @property
+    def has_ended_one(self) -> bool:
+        """True if the relay has signalled a program of the job."""
+        return bool(self._signalled)
 
     def add(self, pid: int, since: float = 0.0) -> None:
         """Add a process, unless it has ended or was started before `since`, in seconds since the machine's start."""
@@ -54,12 +69,26 @@ class Programs:
             self._starts[pid] = start
 
     def add_of_thread(self, native_id: int, seconds: float) -> None:
-        """Add the programs that a thread of this process has started in the last `seconds`."""
+        """Add the programs that a thread of this process has started in the last `seconds`. A signal must follow."""
+        known = len(self._starts)
         for pid in _children(Path(f"/proc/self/task/{native_id}")):
             # A pool of `multiprocessing` would wait for good for the results of a worker that is killed.
             command = _read(Path(f"/proc/{pid}/cmdline"))
             if command != _read(Path("/proc/self/cmdline")) and b"from multiprocessing." not in command:
                 self.add(pid, time.clock_gettime(time.CLOCK_BOOTTIME) - seconds - 1 / os.sysconf("SC_CLK_TCK"))
+        if len(self._starts) > known:
+            self._to_tell = {*self._to_tell, native_id}
+
+    def tell(self) -> None:
+        """Raise an exception, once, if the relay has ended a program of the calling thread."""
+        if (native_id := threading.get_native_id()) not in self._to_tell:
+            return
+        self._to_tell = set(self._to_tell) - {native_id}
+        if native_id in self.threads:
+            # Other jobs use this thread later, so `except Exception` must get to roll back.
+            raise ChildProcessError("the relay has ended the program, because its job has to stop")
+        if (running := RUNNING.get()) is not None and not running.is_interrupted:
+            raise Interrupted
 
     def signal(self, number: int) -> None:
         """Send a signal to the programs, and to all that these have started. Only SIGKILL is sent again."""
@@ -91,6 +120,24 @@ class Programs:
 PROGRAMS: Final[ContextVar[Programs | None]] = ContextVar("programs of the running job", default=None)
 
 
+@cache
+def check_waits() -> None:
+    """Make the standard library's waits for a program call `Programs.tell`. All of `subprocess` waits in one method."""
+    for owner, name in ((subprocess.Popen, "wait"), (os, "system")):
+        setattr(owner, name, _checked(getattr(owner, name)))
+
+
+def _checked(wait: Callable[..., int]) -> Callable[..., int]:
+    @wraps(wait)
+    def checked(*args: Any, **kwargs: Any) -> int:
+        code = wait(*args, **kwargs)
+        if (programs := PROGRAMS.get()) is not None:
+            programs.tell()
+        return code
+
+    return checked
+
+
 def record_programs(loop: asyncio.AbstractEventLoop) -> None:
     """Make a loop add what a task starts to `PROGRAMS`. All tasks share a thread, so /proc cannot tell them apart."""
     recorders: dict[str, Callable[..., Any]] = {
@@ -113,9 +160,11 @@ def _submit_recorded(submit: Callable[..., Any], /, executor: object, func: Call
     def run() -> Any:
         interrupter = Interrupter(thread := this_thread(), sys._getframe().f_code)
         programs.threads[thread.native_id] = Helper(time.monotonic(), interrupter, is_cleanup)
+        token = PROGRAMS.set(programs)
         try:
             return func(*args)
         finally:
+            PROGRAMS.reset(token)
             interrupter.close()
             del programs.threads[thread.native_id]
 

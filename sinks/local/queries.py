@@ -12,7 +12,7 @@ import dis
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from inspect import getattr_static
 from types import FrameType
@@ -20,7 +20,8 @@ from typing import Any, Final, NamedTuple
 
 from sinks.basics.events import Events
 from sinks.local.frames import module_of
-from sinks.local.tracing import stacks
+from sinks.local.places import places_of
+from sinks.local.tracing import stack_from, stacks
 
 log = Events("sinks.local")
 
@@ -42,6 +43,43 @@ class Query(NamedTuple):
     frame: FrameType
     """The frame that waits for it."""
     connection: Any
+
+
+class Canceller:
+    """Cancels the queries of one thread, and notices whether a cancel came in time to make its query fail."""
+
+    def __init__(self) -> None:
+        self.has_failed_query = False
+        self._callers: Collection[FrameType] = ()
+        """The frames that wait for the cancelled query, until one of them goes on."""
+        self._cancelling = threading.Lock()
+        """Held during a cancel. The thread waits for it, or the cancel could hit the connection's next user."""
+
+    def cancel(self, query: Query, stack: Callable[[], Sequence[FrameType]]) -> None:
+        """Begin to cancel a query, unless a cancel is under way. `stack` returns the thread's current frames."""
+        if not self._cancelling.acquire(blocking=False):
+            return
+        is_started = False
+        try:
+            # Look again: the thread may have left the query before the lock was taken, but now it waits for the lock.
+            callers = stack_from(query.frame)
+            if query_of(stack()) == query and not may_be_anothers(query):
+                self._callers = callers
+                start_cancel(query, self._cancelling.release)
+                is_started = True
+        finally:
+            if not is_started:
+                self._cancelling.release()
+
+    def step(self, frame: FrameType, offset: int) -> None:
+        """Wait for the end of a cancel. The thread calls this at each of its steps."""
+        if self._cancelling.locked():
+            with self._cancelling:
+                pass
+        if frame in self._callers:
+            # After an error, the first step of the callers is the start of a handler.
+            self.has_failed_query |= offset in places_of(frame.f_code).handlers
+            self._callers = ()
 
 
 def query_of(stack: Sequence[FrameType]) -> Query | None:

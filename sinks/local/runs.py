@@ -1,7 +1,7 @@
 """One run of a handler: as a task of the shared event loop, in a thread, or in a thread's child process.
 
-A run reports its own end, and only when the handler has ended. Until then its message stays claimed, so neither it nor
-a later message of its key can start anywhere. The watcher's thread stops a run in steps:
+A run ends in `Run.end`, and only when the handler has ended. Until then its message stays claimed, so neither it nor a
+later message of its key can start anywhere. The watcher's thread stops a run in steps:
 
 1. At once, `should_stop` returns True. A job that has never called it is interrupted, and its query is cancelled.
 2. After half of `cleanup_timeout`, a job that does call it is interrupted too.
@@ -22,19 +22,18 @@ from sinks import base
 from sinks.basics.events import Events
 from sinks.contract.concurrency import Call
 from sinks.local.definition import JobBackoff, Limits
-from sinks.local.endings import DONE, Ending, Failures
+from sinks.local.endings import DONE, Ending, Failures, after_fault
+from sinks.local.execution import LOST
 from sinks.local.frames import packages_of
 from sinks.local.job_log import log_end
 from sinks.local.message import Message
 from sinks.local.options import LocalOptions
-from sinks.local.tracebacks import describe_error, format_error
 from sinks.runtime.executors import ThreadPool
 from sinks.runtime.hosting.watcher import WATCHER, Phase, Watched
 from sinks.runtime.scheduling.jobs import CANCELLED
 
 log = Events("sinks.local")
 
-LOST: Final = base.Retry("stopped: its lease was lost", counted=False)
 SHUT_DOWN: Final = base.Retry("stopped: the relay's grace period was over", counted=False)
 
 Report = Callable[[], None]
@@ -93,9 +92,11 @@ class Run(Watched):
             return
         self._stopped_at = min(self._stopped_at, now)
         share = (now - self._stopped_at) / self._runner.options.cleanup_timeout
-        self._stop(self._stop_outcome, by_force=share >= 0.5 or phase is Phase.CLEANUP)
-        if share >= 1:
-            self._overrun()
+        try:
+            self._stop(self._stop_outcome, by_force=share >= 0.5 or phase is Phase.CLEANUP)
+        finally:
+            if share >= 1:
+                self._overrun()
 
     def _due_stop(self, now: float, phase: Phase) -> base.Outcome | None:
         if now >= self._deadline:
@@ -107,9 +108,6 @@ class Run(Watched):
     @abstractmethod
     def _overrun(self) -> None:
         """Act on a job whose time to clean up is over. This is repeated at each check."""
-
-    def is_cleaning_up(self) -> bool:
-        return self._stopped_at <= time.monotonic() < self._cleanup_deadline()
 
     def stuck_place(self, after: float) -> tuple[str, int] | None:
         runner = self._runner
@@ -131,19 +129,23 @@ class Run(Watched):
         return Message(row, row.attempts >= most)
 
     def end(self, ending: Ending) -> None:
+        """Log the run's ending, and report its outcome, even if the log fails. Only the first outcome counts."""
         outcome, runner = ending.outcome, self._runner
-        del WATCHER.runs[self._identity]
-        if ending is not DONE:
-            if isinstance(outcome, base.Retry):
-                outcome = self._with_own_limits(outcome)
-            if ending.traceback is not None:
-                fields = {**self._log_fields(), "attempt": self.call.messages[0].attempts}
-                log.warning("job failed", code="handler_failed", **fields, exception=ending.traceback)
-        if runner.options.log_jobs and self._started_at < math.inf:
-            seconds, message = time.monotonic() - self._started_at, self._message()
-            log_end(outcome, seconds, message.is_last_attempt, **self._log_fields(), attempt=message.attempts)
-        runner.stuck_jobs.pop(self, None)
-        self.call.end([outcome])
+        if WATCHER.runs.get(self._identity) is self:
+            del WATCHER.runs[self._identity]
+        try:
+            if ending is not DONE:
+                if isinstance(outcome, base.Retry):
+                    outcome = self._with_own_limits(outcome)
+                if ending.traceback is not None:
+                    fields = {**self._log_fields(), "attempt": self.call.messages[0].attempts}
+                    log.warning("job failed", code="handler_failed", **fields, exception=ending.traceback)
+            if runner.options.log_jobs and self._started_at < math.inf:
+                seconds, message = time.monotonic() - self._started_at, self._message()
+                log_end(outcome, seconds, message.is_last_attempt, **self._log_fields(), attempt=message.attempts)
+        finally:
+            runner.stuck_jobs.pop(self, None)
+            self.call.end([outcome])
 
     def _with_own_limits(self, retry: base.Retry) -> base.Retry:
         if retry.counted and self._limits.backoff is not None:
@@ -152,8 +154,8 @@ class Run(Watched):
         return replace(retry, max_attempts=self._limits.max_attempts)
 
     def fail(self, error: BaseException) -> None:
-        """End the run after an error outside the handler."""
-        self.end(Ending(base.Retry(describe_error(error)), format_error(error, with_text=False)))
+        """End the run after an exception outside the handler. Each of its steps, in any thread, is guarded by this."""
+        self.end(after_fault(error))
 
     def _log_fields(self) -> dict[str, Any]:
         row = self.call.messages[0]

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import logging
 import math
+import platform
 import threading
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from concurrent.futures import CancelledError, Future
-from functools import partial
+from functools import cache, partial
 from typing import Any, Final
 
 from sinks import base
@@ -27,10 +28,12 @@ from sinks.local.event_loop import wait_on_shared_loop
 from sinks.local.handlers import Handler, HandlerMap, NotImportable
 from sinks.local.in_child import InChild
 from sinks.local.in_relay import InTask, InThread
-from sinks.local.lifecycle import start_application
+from sinks.local.lifecycle import log_import_failure, start_application
 from sinks.local.options import LocalOptions
 from sinks.local.process import ChildProcess, exit_timeout_s
+from sinks.local.programs import check_waits
 from sinks.local.runs import Run, Runner
+from sinks.local.tracing import IS_TESTED
 from sinks.runtime.executors import ThreadPool
 from sinks.runtime.hosting.main_thread import MAIN_THREAD
 from sinks.runtime.hosting.watcher import WATCHER
@@ -83,6 +86,8 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
         runner = self._runner
         if log.isEnabledFor(logging.DEBUG):
             runner.options = runner.options.model_copy(update={"log_error_text": True})
+        if not IS_TESTED:
+            _warn_of_untested_python()
         WATCHER.start(runner.options.cleanup_timeout)
         if runner.options.executor == "process":
             prepared: Future[HandlerMap[Limits]] = Future()
@@ -91,10 +96,14 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             # A shutdown may not wait for the worker, and the idle children must still call `on_stop`.
             WATCHER.at_exit[self] = self.close
         else:
+            check_waits()
             try:
                 application = MAIN_THREAD.call(partial(start_application, runner.options, wait_on_shared_loop))
-            except (NotImportable, CancelledError) as error:
-                raise base.SinkUnavailable(str(error) or "the relay is stopping", unknown=False) from error
+            except NotImportable as error:
+                log_import_failure(str(error), error.trace(runner.options))
+                raise base.SinkUnavailable(str(error), unknown=False) from error
+            except CancelledError as error:
+                raise base.SinkUnavailable("the relay is stopping", unknown=False) from error
             self._handlers = application.handlers
             limits = HandlerMap({kind: one.limits for kind, one in application.handlers.by_kind.items()})
             runner.failures = Failures(application.hooks, wait_on_shared_loop, runner.options, application.handlers)
@@ -123,6 +132,8 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
             run.start()
         except (RuntimeError, OSError) as error:  # "can't start new thread"
             run.end(not_started(error))
+        except BaseException as error:  # noqa: BLE001 - the run must leave the watcher's register
+            run.fail(error)
 
     def stop(self, call: Call) -> None:
         if isinstance(run := WATCHER.runs.get(self._identity(call)), Run) and run.call is call:
@@ -156,3 +167,9 @@ class LocalSink(ScheduledSink[LocalOptions], Examined):
     def _end_child(self) -> None:
         if hasattr(self._children, "child"):
             self._child().close()
+
+
+@cache
+def _warn_of_untested_python() -> None:
+    text = "this release has not been tested with Python %s, so it interrupts no job in a thread"
+    log.warning(text, platform.python_version(), code="interrupts_unavailable")

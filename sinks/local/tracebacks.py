@@ -14,6 +14,7 @@ from traceback import walk_tb
 from types import FrameType
 from typing import Final, NamedTuple
 
+from sinks.basics.start_folder import START_FOLDER
 from sinks.contract.outcomes import LONGEST_TRACEBACK
 from sinks.local.last_stack import Stack
 from sinks.local.message import JobFailure
@@ -46,9 +47,9 @@ class _Frame(NamedTuple):
 
     @property
     def may_be_the_application(self) -> bool:
-        if self.is_installed:
-            return self.package not in _CALLERS
-        return not self.file.startswith((_STANDARD_LIBRARY, "<"))
+        return self.package not in _CALLERS and (
+            self.is_installed or not self.file.startswith((_STANDARD_LIBRARY, "<"))
+        )
 
 
 def describe_error(error: BaseException) -> str:
@@ -88,8 +89,13 @@ def with_stack(failure: JobFailure, stack: Stack) -> JobFailure:
 
 def release_frames(error: BaseException) -> None:
     """Drop the tracebacks of a handled exception. They form a cycle, which would keep the job's variables alive."""
-    for _, one in _chain(error, hidden=True):
-        one.__traceback__ = None
+    for one in chain_of(error):
+        BaseException.with_traceback(one, None)  # A frozen dataclass refuses an assignment.
+
+
+def chain_of(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and all that it refers to, also a context that it suppresses."""
+    return (one for _, one in _chain(error, hidden=True))
 
 
 def _chain(error: BaseException, *, hidden: bool = False) -> Iterator[tuple[str, BaseException]]:
@@ -176,7 +182,7 @@ def _cut(text: str, longest: int) -> str:
 def _place(frame: _Frame) -> str:
     path = Path(frame.file)
     try:
-        path = path.relative_to(Path.cwd())
+        path = path.relative_to(START_FOLDER.path())
     except (ValueError, OSError):
         path = Path(*path.parts[-2:])
     return f"{path}:{frame.line}"

@@ -16,6 +16,9 @@ from typing import Any, Final
 
 from sinks.local.places import places_of, ways_on
 
+IS_TESTED: Final = sys.implementation.name == "cpython" and sys.version_info < (3, 16)
+"""True on a Python whose bytecode `tests/interrupted.py` has checked. On any other, no thread is watched."""
+
 Step = Callable[[FrameType, int], None]
 """A function that gets a frame, and the offset of its next instruction. Its exception is raised there."""
 
@@ -34,6 +37,8 @@ class _Watchable:
 
     def watch(self, frames: Collection[FrameType], step: Step) -> None:
         """Have the thread call `step` at `Places.steps` of these frames' functions too. The thread must be alive."""
+        if not IS_TESTED:
+            return
         with _lock:
             self.step = step
             self.codes.update({id(frame.f_code): frame.f_code for frame in frames})

@@ -14,13 +14,30 @@ from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, ClassVar, TypeVar
 
 T = TypeVar("T")
 
 Work = Callable[[], Callable[[], None]]
 """A function for a pool. It returns the function that reports its end."""
 _Task = tuple[Work, Callable[[BaseException], None]]
+
+
+class VitalThread(threading.Thread):
+    """A daemon thread that nothing would replace. If an exception ends it, `/livez` fails."""
+
+    dead: ClassVar[set[str]] = set()
+    """The names of those that an exception has ended."""
+
+    def __init__(self, run: Callable[[], None], name: str) -> None:
+        super().__init__(target=run, name=name, daemon=True)
+
+    def run(self) -> None:
+        try:
+            super().run()
+        except BaseException:
+            self.dead.add(self.name)
+            raise
 
 
 class ThreadPool:
@@ -38,6 +55,7 @@ class ThreadPool:
         self._on_exit = on_exit
         self._idle: list[tuple[SimpleQueue[_Task | None], threading.Thread]] = []
         self._generation = 0
+        self._retired: set[threading.Thread] = set()
 
     def run(self, work: Work, on_error: Callable[[BaseException], None]) -> None:
         """If `work` raises, `on_error` reports its end. Raises `RuntimeError` if no thread can be started."""
@@ -47,6 +65,10 @@ class ThreadPool:
             inbox = SimpleQueue()
             threading.Thread(target=self._serve, args=(inbox, self._generation), name=self._name, daemon=True).start()
         inbox.put((work, on_error))
+
+    def retire(self) -> None:
+        """End the calling thread after its current work, so that no other work inherits its state."""
+        self._retired.add(threading.current_thread())
 
     def close(self, wait_s: float = 0.0) -> None:
         """End the idle threads, and wait so long for each. The others end after their work. The pool stays usable."""
@@ -72,7 +94,7 @@ class ThreadPool:
                     report = work()
                 except BaseException as error:  # noqa: BLE001 - without a report, its claim would be renewed for ever
                     report = partial(on_error, error)
-                if is_kept := generation == self._generation:
+                if is_kept := generation == self._generation and this[1] not in self._retired:
                     self._idle.append(this)
                 try:
                     report()
@@ -82,6 +104,7 @@ class ThreadPool:
                 if not is_kept:
                     return
         finally:
+            self._retired.discard(this[1])
             self._on_exit()
 
 
@@ -103,7 +126,7 @@ class EventLoop:
         self._on_error = on_error
         self._inbox: deque[Callable[[], object]] = deque()
         self._is_woken = self._is_closing = False
-        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread = VitalThread(self._serve, name)
         self._thread.start()
 
     @property

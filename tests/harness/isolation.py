@@ -23,7 +23,9 @@ from relay.runtime.log import log
 from relay.write import json_text
 from sinks import memory
 from sinks.basics.events import Events
+from sinks.basics.start_folder import START_FOLDER
 from sinks.local import endings, event_loop, lifecycle
+from sinks.runtime.executors import VitalThread
 from sinks.runtime.hosting import signals
 from sinks.runtime.hosting.main_thread import MAIN_THREAD
 from sinks.runtime.hosting.stop_signal import STOP_SIGNAL
@@ -36,6 +38,7 @@ REGISTERS = (
     memory._delivered,
     memory._hooks,
     signals._ours,
+    VitalThread.dead,
     vars(log),
 )
 """The product's dictionaries and sets that last as long as a process."""
@@ -43,8 +46,9 @@ ATTRIBUTES = (
     (json_text, "_encode"),
     (json_text, "_has_default"),
     (Events, "relay_logger"),
-    (MAIN_THREAD, "_has_application"),
+    (MAIN_THREAD, "has_application"),
     (MAIN_THREAD, "is_lent"),
+    (START_FOLDER, "kept"),
     (STOP_SIGNAL, "received_at"),
     (WATCHER, "longest_cleanup_s"),
 )
@@ -147,17 +151,10 @@ def _product():
         setattr(owner, name, value)
 
 
-class _RunsAfterAbandoned(dict):
-    """The watcher's register after a test has left jobs running. Such a job still removes itself when it ends."""
-
-    def __delitem__(self, identity):
-        self.pop(identity, None)
-
-
 def _end_jobs():
     if WATCHER.runs:
         WATCHER.kill()
-        WATCHER.runs = _RunsAfterAbandoned()
+        WATCHER.runs = {}
     WATCHER.finish(is_hurried=True)
 
 

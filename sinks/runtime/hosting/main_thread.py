@@ -28,7 +28,7 @@ class MainThread:
     def __init__(self) -> None:
         self._wake: Callable[[], None] | None = None
         self._signals: Collection[int] = ()
-        self._has_application = False
+        self.has_application = False
         self._pending: deque[tuple[Callable[[], Any], Future[Any]]] = deque()
         self._lock = threading.Lock()
         self.is_lent = False
@@ -66,8 +66,8 @@ class MainThread:
         """Run the calls that wait. Only the main thread may call this."""
         while self._pending:
             function, result = self._pending.popleft()
-            if not self._has_application:  # Only once, because the application may set its own.
-                self._has_application = True
+            if not self.has_application:  # Only once, because the application may set its own.
+                self.has_application = True
                 gc.set_threshold(APPLICATION_THRESHOLD)
             try:
                 result.set_result(self._run(function))

@@ -9,7 +9,13 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import contextmanager, suppress
 from enum import IntEnum
+from traceback import format_tb
 from typing import Final
+
+from sinks.basics.events import Events
+from sinks.runtime.executors import VitalThread
+
+log = Events("sinks.local")
 
 TICK_S: Final = 0.1
 """Seconds between two checks of each running job, and of each time limit."""
@@ -43,10 +49,6 @@ class Watched(ABC):
         """Kill the processes of the job, because its time to clean up is over, or the relay exits."""
 
     @abstractmethod
-    def is_cleaning_up(self) -> bool:
-        """Return whether an interrupt has reached the job, and it still has time to end."""
-
-    @abstractmethod
     def stuck_place(self, after: float) -> tuple[str, int] | None:
         """For a stuck job, return the name of what it blocks, such as its sink's threads or the event loop, and the
         number of stuck jobs that this can bear. Return None for any other job.
@@ -70,6 +72,7 @@ class Watcher:
         """The `now` of the check before the current one."""
         self._deadlines: dict[Callable[[], None], float] = {}
         """The `time.monotonic()` at which each function of `time_limit` is due."""
+        self._logged: set[str] = set()
         self._phase = Phase.RUNNING
         self._thread: threading.Thread | None = None
         self._finished = threading.Event()
@@ -82,7 +85,7 @@ class Watcher:
             self._finished.clear()
             if self._thread is None or not self._thread.is_alive():
                 self.previous_check = time.monotonic()
-                self._thread = threading.Thread(target=self._serve, name="job watcher", daemon=True)
+                self._thread = VitalThread(self._serve, "job watcher")
                 self._thread.start()
 
     @contextmanager
@@ -100,10 +103,6 @@ class Watcher:
         self._phase = phase
         self._check()
 
-    def is_cleaning_up(self) -> bool:
-        """Return whether the grace period is over, and a job still cleans up."""
-        return self._phase is Phase.CLEANUP and any(run.is_cleaning_up() for run in self._all())
-
     def stuck_places(self, after: float) -> list[str]:
         """Return the names of the places that have too many stuck jobs. See `Watched.stuck_place`."""
         counts = Counter(filter(None, (run.stuck_place(after) for run in self._all())))
@@ -112,11 +111,12 @@ class Watcher:
     def kill(self) -> None:
         """Kill the processes of the remaining jobs, before their messages are given back."""
         deadline = time.monotonic() + KILL_DELAY_S
-        with suppress(RuntimeError, OSError):
+        with self._guard():
             while sum(run.end_queries() for run in self._all()) and time.monotonic() < deadline:
                 time.sleep(TICK_S / 10)
         for run in self._all():
-            run.kill()
+            with self._guard():
+                run.kill()
 
     def finish(self, *, is_hurried: bool) -> None:
         """End the shutdown. Run the functions of `at_exit`, unless `is_hurried`."""
@@ -131,12 +131,21 @@ class Watcher:
     def _all(self) -> list[Watched]:
         return list(self.runs.values())
 
+    @contextmanager
+    def _guard(self) -> Iterator[None]:
+        """Keep the failure of one job's step, as for lack of a thread, from the others. The next check repeats it."""
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 - without the watcher, no job would time out
+            if (trace := "".join([*format_tb(error.__traceback__), type(error).__name__])) not in self._logged:
+                self._logged.add(trace)
+                log.error("a step of a job's stop failed", code="job_stop_failed", exception=trace)
+
     def _check(self) -> None:
         with self._lock:
             now = time.monotonic()
             for run in self._all():
-                # A step can fail for lack of a thread or a file descriptor. The next check repeats it.
-                with suppress(RuntimeError, OSError):
+                with self._guard():
                     run.check(now, self._phase)
             for expire in [one for one, deadline in self._deadlines.copy().items() if deadline <= now]:
                 with suppress(RuntimeError):  # It gets a thread, because it may block.

@@ -35,3 +35,12 @@ def test_the_location_and_the_traceback_name_the_task(site):
     files = [line.split('"')[1] for line in attempt["traceback"].splitlines() if line.startswith("  File")]
     assert files == [str(PROJECT / "shop" / "tasks.py")]
     assert trace_id in dead["headers"]["traceparent"]
+
+
+def test_a_task_whose_arguments_do_not_fit_is_named(site):
+    site.configure(SINK)
+    site.manage("relay", "apply")
+    site.run("-c", "import django; django.setup(); from shop import tasks; tasks.fail.enqueue(1); tasks.wait.enqueue()")
+    site.manage("relay", "run", "--drain")
+    for number, name in (("1", "shop.tasks.fail"), ("2", "shop.tasks.wait")):
+        assert name in json.loads(site.manage("relay", "dead", "show", number, "--json").stdout)["error"]

@@ -188,14 +188,16 @@ def test_the_location_and_the_first_frame_are_the_application_s(function):
     assert "/relay/write/" not in text
 
 
-def test_an_installed_application_is_told_from_its_libraries():
-    def function(package, body, **names):
+@pytest.mark.parametrize("folder", ["/venv/site-packages", "/app/vendor"])
+def test_an_installed_application_is_told_from_its_libraries(folder):
+    def function(package, body, folder="/venv/site-packages", **names):
         scope = {"__name__": f"{package}.code", **names}
-        exec(compile(f"def call():\n    {body}", f"/venv/site-packages/{package}/code.py", "exec"), scope)
+        exec(compile(f"def call():\n    {body}", f"{folder}/{package}/code.py", "exec"), scope)
         return scope["call"]
 
     job = function("shop", "inner()", inner=function("requests", "1 / 0"))
-    assert describe_error(raised(function("django", "inner()", inner=job))) == "ZeroDivisionError at shop/code.py:2"
+    framework = function("django_tasks", "inner()", folder, inner=job)
+    assert describe_error(raised(framework)) == "ZeroDivisionError at shop/code.py:2"
 
 
 def test_a_job_s_backoff_doubles_up_to_its_bound(monkeypatch):

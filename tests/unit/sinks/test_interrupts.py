@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.interrupted import CHECKS
+from tests.servers.packages import conda_program
 from tests.servers.pythons import DEBIAN_SUITES, find_python
 
 ROOT = Path(__file__).parents[3]
@@ -20,7 +21,8 @@ def test_with_this_python(check):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("version", DEBIAN_SUITES)
+@pytest.mark.parametrize("version", ["3.12", *DEBIAN_SUITES])
 def test_with_later_pythons(version):
     """They have other bytecode, and `sys.monitoring`."""
-    subprocess.run([find_python(version), "-m", "tests.interrupted", "2000"], cwd=ROOT, check=True)
+    python = find_python(version) if version in DEBIAN_SUITES else conda_program("python", "python", version)
+    subprocess.run([python, "-m", "tests.interrupted", "2000"], cwd=ROOT, check=True)

@@ -1,0 +1,52 @@
+"""Frees what an interrupted plain job has left open, so that later jobs do not wait for it.
+
+An interrupt passes `except Exception`, so a transaction may stay open in a thread-local session. The job's thread ends,
+and the garbage collector then rolls that transaction back.
+"""
+
+from __future__ import annotations
+
+import gc
+import math
+import sys
+import threading
+import time
+from contextlib import suppress
+from traceback import clear_frames, walk_tb
+from typing import Any, Final
+
+from sinks.local.tracebacks import chain_of
+
+_collecting: Final = threading.Lock()
+_collected_at = -math.inf
+"""The `time.monotonic()` at which the latest collection began."""
+
+
+def free_leftovers(thread: threading.Thread, error: BaseException | None) -> None:
+    """Wait for the end of a job's thread. Then free what that thread, and the frames of the job's `error`, refer to."""
+    global _collected_at  # noqa: PLW0603
+    thread.join()
+    for one in () if error is None else chain_of(error):
+        _close_responses(one)
+        clear_frames(one.__traceback__)
+    freed_at = time.monotonic()
+    with _collecting:  # Jobs often time out together, and one collection serves them all.
+        if _collected_at <= freed_at:
+            _collected_at = time.monotonic()
+            gc.collect()
+
+
+def _close_responses(error: BaseException) -> None:
+    """Close the downloads in an error's frames. urllib3's pool never gets back the connection of an abandoned one."""
+    for frame, _ in walk_tb(error.__traceback__):
+        for value in list(frame.f_locals.values()):
+            response: Any = value.raw if _is_instance(value, "requests", "Response") else value
+            if _is_instance(response, "urllib3", "HTTPResponse") and response.connection is not None:
+                with suppress(OSError):
+                    response.close()
+                response.release_conn()
+
+
+def _is_instance(value: object, module: str, name: str) -> bool:
+    # `isinstance` would evaluate a lazy object.
+    return issubclass(type(value), getattr(sys.modules.get(module), name, ()))
