@@ -28,6 +28,7 @@ from relay.delivery.consuming.rows import StoredRows, is_refused
 from relay.delivery.leases import extend_claims
 from relay.errors import RelayError
 from sinks.base import Cancellation
+from sinks.contract.sources import BrokerLease
 from sinks.runtime.scheduling.jobs import ScheduledCall
 
 
@@ -42,14 +43,14 @@ class Takeover:
     asked_at: float = 0.0
     """The `time.monotonic()` before the claim was requested."""
     stop_at: float = math.inf
-    """The `time.monotonic()` at which the claim's lease may run out, while it is unknown whether the claim exists."""
+    """The `time.monotonic()` shortly before the claim's lease runs out, while the commit has no answer."""
     has_failed: bool = False
     """True if the takeover has failed through a fault of the database, and not because a job was refused."""
     ended: list[FetchedJob] = field(default_factory=list)
     """The jobs that ended while the request was under way."""
 
     def bind_calls(self) -> None:
-        """Make the jobs stop at `stop_at`. After a commit without an answer, another relay would run them from then."""
+        """Make the jobs stop at `stop_at`. After a commit without an answer, another relay runs them soon after."""
         for call in self.calls.values():
             lost, stopping = call.origin.cancellation.lost, call.origin.cancellation.stopping
             call.origin = replace(call.origin, cancellation=Cancellation(partial(self._is_lost, lost), stopping))
@@ -90,7 +91,7 @@ class Takeovers:
                 jobs = self._store(conn, [job for job in takeover.calls if not job.record.lease.is_lost()])
                 takeover.asked_at = time.monotonic()
                 takeover.claim, takeover.taken = self._claim(conn, jobs)
-                takeover.stop_at = takeover.asked_at + self._settings.lease
+                takeover.stop_at = takeover.asked_at + BrokerLease.SHARE * self._settings.lease
         except (RelayError, ValueError, RecursionError) as error:
             if takeover.claim is not None:  # Only the commit has failed.
                 raise

@@ -140,6 +140,7 @@ def test_a_job_stops_with_its_lease_if_the_database_is_lost_during_the_takeover_
             wait_until(lambda: outbox.sql(waiting), what="the takeover's commit")
             database.stall()
             holder.execute("select pg_advisory_unlock(1)")
+            shop.wait_for(1, "failed")
             with outbox.relay():
                 shop.wait_for(2, "begun")
                 shop.touch("go")
