@@ -2,8 +2,8 @@
 
 A worker runs only one suspect at a time, so that a further crash shows which suspect is the cause. Around the start of
 a suspect, the worker briefly claims no other messages, so that few of them share a crash. A suspect does run beside
-long jobs, because waiting for those jobs would stop the sink. A long job loses
-at most two attempts in this way, because it is then a suspect itself.
+long jobs, because waiting for those jobs would stop the sink. A long job loses at most two attempts in this way,
+because it is then a suspect itself.
 """
 
 from __future__ import annotations
