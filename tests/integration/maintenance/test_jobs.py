@@ -442,7 +442,11 @@ def test_messages_without_a_route_are_looked_at_part_by_part(relay: Relay, monke
         job = Rerouting(database)
         with capture_logs() as said:
             assert [job.run().freed for _ in range(4)] == [0, 5, 3, 0]
-        assert [(event["code"], event["count"]) for event in said] == [("messages_routed", 5), ("messages_routed", 3)]
+        assert [(event["code"], event["count"]) for event in said] == [
+            ("messages_without_route", 10),
+            ("messages_routed", 5),
+            ("messages_routed", 3),
+        ]
         relay.insert(1, sink="'unrouted'")
         assert [job.run().freed, job.run().freed] == [1, 0]
         assert [8 <= job.run().next_run_s <= 12 for _ in range(3)] == [True] * 3
