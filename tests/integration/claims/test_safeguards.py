@@ -79,6 +79,7 @@ def test_a_narrowed_claim_keeps_its_shard_if_the_key_of_its_message_is_unknown(s
 def test_an_urgent_message_waits_if_its_key_is_let_go_between_the_choice_and_the_claim(sink, monkeypatch):
     sink.round(worker_after(sink, "a"), lambda _: Retry("no"))
     sink.insert("a", priority="urgent")
+    sink.insert("b", "c")
     read_keys = Overtaking._read_keys
 
     def read_and_let_go(*arguments):
@@ -88,7 +89,8 @@ def test_an_urgent_message_waits_if_its_key_is_let_go_between_the_choice_and_the
 
     with monkeypatch.context() as patch:
         patch.setattr(Overtaking, "_read_keys", read_and_let_go)
-        assert sink.round(sink.worker()) == []
+        assert sink.round(sink.worker(), limit=1) == []
+    assert sink.count(where="id = 1 and run_at is null")
     sink.drain()
     assert sink.keys(key="a") == [1, 2]
 
