@@ -1445,6 +1445,7 @@ CREATE FUNCTION relay.job_state(message_id uuid) RETURNS TABLE(sink text, state 
     LANGUAGE plpgsql STABLE SECURITY DEFINER
     SET search_path TO 'pg_catalog', 'pg_temp'
     SET enable_seqscan TO 'off'
+    SET enable_bitmapscan TO 'on'
     SET jit TO 'off'
     SET plan_cache_mode TO 'force_custom_plan'
     AS $_$

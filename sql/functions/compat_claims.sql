@@ -1,4 +1,4 @@
--- The claims of relays up to schema 44. Today's are in take.sql.
+-- The claims of relays up to schema 43. Today's are in take.sql.
 --
 -- The names of arguments are released, and stay: `watch` is stop_if_prioritized, `besides` is skip_shards, and `uptos` are max_ids.
 

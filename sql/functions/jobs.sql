@@ -17,7 +17,8 @@ comment on function relay.job_ids is 'The ids of a batch that the index of a day
 create or replace function relay.job_state(message_id uuid)
 returns table (sink text, state text, attempts integer, run_at timestamptz)
 language plpgsql stable security definer
-set search_path = pg_catalog, pg_temp set enable_seqscan = off set jit = off set plan_cache_mode = force_custom_plan
+set search_path = pg_catalog, pg_temp set enable_seqscan = off set enable_bitmapscan = on set jit = off
+set plan_cache_mode = force_custom_plan
 as $$
 #variable_conflict use_column
 declare

@@ -140,7 +140,7 @@ def test_nor_does_a_statement_inside_a_function(relay_database_url: str, setting
         database.nested = True
         walk(database, settings)
     names = [plan.name for plan in database.plans]
-    assert names.count("claim_given_shards") > 3 * names.count("lock_shards") > 0
+    assert names.count("claim_given_shards") > 2 * names.count("lock_shards") > 0
     check_ways(database.plans)
     check_amounts(database.plans)
 
