@@ -95,6 +95,7 @@ COMMANDS = {
         "apply --unless-replaced --json",
     ],
     43: ["adopt forget events --json", "adopt forget no_such_table", "compare notes", "migrate --beside-debezium"],
+    45: ["doctor --sink main --json"],
 }
 """Command lines by the schema of the first release that had them."""
 ROUTES = {2: ["healthz", "readyz", "metrics"], 20: ["livez"]}
