@@ -224,7 +224,11 @@ def protobuf(data):
     codec = protobuf_codec()
     # How deep a message may be is a setting of the consumer: 100 levels by default, and three for each of a `Struct`.
     if (encoded := _encoded(codec, data)) is not None and data.count(b"{") + data.count(b"[") < 30:
-        json_format.MessageToDict(codec._class.FromString(encoded[1:]), descriptor_pool=codec._pool)
+        message = codec._class.FromString(encoded[1:])
+        # The sink takes underscores in a mask, as Java does. Python parses such a mask, but prints only snake case.
+        if any(re.search(r"_(?![a-z])", path) for path in message.mask.paths):
+            message.ClearField("mask")
+        json_format.MessageToDict(message, descriptor_pool=codec._pool)
 
 
 @cache
