@@ -184,7 +184,8 @@ select a.pid, substring(a.application_name from '^outbox-relay ([a-z0-9_-]+)/') 
        date_part('epoch', clock_timestamp() - a.state_change) as seconds, a.usesysid
   from pg_stat_activity a
  where case when a.datname = current_database() and a.wait_event in ('ClientWrite', 'ClientRead') and a.xact_start is not null
-                 and (starts_with(a.application_name, 'outbox-relay ') or a.query ~ '^select [*]\s+from relay[.]claim_(rows|shards)[(]')
+                 and (starts_with(a.application_name, 'outbox-relay ')
+                      or a.query ~ '^select [*]\s+from relay[.](take|claim)_(rows|shards)[(]')
             then a.backend_xid is not null or a.pid in (select l.pid from pg_locks l where l.locktype = 'advisory') end
 
 -- name: end_stalled_sessions

@@ -3247,6 +3247,10 @@ declare
   v_length integer;
   v_last relay.claimed_message;
 begin
+  -- After a switch-over, the former primary may keep running. A claim that found nothing there would keep its worker on that server.
+  if current_setting('transaction_read_only')::boolean then
+    raise exception using errcode = 'read_only_sql_transaction', message = 'cannot claim messages in a read-only transaction';
+  end if;
   -- A try is repeated if other workers took all its rows first.
   for v_try in 1 .. 10 loop
     exit when settled ->> 'ended' = 'false';
@@ -3327,8 +3331,8 @@ begin
     -- 5. Cut the batch, claim it, and return it.
     if v_bytes > max_bytes then
       v_length := relay.cut_by_size(v_weights, max_bytes);
-      v_ctids := v_ctids[:v_length];
-      v_ids := v_ids[:v_length];
+      v_ctids := v_ctids[1 : v_length];
+      v_ids := v_ids[1 : v_length];
     end if;
     insert into relay.claims (token, sink, worker, claimed_at, locked_until, ids)
     values (token, sink, worker, v_at, clock_timestamp() + make_interval(secs => lease_seconds), v_ids);
@@ -3369,6 +3373,9 @@ declare
   v_has_switch boolean;
   v_last relay.claimed_message;
 begin
+  if current_setting('transaction_read_only')::boolean then
+    raise exception using errcode = 'read_only_sql_transaction', message = 'cannot claim messages in a read-only transaction';
+  end if;
   if watermarks_of <> v_server or v_last_id < any (watermarks) then
     watermarks := '{}';
   end if;

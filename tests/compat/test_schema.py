@@ -151,6 +151,7 @@ def test_a_role_that_claims_with_grants_of_its_own_keeps_claiming(release, relea
         pytest.skip("its claims call no function that it could be granted")
     role = f"own_{released.url.rpartition('_')[2]}"
     functions = "relay.claimed_since, relay.claim_rows" if release.schema >= 35 else "relay.claimed_since"
+    functions += ", relay.take_rows" if release.schema >= 45 else ""
     released.sql(f"create role {role}; grant execute on function {functions} to {role}")
     released.must(TREE, "migrate")
     may_call = f"select has_function_privilege('{role}', 'relay.take_rows'::regproc, 'execute')"

@@ -107,3 +107,10 @@ def test_times_keep_their_digits_whatever_the_session_prints(worker):
     )
     assert claim.claimed_us == pytest.approx(claimed_at * 1e6, abs=1)
     assert list(worker.queue.shared.last_settles) == [server]
+
+
+def test_an_empty_claim_leaves_a_server_that_has_become_read_only(worker):
+    worker.database.run("set default_transaction_read_only = on")
+    with pytest.raises(DatabaseUnavailable, match="25006"):
+        worker.queue.claim(1)
+    assert not worker.database.is_open
