@@ -21,7 +21,9 @@ NO_SETTLE: Final[dict[str, Any]] = {
     "destinations": "",
     "positions": "",
 }
-"""The arguments with which `relay.settle_delivered` does nothing."""
+"""The arguments with which `relay.settle_delivered` does nothing. They let a claim without a settle use the same
+prepared statement as a claim with one.
+"""
 
 
 def settle_params(claim: Claim, delivered: Sequence[Row], *, has_history: bool) -> dict[str, Any]:

@@ -226,13 +226,8 @@ class Queue(ABC):
         """Call a claim function, in its own transaction or that of `conn`. `params` add to the usual arguments."""
         settings = self._settings
         usual = {"sink": settings.name, "worker": self._worker, "lease": settings.lease, "bytes": settings.batch_bytes}
-        params = (
-            NO_SETTLE
-            | usual
-            | {"without_data": self._sizer.without_data, "stop_if_prioritized": False}
-            | self._bounds.params()
-            | params
-        )
+        flags = {"without_data": self._sizer.without_data, "stop_if_prioritized": False}
+        params = usual | flags | self._bounds.params() | params
         if conn is None:
             return result_of(self._database.query(_with_regroup(name, params), params))
         return result_of(conn.execute(statement(name), params, binary=True).fetchall())

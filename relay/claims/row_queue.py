@@ -8,6 +8,7 @@ from uuid import UUID
 
 from relay.claims.claim import Claim, ClaimResult
 from relay.claims.ctid import Ctids
+from relay.claims.delivered import NO_SETTLE
 from relay.claims.outages.searches import Found
 from relay.claims.priority.chooser import CHOICES
 from relay.claims.queue import Queue
@@ -64,7 +65,7 @@ class RowQueue(Queue):
 
     def _claim_rows(self, limit: int, token: UUID, **params: Any) -> ClaimResult:
         usual = {"token": token, "messages": limit, "after": 0, "chosen": None}
-        return self._call("claims/claim_rows", usual | params)
+        return self._call("claims/claim_rows", NO_SETTLE | usual | params)
 
     def abandon(self, token: UUID) -> None:
         super().abandon(token)

@@ -317,6 +317,6 @@ def _fields_text(row: Any) -> str:
     facts = {
         name: json.dumps(value) for name, value in _json_fields(row).items() if (name, value) != ("schedule", "relay")
     }
-    if facts.get("share") == "[0, 100]":
+    if "share" in facts and (row.lo, row.hi) == (0, 100):
         facts["share"] = "100%"
     return ", ".join(f"{name} {text}" for name, text in facts.items() if name not in ("kind", "sink", "shadow"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import closing
 from typing import TYPE_CHECKING
 
@@ -55,13 +56,21 @@ def migrate(options: Globals, sql: bool, after: int | None, check: bool, beside_
         else:
             done = schema.migrate(database, on_notice=print_notice, beside_debezium=beside_debezium)
             applied = [str(migration) for migration in done]
-            is_new = len(done) > 1 and done[0].version == 1
-            for text in () if as_json else [f"{done[-1]}, and all before it"] if is_new else applied:
-                click.echo(f"applied {text}")
+            if not as_json:
+                _print_applied(done)
         version = max(migrations.applied_versions(database.query))
     state = "up to date" if version == newest else f"newer than this release, which knows {newest} and works with it"
     document = {"version": version, "applied": applied, "newer": version > newest}
     print_result(f'schema "relay" is {state}: version {version}', document, as_json=as_json)
+
+
+def _print_applied(done: Sequence[migrations.Migration]) -> None:
+    """Print a line for each applied migration, or a single line if the schema is new."""
+    if len(done) > 1 and done[0].version == 1:
+        click.echo(f"applied {done[-1]}, and all before it")
+        return
+    for migration in done:
+        click.echo(f"applied {migration}")
 
 
 def _check(database: Database) -> None:

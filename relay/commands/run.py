@@ -42,7 +42,7 @@ def run(
     """Deliver messages until stopped.
 
     After a first SIGTERM or Ctrl-C, the relay finishes its claims. After a second one, it releases them and exits at
-    once.
+    once. With --drain, the exit code is 1 after a failure or a signal.
     """
     from relay.config import dashboard, watchdog
     from relay.config.settings import MAX_PROCESSES

@@ -15,7 +15,6 @@ from psycopg.sql import SQL, Identifier
 from relay.adopt import table_checks
 from relay.adopt.cutover import head_start, shadow, stranded
 from relay.adopt.cutover.stranded import Fault
-from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.sql_text import code_tokens, name_of, names_in, strings_in
 from relay.basics.statements import statement
@@ -106,8 +105,7 @@ def of_table(database: Database, adoption: AdoptionSettings, share: int, *, has_
     if (installed := _installed(database, asked)) is None:
         return _lost(database, asked, share) if wanted else []
     ours, command = f"the head start's trigger on {table}", _set(name, share)
-    # A release that reserved jobs by default may have made the trigger, which goes on working.
-    is_inherited = installed.reserves_jobs and isinstance(adoption.at, Table) and adoption.at.options.allows_delay
+    is_inherited = installed.reserves_jobs and head_start.may_inherit(adoption)
     if wanted is None and not is_inherited:
         if head_start.is_possible(adoption):
             return []
