@@ -202,10 +202,12 @@ $debezium$
 -- name: allow_debezium
 set local relay.beside_debezium = on
 
--- name: stop_relays
--- Makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and every
--- settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for us.
--- So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
+-- name: lock_outbox
+-- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
+--
+-- The loop makes relays wait, in a way that delays no writer, so that only writers are left to wait for at the outbox. Every claim and
+-- every settle writes to relay.claims, and this lock queues. But a relay may lock the outbox first, and then keeps it while it waits for
+-- us. So whenever one does, all waiting relays are let through once. A busy relay then comes back with a settle, which holds nothing yet.
 do $lock$
 declare
   v_until constant timestamptz := clock_timestamp() + interval '10 s';
@@ -237,13 +239,11 @@ begin
         end if;
     end;
   end loop;
+  -- This must follow the last look at once. During a round trip to the client, another relay would lock the outbox.
   perform set_config('lock_timeout', '200ms', true);
+  lock table relay.outbox in access exclusive mode;
 end
 $lock$
-
--- name: lock_outbox
--- A writer holds the outbox while its triggers read other tables. An upgrade that locked one of those first would deadlock with it.
-lock table relay.outbox in access exclusive mode
 
 -- name: lock_sinks
 -- After lock_outbox. A claim of shards locks relay.sinks before the outbox, and a writer after it, so no order avoids both.
@@ -251,6 +251,11 @@ lock table relay.outbox in access exclusive mode
 -- relay repeats. A writer that waits holds nothing of the schema, and is in no deadlock.
 do $lock$
 begin
+  -- On a busy server, a claim that has only just begun to wait may run its check after ours, which would then end this transaction.
+  if exists (select from pg_locks l join pg_database d on d.oid = l.database
+              where d.datname = current_database() and l.relation = 'relay.sinks'::regclass and l.pid <> pg_backend_pid()) then
+    perform pg_sleep(0.1);
+  end if;
   perform set_config('lock_timeout',
                      least(500 + 1000 * extract(epoch from current_setting('deadlock_timeout')::interval), 3000)::integer::text,
                      true);
@@ -407,8 +412,7 @@ begin
     return;
   end if;
   execute $tables$
-{stop_relays}$tables$;
-  lock table relay.outbox in access exclusive mode;
+{lock_outbox}$tables$;
   drop trigger rollout_skip_claimed on relay.outbox;
   drop trigger rollout_keep_tokens on relay.outbox;
   drop trigger rollout_unmark on relay.outbox;

@@ -40,8 +40,10 @@ BLOCKING_WARNING: Final = (
     "This upgrade runs in one transaction, so writers wait while it reads the whole outbox. "
     "With a large backlog, use `relay migrate`: see `relay docs upgrading`."
 )
-BEFORE_WRITERS_WAIT: Final = ("end_autovacuum", "stop_relays")
-"""The first parts of an upgrade. They may take seconds, but block no writer."""
+FIRST_PARTS: Final = ("end_autovacuum", "lock_outbox")
+"""The first parts of an upgrade. They may take seconds, but block writers for at most `OUTBOX_WAIT_S` of that time."""
+OUTBOX_WAIT_S: Final = 0.2
+"""The `lock_timeout` with which `migrate/lock_outbox` waits for the outbox, in seconds."""
 FIRST_UNMARKED: Final = 8
 """The first schema version whose relays do not mark the rows that they claim. An upgrade from an earlier one installs
 guards, so that old and new relays can run side by side.
@@ -209,8 +211,9 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     parts = {"refuse_debezium": str(statement("migrate/refuse_debezium"))} if files and not is_upgrade else {}
     if is_upgrade:
         locks_all = files[0].version <= LAST_LOCKING
-        parts = {"end_autovacuum": statement("migrate/end_autovacuum"), "stop_relays": _stop_relays(locks_all)}
-        parts |= {name: statement(f"migrate/{name}") for name in ("lock_outbox", *["lock_sinks"] * locks_all)}
+        parts = {"end_autovacuum": statement("migrate/end_autovacuum"), "lock_outbox": _lock_outbox(locks_all)}
+        if locks_all:
+            parts["lock_sinks"] = statement("migrate/lock_sinks")
         parts |= {"earlier_owners": repair_owners(), "become_owner": statement("migrate/become_owner")}
     for file in files:
         if is_upgrade and file.version in BEFORE:
@@ -227,9 +230,9 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
     return parts
 
 
-def _stop_relays(with_tables: bool) -> str:
-    """Return the SQL that makes relays wait. With `with_tables`, it also locks the tables that only they write."""
-    return statement("migrate/stop_relays").format(with_tables=with_tables)
+def _lock_outbox(with_tables: bool) -> str:
+    """Return the SQL that locks the outbox. With `with_tables`, it also locks the tables that only relays write."""
+    return statement("migrate/lock_outbox").format(with_tables=with_tables)
 
 
 @cache
@@ -260,7 +263,7 @@ def renewals() -> dict[str, str]:
     return {
         "repair_owners": repair_owners(),
         "restore": statement("migrate/restore_migrations").format(names=names),
-        "end_rollout": statement("migrate/end_rollout").format(stop_relays=_stop_relays(True)),
+        "end_rollout": statement("migrate/end_rollout").format(lock_outbox=_lock_outbox(True)),
         "features": comments(),
         "rights": grants(),
     }

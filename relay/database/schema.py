@@ -26,7 +26,8 @@ from relay.database.connection import Database
 from relay.database.failures import translated
 from relay.database.locks import LOCK_TIME_LIMIT_S, NoticeCallback, holders, retry_for_locks
 from relay.database.migrations import (
-    BEFORE_WRITERS_WAIT,
+    FIRST_PARTS,
+    OUTBOX_WAIT_S,
     Migration,
     Query,
     applied_versions,
@@ -96,7 +97,7 @@ def migrate(
             database,
             on_notice,
             time_limit,
-            harmless_s=lambda: sum(part_s.pop(one, 0.0) for one in BEFORE_WRITERS_WAIT),
+            harmless_s=lambda: max(sum(part_s.pop(one, 0.0) for one in FIRST_PARTS) - OUTBOX_WAIT_S, 0.0),
         )
     retry_for_locks(lambda: _finish(database, on_notice), database, on_notice, time_limit)
     if _owns_schema(database.query):

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import relay
-from relay.database.migrations import migrations
+from relay.database.migrations import LAST_LOCKING, migrations
 from tests.servers import forked
 from tests.servers.base import ServerUnavailable, cache_dir, downloads, locked
 from tests.servers.packages import run_quietly
@@ -40,6 +40,8 @@ PREVIOUS = max(COMMITS)
 """The latest of them, which has the most to keep. The system tier checks it, and the long tier all others."""
 MIGRATED = max(schema for schema in COMMITS if schema < migrations()[-1].version)
 """The latest that an upgrade has to migrate."""
+LOCKED = max(schema for schema in COMMITS if schema < LAST_LOCKING)
+"""The latest whose upgrade has to lock all the tables that relays write."""
 EXTRAS = {2: "redis,kafka,sqs", **dict.fromkeys((20, 21, 22), "redis,kafka,sqs,dashboard,delayed-job")}
 EXTRAS |= {schema: f"{EXTRAS[22]},rabbitmq,nats,sns,http,bullmq" for schema in COMMITS if schema >= 25}
 

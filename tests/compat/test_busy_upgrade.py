@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.compat.deployment import Deployment
-from tests.compat.releases import MIGRATED, TREE, install
+from tests.compat.releases import LOCKED, MIGRATED, TREE, install
 from tests.servers.base import wait_until
 
 pytestmark = pytest.mark.timeout(900)
@@ -22,7 +22,7 @@ create trigger slow after delete on relay.outbox for each statement execute func
 """
 
 
-@pytest.mark.parametrize("schema", [MIGRATED, *(pytest.param(one, marks=pytest.mark.long) for one in (25, 37, 41))])
+@pytest.mark.parametrize("schema", [LOCKED, MIGRATED, *(pytest.param(one, marks=pytest.mark.long) for one in (25, 37))])
 def test_an_upgrade_beside_busy_relays(schema, database_url, redis_url, redis_client, tmp_path):
     release = install(schema)
     deployment = Deployment(release, database_url, tmp_path)

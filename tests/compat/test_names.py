@@ -54,6 +54,8 @@ CHANGED_BY_20 = [
 """Differences from the release of schema 2 that are accepted."""
 CHANGED_BY_25 = [r"\.batch_messages = 1000$"]
 """Kafka sinks take larger batches. tests/unit/kafka/test_options.py checks that other sinks do not."""
+CHANGED_BY_45 = [r'\.head_start_by = "delay"$']
+"""The default is "auto" now, which delays jobs only where that is safe. test_own_table.py checks a running cut-over."""
 SAME_MEANING = [
     # None means True, except on Django's connection, which these functions refused.
     r"\.a(publish|enqueue|cancel|reschedule)(_many)?: Parameter default was changed: require_transaction$",
@@ -98,6 +100,7 @@ def offered(release, tmp_path_factory):
 
 def unexplained(release, lost):
     accepted = (CHANGED_BY_25 if release.schema < 25 else []) + (CHANGED_BY_20 if release.schema == 2 else [])
+    accepted += CHANGED_BY_45 if release.schema < 45 else []
     return sorted(line for line in lost if not any(re.search(pattern, line) for pattern in accepted + SAME_MEANING))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 import subprocess
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -27,6 +28,7 @@ from tests.facts import Facts
 from tests.harness.observer import observed_writer
 from tests.servers.base import wait_until
 from tests.servers.postgres import DEFAULT_VERSION, find_programs, new_database
+from tests.servers.proxy import FaultProxy
 
 pytestmark = pytest.mark.full
 
@@ -303,6 +305,27 @@ def test_writers_lose_a_tenth_of_their_time_at_most_while_a_migration_waits(
                 wait_until(lambda: len(tries) >= 3, timeout=60, what="three tries to get the lock")
         assert 0 < observed.share < 0.2
         assert migration.result(timeout=30) == [second_file]
+
+
+def test_a_distant_migration_gets_its_locks_beside_a_relay_that_polls(
+    relay_database_url: str, second_file: Migration
+) -> None:
+    """A claim locks the outbox before `relay.claims`, and several of them fit into one round trip of the migration."""
+    stop = threading.Event()
+
+    def poll() -> None:
+        with session(relay_database_url) as conn:
+            while not stop.wait(0.02):
+                conn.execute("do $$ begin perform from relay.outbox; lock relay.claims in row exclusive mode; end $$")
+
+    with FaultProxy.before(relay_database_url, 0.1) as proxy, ThreadPoolExecutor(1) as pool:
+        polling = pool.submit(poll)
+        try:
+            with closing(Database(proxy.url(relay_database_url))) as database:
+                assert schema.migrate(database) == [second_file]
+        finally:
+            stop.set()
+        polling.result()
 
 
 def test_a_lock_that_is_never_free_ends_in_one_error_that_names_its_holder(

@@ -62,7 +62,7 @@ NOT_RUN = {
     **_each(
         "It changes the schema, or restores it.",
         *(f"migrate/{name}" for name in ("after_0003", "before_0008", "after_0008", "before_0016", "end_autovacuum")),
-        *(f"migrate/{name}" for name in ("begin_rollout", "end_rollout", "lock_outbox", "stop_relays")),
+        *(f"migrate/{name}" for name in ("begin_rollout", "end_rollout", "lock_outbox")),
         *(f"replication/{name}" for name in ("create_index", "prepare", "finish", "partial_publications")),
         *("restore/advance_ids", "empty/truncate"),
     ),
