@@ -53,10 +53,12 @@ def deliver_all(sink: KafkaSink, messages: Sequence[Message], *, size: int = 100
     failures = 0
     while waiting:
         assert time.monotonic() < deadline, f"{len(waiting)} messages are still not delivered"
-        now = waiting[:size]
+        now, token = waiting[:size], sink.new_token()
         try:
-            outcomes = sink.send(batch(now, token=sink.new_token()))
-        except SinkUnavailable:
+            outcomes = sink.send(batch(now, token=token))
+        except SinkUnavailable as error:
+            if error.unknown:  # The relay stores the token with the messages, so that the next send asks about it.
+                waiting[:size] = [one._replace(prior_tokens=(*one.prior_tokens, token)) for one in now]
             outcomes = []
             sink.close()
         done = {one.id for one, outcome in zip(now, outcomes, strict=False) if isinstance(outcome, Delivered)}

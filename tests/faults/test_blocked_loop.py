@@ -20,14 +20,15 @@ def write(shop, how):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("how", ["sleeps", "in a task"])
-def test_only_the_culprit_times_out(shop, outbox, how):
+@pytest.mark.parametrize(("how", "dead"), [("sleeps", []), ("in a task", [("blocks",)])], ids=["sleeps", "in a task"])
+def test_only_the_culprit_times_out(shop, outbox, how, dead):
+    """The job that sleeps returns afterwards, and so is done although it is late."""
     write(shop, how)
     with outbox.relay() as relay:
         shop.wait_until_finished()
         (event,) = relay.events("event_loop_blocked")
     assert (event["kind"], "disturbing_jobs.py:" in event["place"]) == ("blocks", True)
-    assert (outbox.sql("select kind from relay.dead"), len(shop.notes())) == ([("blocks",)], 5)
+    assert (outbox.sql("select kind from relay.dead"), len(shop.notes())) == (dead, 5)
 
 
 @pytest.mark.long

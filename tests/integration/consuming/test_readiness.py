@@ -23,7 +23,9 @@ def said(relay):
 def assert_unready_until_mended(outbox, relay, state):
     wait_until(lambda: said(relay) == ("jobs cannot be imported", "unavailable"))
     assert (relay.ready(), relay.metric("relay_ready"), relay.healthy()) == (False, 0, True)
-    (outbox.folder / "shop_jobs.py").write_text(HANDLER)
+    # The relay keeps trying to import the file, and must not find it empty.
+    (outbox.folder / "mended").write_text(HANDLER)
+    (outbox.folder / "mended").replace(outbox.folder / "shop_jobs.py")
     wait_until(lambda: said(relay) == ("ready", state))
 
 
