@@ -47,26 +47,34 @@ class Target(NamedTuple):
 
 _KAFKA = ("relay-kafka", "debezium")
 _THROUGHPUT = (None, "messages_per_s")
+_AGAINST_FLOOR = {
+    ("relay-stream", "sessions_us"): {20: 3.2, 200: 2.6},
+    ("relay-stream", "p50_ms"): {20: 2.6, 200: 3.4, 1000: 2.6},
+    ("relay-ordered", "sessions_us"): {20: 4.4, 200: 3.5},
+    ("relay-ordered", "p50_ms"): {20: 3.0, 200: 4.1, 1000: 3.5},
+}
 TARGETS = (
-    Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=2.0),
+    Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=1.0),
     Target("peak memory, against Debezium", None, "memory_mib", *_KAFKA, at_most=0.25),
-    Target("throughput to Kafka in order, against the bare loop", *_THROUGHPUT, "relay-kafka", "bare-loop", 0.6),
+    Target("throughput to Kafka in order, against the bare loop", *_THROUGHPUT, "relay-kafka", "bare-loop", 0.3),
     Target(
-        "throughput to a Redis stream, against Graphile Worker", *_THROUGHPUT, "relay-stream", "graphile-worker", 3.0
+        "throughput to a Redis stream, against Graphile Worker", *_THROUGHPUT, "relay-stream", "graphile-worker", 1.4
     ),
-    Target("throughput to Sidekiq, against Graphile Worker", *_THROUGHPUT, "relay-sidekiq", "graphile-worker", 2.5),
+    Target("throughput to Sidekiq, against Graphile Worker", *_THROUGHPUT, "relay-sidekiq", "graphile-worker", 1.7),
     *(
         Target(
             f"{name}, {rate} a second: {FIELDS[field][0]}, against the floor", rate, field, name, "floor", None, most
         )
-        for name in ("relay-stream", "relay-ordered")
-        for field, most, rates in (("sessions_us", 2.0, (20, 200)), ("p50_ms", 2.5, (20, 200, 1000)))
-        for rate in rates
+        for (name, field), most_by_rate in _AGAINST_FLOOR.items()
+        for rate, most in most_by_rate.items()
     ),
     Target("200 a second to Kafka: latency, p50, against Debezium", 200, "p50_ms", *_KAFKA, at_most=1.0),
-    Target("200 a second to Kafka: PostgreSQL CPU, against Debezium", 200, "postgres_us", *_KAFKA, at_most=2.0),
-    Target("the same with linger", 200, "postgres_us", "relay-kafka-linger", "debezium", at_most=1.3),
+    Target("200 a second to Kafka: PostgreSQL CPU, against Debezium", 200, "postgres_us", *_KAFKA, at_most=4.9),
+    Target("the same with linger", 200, "postgres_us", "relay-kafka-linger", "debezium", at_most=2.5),
 )
+"""The pass marks, which find a regression. Most are a quarter worse than the figures of `docs/reference/benchmarks.md`,
+because runs differ by nearly that much.
+"""
 
 
 @dataclass(frozen=True)

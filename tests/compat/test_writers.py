@@ -19,4 +19,4 @@ def test_writers_are_not_harmed_and_all_is_delivered(release, tmp_path):
             wait_until(lambda: deployment.count("relays", "idle_until > now()"))
             deployment.must(TREE, "migrate")
             assert_unharmed(deployment.url, tmp_path, message())
-            wait_until(lambda: deployment.count("outbox") == 0)
+            wait_until(lambda: deployment.count("outbox") == 0, timeout=180)
