@@ -54,7 +54,7 @@ CHANGED_BY_20 = [
 """Differences from the release of schema 2 that are accepted."""
 CHANGED_BY_25 = [r"\.batch_messages = 1000$"]
 """Kafka sinks take larger batches. tests/unit/kafka/test_options.py checks that other sinks do not."""
-CHANGED_BY_45 = [r'\.head_start_by = "delay"$']
+CHANGED_BY_45 = [r'^(?!a chosen delay:).*\.head_start_by = "delay"$']
 """The default is "auto" now, which delays jobs only where that is safe. test_own_table.py checks a running cut-over."""
 SAME_MEANING = [
     # None means True, except on Django's connection, which these functions refused.
@@ -71,11 +71,12 @@ ACCEPTED_BY_2 = {
     'client = { "bootstrap.servers" = "127.0.0.1:1" }',
     "shadow": '[sinks.a]\ntype = "memory"\n[[routes]]\nkind = "*"\nsink = "a"\nshadow = true',
 }
+CHOSEN_DELAY = '[adopt.a]\nlibrary = "table"\ntable = "t"\nkind = "kind"\nrun_at = "run_at"\nhead_start_by = "delay"'
 
 
 def corpus(release):
     """The configurations in the release's docs, and its own files."""
-    found = dict(ACCEPTED_BY_2)
+    found = ACCEPTED_BY_2 | {"a chosen delay": CHOSEN_DELAY}
     for page in [release.source / "README.md", *release.source.glob("docs/**/*.md")]:
         blocks = enumerate(TOML.findall(page.read_text()))
         found |= {f"{page.relative_to(release.source)} {number}": text for number, text in blocks}

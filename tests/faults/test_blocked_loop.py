@@ -21,8 +21,8 @@ def write(shop, how):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("how", "dead"), [("sleeps", []), ("in a task", [("blocks",)])], ids=["sleeps", "in a task"])
-def test_only_the_culprit_times_out(shop, outbox, how, dead):
-    """The job that sleeps returns afterwards, and so is done although it is late."""
+def test_the_culprit_is_named_and_no_other_job_loses_an_attempt(shop, outbox, how, dead):
+    """The job that waits for a task times out. The one that sleeps returns afterwards, and is done, though late."""
     write(shop, how)
     with outbox.relay() as relay:
         shop.wait_until_finished()
