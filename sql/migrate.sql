@@ -240,7 +240,7 @@ begin
     end;
   end loop;
   -- This must follow the last look at once. During a round trip to the client, another relay would lock the outbox.
-  perform set_config('lock_timeout', '200ms', true);
+  perform set_config('lock_timeout', '{outbox_wait_s}s', true);
   lock table relay.outbox in access exclusive mode;
 end
 $lock$

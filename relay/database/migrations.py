@@ -232,7 +232,7 @@ def steps(files: Sequence[Migration]) -> dict[str, str]:
 
 def _lock_outbox(with_tables: bool) -> str:
     """Return the SQL that locks the outbox. With `with_tables`, it also locks the tables that only relays write."""
-    return statement("migrate/lock_outbox").format(with_tables=with_tables)
+    return statement("migrate/lock_outbox").format(with_tables=with_tables, outbox_wait_s=OUTBOX_WAIT_S)
 
 
 @cache
