@@ -48,10 +48,10 @@ class Target(NamedTuple):
 _KAFKA = ("relay-kafka", "debezium")
 _THROUGHPUT = (None, "messages_per_s")
 _AGAINST_FLOOR = {
-    ("relay-stream", "sessions_us"): {20: 3.2, 200: 2.6},
-    ("relay-stream", "p50_ms"): {20: 2.6, 200: 3.4, 1000: 2.6},
-    ("relay-ordered", "sessions_us"): {20: 4.4, 200: 3.5},
-    ("relay-ordered", "p50_ms"): {20: 3.0, 200: 4.1, 1000: 3.5},
+    ("relay-stream", "sessions_us"): {20: 4.3, 200: 2.6},
+    ("relay-stream", "p50_ms"): {20: 2.8, 200: 3.8, 1000: 3.1},
+    ("relay-ordered", "sessions_us"): {20: 4.9, 200: 3.3},
+    ("relay-ordered", "p50_ms"): {20: 3.2, 200: 4.3, 1000: 4.0},
 }
 TARGETS = (
     Target("throughput to Kafka in order, against Debezium", *_THROUGHPUT, *_KAFKA, at_least=1.0),
@@ -69,8 +69,8 @@ TARGETS = (
         for rate, most in most_by_rate.items()
     ),
     Target("200 a second to Kafka: latency, p50, against Debezium", 200, "p50_ms", *_KAFKA, at_most=1.0),
-    Target("200 a second to Kafka: PostgreSQL CPU, against Debezium", 200, "postgres_us", *_KAFKA, at_most=4.9),
-    Target("the same with linger", 200, "postgres_us", "relay-kafka-linger", "debezium", at_most=2.5),
+    Target("200 a second to Kafka: PostgreSQL CPU, against Debezium", 200, "postgres_us", *_KAFKA, at_most=4.4),
+    Target("the same with linger", 200, "postgres_us", "relay-kafka-linger", "debezium", at_most=2.4),
 )
 """The pass marks, which find a regression. Most are a quarter worse than the figures of `docs/reference/benchmarks.md`,
 because runs differ by nearly that much.
