@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import psycopg
 
@@ -23,6 +23,8 @@ class Column(NamedTuple):
     is_generated: bool
     labels: list[str]
     """The values of its type, if that is an enum."""
+    sequence: Literal["ordered", "cached", "blocks", "unordered"] | None = None
+    """How the sequence that fills the column hands out its numbers; None if no sequence fills it."""
 
 
 class Index(NamedTuple):

@@ -36,7 +36,23 @@ select i.indisunique, pg_get_expr(i.indpred, i.indrelid, true) as predicate,
 -- name: columns
 select a.attname::text, quote_ident(a.attname), format_type(a.atttypid, null), a.attnotnull,
        pg_get_expr(d.adbin, d.adrelid), a.attgenerated <> '' or a.attidentity = 'a',
-       array(select e.enumlabel::text from pg_enum e where e.enumtypid = a.atttypid order by e.enumsortorder)
+       array(select e.enumlabel::text from pg_enum e where e.enumtypid = a.atttypid order by e.enumsortorder),
+       (select (select case when s.seqincrement < 0 or s.seqcycle then 'unordered'
+                            when s.seqcache > 1 then 'cached'
+                            when s.seqincrement > 1 and a.attidentity <> 'a' then 'blocks'
+                            else 'ordered' end
+                  from pg_sequence s where s.seqrelid = q.oid)
+          from (select k.objid from pg_depend k
+                 where a.attidentity <> '' and k.refclassid = 'pg_class'::regclass and k.refobjid = a.attrelid
+                   and k.refobjsubid = a.attnum and k.classid = 'pg_class'::regclass and k.deptype = 'i'
+                 union all
+                select k.refobjid from pg_depend k
+                 where k.classid = 'pg_attrdef'::regclass and k.objid = d.oid
+                   and k.refclassid = 'pg_class'::regclass and k.refobjid <> a.attrelid
+                   and pg_get_expr(d.adbin, d.adrelid) ~ '^nextval[(]''([^'']|'''')*''::regclass[)]$') q (oid)
+         -- A foreign key gets its value from the application, even if it was declared as serial.
+         where not exists (select from pg_constraint f where f.conrelid = a.attrelid and f.contype = 'f' and a.attnum = any (f.conkey))
+         limit 1) as sequence
   from pg_attribute a
   left join pg_attrdef d on d.adrelid = a.attrelid and d.adnum = a.attnum
  where a.attrelid = %(oid)s and a.attnum > 0 and not a.attisdropped
