@@ -36,6 +36,7 @@ NAMES = (
     "history",
     "adopt",
     "source_tables",
+    "bridge",
     "window",
     "hold",
     "figures",

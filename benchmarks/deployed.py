@@ -1,5 +1,6 @@
 """A database and a running relay of any release, for benchmarks that compare releases or use a profile."""
 
+import json
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
@@ -34,16 +35,21 @@ def sql(url, text):
 
 
 @contextmanager
-def deployed(postgres, sinks, profile=LOCAL, release=TREE):
-    """The URL of a new database, whose relay listens for these sinks. Each gets the messages of its name."""
+def deployed(postgres, sinks, profile=LOCAL, release=TREE, adopt=None, prepare=lambda _: None):
+    """The URL of a new database, whose relay listens for these sinks. Each gets the messages of its name.
+
+    `adopt` has the relay's adoptions by name, and `prepare(url)` creates their tables.
+    """
     with new_database(postgres) as url, tempfile.TemporaryDirectory() as folder, profile.to_database(url) as far:
         file = Path(folder) / "relay.toml"
         routes = "".join(f'[[routes]]\nkind = "{name}"\nsink = "{name}"\n' for name in sinks)
         file.write_text("".join(section(name, **keys) for name, keys in sinks.items()) + routes)
         relay = [release.python.with_name("relay"), "--config", file]
         environment = {"RELAY_DATABASE_URL": far, "PYTHONPATH": str(ROOT / "benchmarks" / "handlers")}
-        for command in ("migrate", "apply"):
-            run_quietly(*relay, command, **environment)
+        environment |= {"RELAY_ADOPT": json.dumps(adopt)} if adopt else {}
+        run_quietly(*relay, "migrate", **environment)
+        prepare(url)
+        run_quietly(*relay, "apply", **environment)
         listens = "select from relay.relays where idle_until > now()"
         with run_server([*relay, "run"], ready=lambda: bool(sql(url, listens)), env=environment, cwd=Path(folder)):
             yield url

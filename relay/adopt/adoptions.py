@@ -13,6 +13,7 @@ from relay.adopt.inventory import read_skipped
 from relay.adopt.mover import Mover
 from relay.config.settings import Settings
 from relay.database.connection import Database
+from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, RelayError
 from relay.runtime.log import log
 from relay.runtime.timers import Interval
@@ -41,6 +42,7 @@ class Adoptions:
         wait: sleeps for the given seconds, and returns True if the process is stopping.
         moved: called after each batch that wrote messages.
         only: the names of the sinks that this process serves; empty: all.
+        floors: returns the parameters of `sql/floors.sql`.
     """
 
     def __init__(
@@ -50,6 +52,7 @@ class Adoptions:
         wait: Callable[[float], bool],
         moved: Callable[[], None],
         only: Collection[str] = (),
+        floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
     ) -> None:
         self._broken = settings.broken_adoptions
         self._database = database
@@ -66,6 +69,7 @@ class Adoptions:
                 share=100 if adoption.cutover is None else 0,
                 sink=settings.sinks.get(adoption.sink or ""),
                 routed_to=() if adoption.sink else settings.sinks.values(),
+                floors=floors,
             )
             for name, adoption in settings.adopt.items()
             if not only or adoption.sink in only
@@ -88,11 +92,11 @@ class Adoptions:
         for name, mover in self._movers.items():
             if mover.adoption.at.table[1] in tables or (may_miss_some and name in self._with_trigger):
                 self._with_trigger.add(name)
-                mover.notified.set()
+                mover.notify(may_miss_some=may_miss_some)
 
     def wake_all(self) -> None:
         for mover in self._movers.values():
-            mover.notified.set()
+            mover.notify()
 
     def wait_for_head_starts(self, seconds: float) -> None:
         """Wait for up to `seconds` until the stopping movers have ended their head starts."""

@@ -57,8 +57,17 @@ DEEPEST: Final = 500
 """The maximum nesting depth of a JSON body. Both Python's parser and PostgreSQL's accept this depth."""
 
 
-def raw(job: Job) -> Content | Untranslatable:
-    """Translate a job by using its body unchanged as the payload. Returns `Untranslatable` if the body is not JSON."""
+def raw(job: Job, *, is_json: bool = False) -> Content | Untranslatable:
+    """Translate a job by using its body unchanged as the payload. Returns `Untranslatable` if the body is not JSON.
+
+    Args:
+        is_json: the body has the type json or jsonb, so that PostgreSQL has checked its syntax.
+    """
+    if is_json and job.body and not _is_too_deep(job.body):
+        try:
+            return Content(job.kind, job.body.decode(), key=job.key)
+        except UnicodeDecodeError:
+            pass  # `parse` gives the reason.
     parsed = parse(job.body)
     if isinstance(parsed, Untranslatable):
         return parsed
@@ -73,15 +82,22 @@ class Parsed(NamedTuple):
 
 def parse(body: bytes) -> Parsed | Untranslatable:
     """Parse a JSON body. Returns `Untranslatable` for invalid UTF-8, invalid JSON, NaN, or too deep a nesting."""
-    if body.count(b"[") + body.count(b"{") > DEEPEST and depth_of(body) > DEEPEST:
+    if _is_too_deep(body):
         return Untranslatable(f"its body is nested deeper than {DEEPEST} levels")
     try:
-        return Parsed(json.loads(body.decode(), parse_constant=_refuse))
+        return Parsed(_DECODER.decode(body.decode()))
     except UnicodeDecodeError:
         return Untranslatable("its body is not valid UTF-8")
     except ValueError:
         return Untranslatable("its body is not JSON")
 
 
+def _is_too_deep(body: bytes) -> bool:
+    return len(body) > DEEPEST and body.count(b"[") + body.count(b"{") > DEEPEST and depth_of(body) > DEEPEST
+
+
 def _refuse(name: str) -> None:
     raise ValueError(f"{name} is no JSON")
+
+
+_DECODER: Final = json.JSONDecoder(parse_constant=_refuse)

@@ -221,8 +221,11 @@ class Library:
         """Return the priority of a job's message: "high" if native workers would run the job before one with
         `default_priority`, "low" if after it, and None (normal) otherwise.
         """
-        direction = self.priority_direction()
-        if direction is None or job.priority is None or job.priority == self.default_priority:
+        if (
+            job.priority is None
+            or job.priority == self.default_priority
+            or not (direction := self.priority_direction())
+        ):
             return None
         return "high" if (job.priority < self.default_priority) == (direction == "smaller") else "low"
 

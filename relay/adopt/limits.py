@@ -22,6 +22,8 @@ DEFAULT_MAX_BYTES: Final = {
 }
 """The broker's size limit for a message in bytes, by sink type. It applies if the sink's `largest` is not set."""
 DESTINATION_PATTERNS: Final = {"kafka": re.compile(r"[a-zA-Z0-9._-]{1,249}")}
+_ANY_ID: Final = uuid4()
+_UNCHANGED_BY_JSON: Final = frozenset({str, int})
 
 
 class SinkLimits:
@@ -30,20 +32,20 @@ class SinkLimits:
     def __init__(self, sink: SinkSettings | None) -> None:
         self._sink = sink
         self._instance = None if sink is None else sink.sink_class(sink.config)
+        self._max_bytes = 0
+        if sink is not None and self._instance is not None:
+            largest = None if sink.large_payloads else self._instance.largest or DEFAULT_MAX_BYTES.get(sink.type)
+            self._max_bytes = min(largest or sink.message_bytes, sink.message_bytes)
 
     def refusal(self, content: Content, headers: Mapping[str, Any]) -> str | None:
         """Return why the sink would refuse this message, or None if no reason is known."""
         if self._sink is None or self._instance is None:
             return None
-        data = content.body if content.payload is None else content.payload.encode("utf-8", "replace")
-        largest = self._instance.largest or DEFAULT_MAX_BYTES.get(self._sink.type)
-        if self._sink.large_payloads is not None:
-            largest = None
-        largest = min(largest or self._sink.message_bytes, self._sink.message_bytes)
-        if len(data or b"") > largest:
-            return f"sink {self._sink.name} takes at most {largest:,} bytes"
         try:
-            name = self._instance.destination(message_of(content, headers))
+            message = message_of(content, headers)
+            if len(message.payload or message.body or b"") > self._max_bytes:
+                return f"sink {self._sink.name} takes at most {self._max_bytes:,} bytes"
+            name = self._instance.destination(message)
         except Unsendable as error:
             return str(error)
         except Exception:  # noqa: BLE001 - a plug-in may raise anything; the send will report it
@@ -57,6 +59,6 @@ class SinkLimits:
 def message_of(content: Content, headers: Mapping[str, Any]) -> Message:
     """Return the message that a sink would get for a job, with a made-up id and time."""
     payload = None if content.payload is None else content.payload.encode("utf-8", "replace")
-    return Message(
-        0, content.kind, content.key, payload, content.body, read_headers(json.dumps(headers)), uuid4(), 1, 0
-    )
+    if not _UNCHANGED_BY_JSON.issuperset(map(type, headers.values())):
+        headers = read_headers(json.dumps(headers))
+    return Message(0, content.kind, content.key, payload, content.body, headers, _ANY_ID, 1, 0)

@@ -1,12 +1,13 @@
 """The loop of one adoption: it moves batches of jobs from the native table to the outbox.
 
-It pauses while the outbox holds as many of the adoption's waiting messages as the key `ahead` allows. Any number of
+It pauses while the outbox holds as many of the adoption's messages as `ahead` allows; see `room.py`. Any number of
 relays may move the jobs of one adoption: each takes those that the others have not locked. If the sink keeps order,
 only one moves jobs at a time.
 """
 
 from __future__ import annotations
 
+import math
 import random
 import threading
 import time
@@ -14,13 +15,14 @@ from collections import deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psycopg
 
 from relay.adopt import table_checks
-from relay.adopt.backlog import BacklogWatch
-from relay.adopt.cutover.delays import Delays
+from relay.adopt.backlog import BacklogWatch, has_native_workers
+from relay.adopt.batch_sql import BatchSql
+from relay.adopt.cutover.delays import Delays, Ended
 from relay.adopt.cutover.head_start import method_of
 from relay.adopt.cutover.renewal import RENEW_INTERVAL_S, HeadStart
 from relay.adopt.cutover.reservations import Reservations
@@ -28,14 +30,17 @@ from relay.adopt.cutover.shadow import copy
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
+from relay.adopt.room import Room
+from relay.adopt.scan_floor import ScanFloor
 from relay.adopt.skipped import MAX_SKIPPED, SkipList
 from relay.adopt.throttle import Throttle, record_native_use
-from relay.adopt.transfer import Batch, FinishRefused, MoveMode, SkippedJob, move
+from relay.adopt.transfer import Batch, BatchRefused, FinishRefused, MoveMode, SkippedJob, move
 from relay.basics.statements import statement
 from relay.config.adoptions import AdoptionSettings
 from relay.config.settings import SinkSettings
 from relay.database.connection import Database
 from relay.database.failures import is_row_error
+from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
 from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
@@ -43,6 +48,14 @@ from relay.runtime.outage_retries import Backoff
 from relay.runtime.timers import Interval
 
 MIN_PAUSE_S: Final = 0.05
+BUSY_PAUSE_S: Final = 0.004
+"""Minimum seconds between polls while rows arrive so quickly that their writers leave notifications out."""
+BUSY_FOR_S: Final = 1.0
+"""Seconds for which a table counts as busy after a batch, or after its writers have asked for polls."""
+LARGE_BATCH: Final = 2000
+"""The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
+STEPWISE_S: Final = 60.0
+"""Seconds for which batches use separate statements, after the database has refused a combined one."""
 MAX_IDLE_PAUSE_S: Final = 2.0
 MAX_SLOW_POLL_PAUSE_S: Final = 30.0
 MAX_FULL_PAUSE_S: Final = 0.25
@@ -57,6 +70,22 @@ SESSION_SCAN_INTERVAL_S: Final = 2.0
 """Seconds between recordings of the sessions that use the native table, during a cut-over."""
 TABLE_CHECK_INTERVAL_S: Final = 5.0
 """Seconds between checks of the library's tables. A new column, such as `cron`, would not make a statement fail."""
+
+
+class _State(NamedTuple):
+    """The state of an adoption's sink and cut-over at the start of a batch."""
+
+    has_sink: bool
+    is_paused: bool
+    share: int | None
+    may_return: bool
+    shadow: bool
+    cutover_version: str | None
+    """It changes with each change of the share."""
+    has_turn: bool
+    """False if the sink keeps order, and another relay is moving a batch."""
+    has_head_starts: bool
+    """True if a trigger has reserved or delayed jobs of a custom table."""
 
 
 class _Overtaking(Exception):
@@ -76,6 +105,7 @@ class Mover:
         share: the percentage of jobs to move if no cut-over has been started.
         sink: the sink whose limits the jobs are checked against; None: no such check.
         routed_to: without `sink`, the sinks that the routes may choose.
+        floors: returns the parameters of `sql/floors.sql`.
     """
 
     def __init__(
@@ -88,6 +118,7 @@ class Mover:
         share: int = 100,
         sink: SinkSettings | None = None,
         routed_to: Collection[SinkSettings] = (),
+        floors: Callable[[], Mapping[str, Any]] = lambda: NO_FLOORS,
     ) -> None:
         self.adoption = adoption
         self.trouble: str | None = None
@@ -125,6 +156,12 @@ class Mover:
         self._share = share
         self._limits = SinkLimits(sink)
         self._batch_jobs = adoption.batch_messages
+        self._room = Room(floors)
+        self._sql = BatchSql(adoption)
+        self._floor = ScanFloor(adoption, keeps_order=bool(ordered))
+        self._cutover_version: str | None = None
+        self._stepwise = Interval(STEPWISE_S)
+        self._moved_at = self._asked_to_poll_at = -math.inf
         self.skip_list = SkipList(adoption.name)
         self._head_start = HeadStart(adoption, database)
         self._reservations = Reservations(adoption, self._limits)
@@ -154,12 +191,21 @@ class Mover:
         """The percentage of the jobs that relays took at the last round."""
         return self._mode.share
 
+    def notify(self, *, may_miss_some: bool = False) -> None:
+        """Tell the mover of new rows. With `may_miss_some`, it also polls for a moment. Any thread may call this."""
+        if may_miss_some:
+            self._asked_to_poll_at = time.monotonic()
+        self.notified.set()
+
     def run(self) -> None:
         was_notified = False
         while True:
             self.notified.clear()
             pause = self.round()
-            if self.idle and not self.trouble:
+            if self.idle and not self.trouble and self._is_recent(min(self._moved_at, self._asked_to_poll_at)):
+                pause = max(BUSY_PAUSE_S, self._idle_poll_s, (time.monotonic() - self._moved_at) / 4)
+                self._pause = MIN_PAUSE_S
+            elif self.idle and not self.trouble:
                 # Any role can notify, so a notification in vain makes the next one wait.
                 least = MIN_PAUSE_S if was_notified else 0.0
                 if self._wait(least):
@@ -175,6 +221,10 @@ class Mover:
             self.leave()
         self.ended.set()
         self._database.close()
+
+    @staticmethod
+    def _is_recent(moment: float) -> bool:
+        return time.monotonic() - moment < BUSY_FOR_S
 
     def leave(self) -> None:
         """End the head start, and give the jobs that have one back to native workers. Raises as `Database` does."""
@@ -206,6 +256,9 @@ class Mover:
                 self.leave()
             elif batch is not None and self._mode.share and self._mode.may_return:
                 self._head_start.renew([*self.skip_list.ids(), *self.adoption.at.left_out()])
+        except BatchRefused:
+            self._stepwise.restart()
+            return self.round()
         except FinishRefused as error:
             return self._undo(error)
         except _Overtaking as error:
@@ -231,7 +284,12 @@ class Mover:
         self.is_blocked = False
         self.moved += batch.moved
         self._last = batch
-        self._batch_jobs = min(2 * self._batch_jobs, self.adoption.batch_messages)
+        self._room.add(batch.moved + batch.copied)
+        # Rows beyond `batch_bytes` are locked and measured in vain, so a batch grows only after it was full.
+        if self._was_full or self._batch_jobs < self.adoption.batch_messages:
+            self._batch_jobs = min(2 * self._batch_jobs, self._largest_batch())
+        else:
+            self._batch_jobs = max(batch.moved, self.adoption.batch_messages)
         new = self.skip_list.add(batch.skipped, is_outbox=self._mode.is_outbox)
         self._set_trouble(self._too_many() if batch.skipped and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
@@ -240,8 +298,9 @@ class Mover:
             return MIN_PAUSE_S
         if self.idle:
             return self._idle_pause()
-        self._pause = MIN_PAUSE_S
+        self._pause = BUSY_PAUSE_S
         if batch.moved or batch.copied:
+            self._moved_at = time.monotonic()
             self._moved()
         return self._throttle.pause(batch, time.monotonic() - started)
 
@@ -260,6 +319,13 @@ class Mover:
             "slow_poll_seconds": round(self._idle_poll_s, 2) if self._is_too_slow() else None,
             **self.backlog.shown(),
         }
+
+    def _largest_batch(self) -> int:
+        adoption = self.adoption
+        if "batch_messages" in adoption.model_fields_set or not self._throttle.is_alone:
+            return adoption.batch_messages
+        # With room for two batches, the sink sends one while the next is moved.
+        return max(adoption.batch_messages, min(LARGE_BATCH, adoption.ahead // 2))
 
     def _undo(self, error: FinishRefused) -> float:
         if self._rehearse:  # The search for the job at fault did not help, so move jobs one at a time.
@@ -282,7 +348,7 @@ class Mover:
         longest, longest_if_slow = MAX_IDLE_PAUSE_S, MAX_SLOW_POLL_PAUSE_S
         if self._head_start.on and self._mode.share:
             longest, longest_if_slow = RENEW_INTERVAL_S, self._head_start.longest_pause_s(self._idle_poll_s)
-        self._pause = min(self._pause * 2, longest) * random.uniform(0.8, 1.0)
+        self._pause = min(max(self._pause, MIN_PAUSE_S) * 2, longest) * random.uniform(0.8, 1.0)
         return max(self._pause, min(self._idle_poll_s / IDLE_POLL_FRACTION, longest_if_slow, MAX_SLOW_POLL_PAUSE_S))
 
     def _batches(self) -> tuple[str | None, Batch | None]:
@@ -322,49 +388,55 @@ class Mover:
             if not is_free:  # Its share is being changed.
                 return None, None
             self._check_tables(conn)
-            asked = {"sink": self.adoption.sink, "adoption": self.adoption.name, "most": self.adoption.ahead}
-            row = conn.execute(statement("adopt/transfer/waiting"), asked).fetchone()
-            waiting, paused, share, may_return, shadow = row or (None, None, None, False, False)
-            share = self._share if share is None else share
-            self._mode = MoveMode(share, may_return, shadow, self._is_outbox and share == 100)
-            if waiting is None:
+            (row,) = conn.execute(self._sql.state(conn), {"sink": self.adoption.sink, "adoption": self.adoption.name})
+            state = _State(*row)
+            share = self._share if state.share is None else state.share
+            self._mode = MoveMode(share, state.may_return, state.shadow, self._is_outbox and share == 100)
+            if not state.has_sink:
                 raise ActionRequired(f'sink "{self.adoption.sink}" is not in the database; run: relay apply')
-            self._throttle.detect(conn, self._mode.share)
-            self._is_paused = paused is not None or not share
-            is_full = paused is not None or waiting >= self.adoption.ahead
-            if is_full or not self._mode.share:
+            self._throttle.detect(conn, share)
+            self._is_paused = state.is_paused or not share
+            has_workers = has_native_workers(self.adoption, share)
+            room = 0 if state.is_paused else self._room.left(conn, self.adoption, has_native_workers=has_workers)
+            if not (room and share):
                 self._reservations.return_late(conn, self._mode)
                 self.has_delayed_jobs = False
-                if self._delays.end_late(conn, self._mode.share).jobs:
+                if self._delays.end_late(conn, share).jobs:
                     self._throttle.note_move(conn)
-            if not (self._mode.share or shadow):
+            if not (share or state.shadow):
                 return None, Batch()
-            if is_full:
+            if not room:
                 return None, None
-            limit = min(self._batch_jobs, self.adoption.ahead - waiting)
-            if shadow:
+            limit = min(self._batch_jobs, self._largest_batch(), room)
+            if state.shadow:
                 return None, copy(conn, self.adoption, limit, self._mode)
             if library.drain_first is not None:
                 workers = [name for name, _ in conn.execute(library.statement("workers"), library.values())]
                 if workers:
                     return f"native workers still run ({', '.join(workers[:3])}): {library.drain_first}", None
-            if conn.execute(statement("adopt/transfer/lock_order"), asked).fetchone() != (True,):
+            if not state.has_turn:
                 return None, None
+            if not state.has_head_starts:
+                return None, self._move(conn, limit, Ended(), state)
             reserved = self._reservations.move(conn, self._mode, limit) if with_reserved else None
-            return None, reserved or self._move(conn, limit)
+            return None, reserved or self._move(conn, limit, self._delays.end_for_move(conn, limit), state)
 
-    def _move(self, conn: psycopg.Connection[Any], room: int) -> Batch:
+    def _move(self, conn: psycopg.Connection[Any], room: int, ended: Ended, state: _State) -> Batch:
         """Move up to `room` jobs, in the open transaction of `conn`. Only those without a head start are throttled.
 
         `take` reads `spare` extra rows in case others have locked some, which is most of its cost. So after a full
         batch this first tries with few of them, and tries again with the default number only if that finds no job.
         """
-        ended = self._delays.end_for_move(conn, room)
         self.has_delayed_jobs = ended.more
         limit = min(room, ended.jobs + self._throttle.limit(room, self._last))
         skipped, blocks_keys = self.skip_list.ids(), self._blocks_keys and self._mode.is_outbox
         keys = [*self.skip_list.keys(), *self.adoption.at.keys_left_out()] if blocks_keys else []
-        attempt = partial(move, conn, self.adoption, limit, skipped, self._mode, self._limits, blocked_keys=keys)
+        table = self.adoption.at
+        attempt = partial(
+            move, conn, self.adoption, limit, skipped, self._mode, self._limits, blocked_keys=keys, sql=self._sql,
+            floor=self._current_floor(conn, state),
+            at_once=isinstance(table, Table) and not table.has_side_effects and self._stepwise.is_due(),
+        )  # fmt: skip
         batch = attempt(spare=3 * limit, rehearse=self._rehearse) if self._was_full else Batch()
         if not (batch.moved or batch.skipped):
             batch = attempt(rehearse=self._rehearse)
@@ -377,6 +449,15 @@ class Mover:
             self._throttle.note_move(conn)
         self._was_full, self._rehearse = batch.moved == limit, False
         return batch
+
+    def _current_floor(self, conn: psycopg.Connection[Any], state: _State) -> str | None:
+        # Head starts, native workers and rollbacks all make earlier rows wait again.
+        is_shared = state.has_head_starts or self._head_start.on or self._throttle.rate or self.share < 100
+        if is_shared or state.cutover_version != self._cutover_version:
+            self._cutover_version = state.cutover_version
+            self._floor.forget()
+            return None
+        return self._floor.current(conn, is_busy=self._is_recent(self._moved_at))
 
     def _note_table(self) -> None:
         """Record once that the table feeds the relay, so that it is missed if no relay has its adoption any more."""
@@ -399,8 +480,10 @@ class Mover:
             table_checks.check(conn, self.adoption, thorough=False)
             self._checked = self._database.connections
             self._table_check.restart()
+            self._sql.forget()
         if is_new:
             self._throttle = Throttle(self.adoption)  # Another server, or one that crashed, has other statistics.
+            self._floor.forget()
 
     def _too_many(self) -> str:
         return (

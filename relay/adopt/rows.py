@@ -6,7 +6,7 @@ import hashlib
 import json
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
-from uuid import UUID, uuid5
+from uuid import UUID
 
 import psycopg
 from psycopg.sql import SQL, Composable, Composed, Identifier, Literal
@@ -21,6 +21,9 @@ NAMESPACE: Final = UUID("5c0a5a1e-4b0f-5e0e-9b0c-6f1d0f6f7a11")
 """The UUID namespace of adopted jobs' message ids."""
 LAYOUT_KEY: Final = "tableoid"
 """The key of a saved row that holds its table's oid and its columns' numbers. No column can have this name."""
+_WITH_VARIANT: Final = dict(zip("0123456789abcdef", "89ab" * 4, strict=True))
+"""Sets the two variant bits in the 17th digit of a UUID."""
+_as_json: Final = json.JSONEncoder().encode
 
 
 class RowFacts(NamedTuple):
@@ -60,9 +63,7 @@ def read_facts(
     if not ids:
         return {}
     library: Library = adoption.at
-    columns = library.installed.get(library.table, {})
-    times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
-    facts = SQL(statement("adopt/rows/row_facts")).format(times=_each(times), stay_if=_each(adoption.stay_if))
+    facts = SQL(statement("adopt/rows/row_facts")).format(**fact_values(adoption, "j"))
     rows = conn.execute(read_statement(library, facts), {**library.values(), "ids": ids, "save": True})
 
     def by_id(name: str) -> dict[str, str | None]:
@@ -72,34 +73,65 @@ def read_facts(
 
     own, written = by_id("message_ids"), by_id("created_at") if with_created_at else {}
     return {
-        job_id: RowFacts(
-            found[0], adoption.stay_if[int(found[1]) - 1] if found[1] else None, own.get(job_id), written.get(job_id)
-        )
+        job_id: facts_of(adoption, found[0], found[1], own.get(job_id), written.get(job_id))
         for job_id, found in rows
         if found is not None
     }
 
 
-def _each(columns: Sequence[str]) -> Composable:
-    return SQL(", ").join(SQL(statement("adopt/rows/row_text")).format(column=identifier(name)) for name in columns)
+def fact_values(adoption: AdoptionSettings, alias: str) -> dict[str, Composable]:
+    """Return the SQL for the `times` and `stays_by` of the row `alias`."""
+    columns = adoption.at.installed.get(adoption.at.table, {})
+    times = [name for name, type_name in sorted(columns.items()) if type_name.startswith("timestamp")]
+
+    def texts(names: Sequence[str]) -> Composable:
+        return COMMA.join(SQL(statement("adopt/rows/row_text")).format(column=identifier(alias, one)) for one in names)
+
+    only_commas = Literal("," * (len(times) - 1))
+    return {
+        "times": SQL(statement("adopt/rows/times")).format(columns=texts(times), only_commas=only_commas),
+        "stays_by": SQL(statement("adopt/rows/stays_by")).format(columns=texts(adoption.stay_if)),
+    }
 
 
-def message_id(database: str, library: Library, job: Job, facts: RowFacts) -> UUID:
-    """Return a job's own message id as a UUID, or else derive one from its table, id, content and timestamps.
+def facts_of(
+    adoption: AdoptionSettings, times: str, stays_by: str | None, own_id: str | None, created_at: str | None
+) -> RowFacts:
+    """Build `RowFacts` from a statement's values, in which `stays_by` is a position in `stay_if`."""
+    return RowFacts(times, stays_by and adoption.stay_if[int(stays_by) - 1], own_id, created_at)
+
+
+class MessageIds:
+    """Gives each job its own message id, or else derives one from its table, id, content and timestamps.
 
     A job that moves twice gets the same message id. A new job that reuses a lost job's id, after a failover or a
-    restore, gets another one.
+    restore, gets another one. A derived id is the version 5 UUID of a JSON array of those values. This class hashes the
+    array's constant start only once, because `uuid5` and `json.dumps` would take a quarter of a mover's time.
 
     Args:
         database: the database's name. Two databases that send to one broker may have the same tables.
     """
-    if facts.message_id:
-        try:
-            return UUID(facts.message_id)
-        except ValueError:
-            return uuid5(NAMESPACE, json.dumps([database, *library.table, facts.message_id]))
-    body = hashlib.blake2b(job.body, digest_size=16).hexdigest()
-    return uuid5(NAMESPACE, json.dumps([database, library.name, *library.table, job.id, job.kind, body, facts.times]))
+
+    def __init__(self, database: str, library: Library) -> None:
+        self._own_start, self._derived_start = (
+            hashlib.sha1(NAMESPACE.bytes + json.dumps(start).removesuffix("]").encode(), usedforsecurity=False)
+            for start in ([database, *library.table], [database, library.name, *library.table])
+        )
+
+    def hex_of(self, job: Job, facts: RowFacts) -> str:
+        """Return the job's message id as 32 hexadecimal digits."""
+        if facts.message_id:
+            try:
+                return UUID(facts.message_id).hex
+            except ValueError:
+                name, rest = self._own_start.copy(), f", {_as_json(facts.message_id)}]"
+        else:
+            body = hashlib.blake2b(job.body, digest_size=16).hexdigest()
+            name = self._derived_start.copy()
+            rest = f', {_as_json(job.id)}, {_as_json(job.kind)}, "{body}", {_as_json(facts.times)}]'
+        name.update(rest.encode())
+        digits = name.hexdigest()
+        return f"{digits[:12]}5{digits[13:16]}{_WITH_VARIANT[digits[16]]}{digits[17:32]}"
 
 
 class Column(NamedTuple):
@@ -137,16 +169,15 @@ class Column(NamedTuple):
         )
 
 
-def save_statement(conn: psycopg.Connection[Any], library: Library, *, needed: bool) -> Composed:
-    """Return the statement that selects the id of each job in `ids`, and its whole row as JSON for a rollback.
+def save_statement(library: Library, columns: Sequence[Column]) -> Composed:
+    """Return the statement that selects the id of each job in `ids`, and its `columns` as JSON for a rollback.
 
-    If `needed` is false, the statement selects null in place of the row.
+    Without columns, the statement selects null in place of the row.
     """
     saved: Composable = SQL("null::json")
-    if needed:
-        columns = [one for one in saved_columns(conn, library) if one.is_written]
+    if columns := [one for one in columns if one.is_written]:
         names, texts = COMMA.join(one.label for one in columns), COMMA.join(one.text() for one in columns)
-        layout = f"{columns[0].table_id}:{','.join(str(one.number) for one in columns)}" if columns else ""
+        layout = f"{columns[0].table_id}:{','.join(str(one.number) for one in columns)}"
         saved = SQL(statement("adopt/rows/row")).format(
             names=names, texts=texts, finished_by=library.finishing_transaction(), layout=Literal(layout)
         )

@@ -39,6 +39,8 @@ class Throttle:
         schema, table = adoption.at.table
         self.rate: int | None = None
         """The current limit in jobs per second, not counting jobs with a head start; None: no limit."""
+        self.is_alone = False
+        """True if no native workers run. False if they do, or if that is unknown."""
         self._name = adoption.name
         self._shared_rate = adoption.shared_rate or None
         self._has_workers = adoption.native_workers != "none"
@@ -67,6 +69,7 @@ class Throttle:
                 statement("adopt/throttle/unreported"), {"relations": self._relations}
             )
         they_run = time.monotonic() < self._quiet_at if share == 100 else share > 0
+        self.is_alone = share == 100 and not they_run and (bool(self._relations) or not self._has_workers)
         self._set_rate(self._shared_rate if they_run else None)
 
     def note_move(self, conn: psycopg.Connection[Any]) -> None:

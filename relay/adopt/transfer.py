@@ -15,13 +15,15 @@ from uuid import UUID
 import psycopg
 from psycopg import errors as pg
 from psycopg.adapt import Buffer, Loader
-from psycopg.rows import dict_row
-from psycopg.sql import SQL, Composed
+from psycopg.rows import tuple_row
+from psycopg.sql import Composed
 
+from relay.adopt.batch_sql import BatchSql, reading
 from relay.adopt.jobs import Content, Job, Untranslatable, raw
+from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
-from relay.adopt.rows import UNREAD, RowFacts, message_id, read_facts, save_statement
+from relay.adopt.rows import UNREAD, MessageIds, RowFacts, facts_of, read_facts, saved_columns
 from relay.basics.statements import statement
 from relay.claims.claim import REFUSED
 from relay.config.adoptions import AdoptionSettings
@@ -66,9 +68,14 @@ class Move(NamedTuple):
 
     job: Job
     content: Content
-    message_id: UUID
+    hex_id: str
+    """The message id as 32 hexadecimal digits."""
     created_at: str | None = None
     """The message's `created_at` as text. None is the time of the move."""
+
+    @property
+    def message_id(self) -> UUID:
+        return UUID(self.hex_id)
 
 
 class _Unrouted(Exception):
@@ -107,6 +114,10 @@ class FinishRefused(Exception):
     """Marking a batch as done in the native table failed because of one job's data. Which job is not known."""
 
 
+class BatchRefused(Exception):
+    """A batch could not be written and finished in one statement. Separate statements will show the cause."""
+
+
 class LenientText(Loader):
     """Loads text with invalid UTF-8 as surrogates. A database with the encoding SQL_ASCII stores any bytes."""
 
@@ -125,6 +136,9 @@ def move(
     *,
     rehearse: bool = False,
     blocked_keys: Sequence[str] = (),
+    sql: BatchSql | None = None,
+    floor: str | None = None,
+    at_once: bool = False,
 ) -> Batch:
     """Move up to `limit` jobs to the outbox, and finish them in the native table, in the open transaction of `conn`.
 
@@ -135,38 +149,51 @@ def move(
         spare: the number of extra jobs to read, in case others have locked those at the head of the queue.
         rehearse: first find the jobs that the database refuses to finish, and skip them. This is expensive.
         blocked_keys: the keys whose jobs must not pass one of `staying`. Only a table of your own takes them.
+        sql: the adoption's statements, if the caller keeps them.
+        floor: the lower bound of the scan; see `relay.adopt.scan_floor`.
+        at_once: write and finish in one statement, without a savepoint. Only for a custom table without triggers.
 
     Raises:
-        psycopg.Error, FinishRefused: the caller must roll the transaction back.
+        psycopg.Error, FinishRefused, BatchRefused: the caller must roll the transaction back.
         ActionRequired: the library's statement did not finish one row for each job. The caller must roll back too.
     """
     library: Library = adoption.at
-    asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": mode.share}
-    jobs = list(take(conn, adoption, {**asked, "blocked_keys": list(blocked_keys)}))
-    readable = list(filter(None, (job if isinstance(job, Job) else job.remains for job in jobs)))
+    sql = sql or BatchSql(adoption)
+    asked = {"limit": limit, "spare": spare, "staying": list(staying), "share": mode.share, "floor": floor}
+    asked |= {"blocked_keys": list(blocked_keys), **_take_settings(adoption)}
+    rows = _read_rows(conn, adoption, sql.take(conn, has_floor=floor is not None), asked)
+    jobs = list(_jobs_of(adoption, rows))
     # In a cut-over of jobs, the gates and the ramp measure the time since the move.
     is_dated = mode.is_outbox or not mode.may_return
-    facts = read_facts(conn, adoption, [job.id for job in readable], with_created_at=is_dated)
-    planned = [plan_move(conn, adoption, job, facts.get(job.id, UNREAD), mode, limits) for job in jobs]
+    if isinstance(library, Table):
+        facts = {row[0]: facts_of(adoption, row[-4], row[-3], row[-2], row[-1] if is_dated else None) for row in rows}
+    else:
+        readable = [job.id for job in jobs if isinstance(job, Job) or job.remains]
+        facts = read_facts(conn, adoption, readable, with_created_at=is_dated)
+    ids = MessageIds(conn.info.dbname, library)
+    planned = [plan_move(ids, adoption, job, facts.get(job.id, UNREAD), mode, limits) for job in jobs]
     batch = Batch(skipped=[one for one in planned if isinstance(one, SkippedJob)])
     moves = [one for one in planned if isinstance(one, Move)]
     if rehearse and moves:
-        refused = {one.id: one for one in _unfinishable(conn, library, [one.job for one in moves])}
+        refused = {one.id: one for one in _unfinishable(conn, library, sql, [one.job for one in moves])}
         batch.skipped += refused.values()
         moves = [one for one in moves if one.job.id not in refused]
-    left = dict(write(conn, adoption, moves, mode))
-    batch.skipped += [_skipped(one.job, left[one.message_id]) for one in moves if one.message_id in left]
-    done = [one.job for one in moves if one.message_id not in left]
-    if done:
+    if at_once and moves:
+        _write_and_finish(conn, adoption, moves, mode, sql)
+    elif left := dict(write(conn, adoption, moves, mode, sql)):
+        batch.skipped += [_skipped(one.job, left[one.message_id]) for one in moves if one.message_id in left]
+        moves = [one for one in moves if one.message_id not in left]
+    done = [one.job for one in moves]
+    if done and not at_once:
         # Not in a savepoint: a rollback recognizes the finished rows by the id of this transaction.
-        _finish(conn, library, done)
+        _finish(conn, library, sql, done)
     batch.moved = len(done)
     batch.reserved = sum(job.reserved for job in done)
     return batch
 
 
 def plan_move(
-    conn: psycopg.Connection[Any],
+    ids: MessageIds,
     adoption: AdoptionSettings,
     found: Job | SkippedJob,
     facts: RowFacts,
@@ -188,7 +215,7 @@ def plan_move(
         job, content = job._replace(run_at=None), _refused(adoption, job, content.reason)
     elif limits and not mode.is_outbox and (reason := limits.refusal(content, message_headers(adoption, job, content))):
         return _skipped(job, reason)
-    return Move(job, content, message_id(conn.info.dbname, adoption.at, job, facts), facts.created_at)
+    return Move(job, content, ids.hex_of(job, facts), facts.created_at)
 
 
 def _refused(adoption: AdoptionSettings, job: Job, reason: str) -> Content:
@@ -213,9 +240,12 @@ def take(
     Args:
         asked: the statement's parameters `limit`, `spare`, `staying` and `share`, and optionally `blocked_keys`.
     """
+    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **_take_settings(adoption)})
+
+
+def _take_settings(adoption: AdoptionSettings) -> dict[str, Any]:
     # Statements of released plug-ins may name `lead`: the number of first jobs to leave out.
-    configured = {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
-    return read_jobs(conn, adoption, adoption.at.statement("take"), {**asked, **configured})
+    return {"scheduled": adoption.scheduled == "now", "bytes": adoption.batch_bytes, "lead": 0}
 
 
 def read_jobs(
@@ -226,21 +256,30 @@ def read_jobs(
     A job with a missing or oversized body, or invalid headers, is yielded as a `SkippedJob`. Once the bodies exceed
     `asked["bytes"]` in total, further jobs are left out; the first job never is.
     """
-    cursor = conn.cursor(row_factory=dict_row)
-    cursor.adapters.register_loader("text", LenientText)
+    yield from _jobs_of(adoption, _read_rows(conn, adoption, reading(jobs), asked))
+
+
+def _read_rows(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, query: Composed | bytes, asked: Mapping[str, Any]
+) -> list[tuple[Any, ...]]:
+    """Run a `reading` statement. Each row has the fields of `Job`, the size of its body, and possibly its facts."""
+    cursor = conn.cursor(row_factory=tuple_row)
+    if conn.info.parameter_status("server_encoding") == "SQL_ASCII":
+        cursor.adapters.register_loader("text", LenientText)
     ours = {"adoption": adoption.name, "head_start": adoption.head_start, "message_bytes": adoption.message_bytes}
-    query = SQL(statement("adopt/transfer/take")).format(
-        take=jobs, ends=SQL(statement("adopt/cutover/head_start/ends"))
-    )
-    cursor.execute(query, {**adoption.at.values(), **filters(adoption), **ours, **asked})
-    for row in cursor.fetchall():
-        size, body = row.pop("size"), row.pop("body")
-        if body is not None:
-            yield job_of(row, body)
-        elif problem := size_problem(adoption, size):
-            empty = job_of(row, b"") if size is None else None
+    return cursor.execute(query, {**adoption.at.values(), **filters(adoption), **ours, **asked}).fetchall()
+
+
+def _jobs_of(adoption: AdoptionSettings, rows: Sequence[tuple[Any, ...]]) -> Iterator[Job | SkippedJob]:
+    fields, body_at = len(Job._fields), Job._fields.index("body")
+    for row in rows:
+        if row[body_at] is not None:
+            yield _job(row[:fields])
+        elif problem := size_problem(adoption, size := row[fields]):
+            read = Job._make(row[:fields])
+            empty = _job(read._replace(body=b"")) if size is None else None
             remains = empty.remains if isinstance(empty, SkippedJob) else empty
-            yield SkippedJob(row["id"], row["kind"] or "", problem, row["key"], remains)
+            yield SkippedJob(read.id, read.kind or "", problem, read.key, remains)
 
 
 def size_problem(adoption: AdoptionSettings, size: int | None) -> str | None:
@@ -286,36 +325,42 @@ def content_of(adoption: AdoptionSettings, job: Job) -> Content | SkippedJob:
 
 def job_of(row: Mapping[str, Any], body: bytes | str) -> Job | SkippedJob:
     """Build a `Job` from a row's columns and its `body`, or skip it if its headers are not a JSON object."""
+    return _job(Job(**{**row, "body": body}))
+
+
+def _job(read: Sequence[Any]) -> Job | SkippedJob:
+    """Do the work of `job_of` for the values of the fields of `Job`, as the database has returned them."""
+    job_id, queue, kind, body, key, run_at, attempts, max_attempts, priority, text, reserved = read
     data = body.encode("utf-8", "surrogateescape") if isinstance(body, str) else bytes(body)
     try:
-        headers = {} if row["headers"] in (None, "", "null") else json.loads(row["headers"])
+        headers: Any = {} if text in (None, "", "null") else json.loads(text)
     except (ValueError, RecursionError):
         headers = None
-    job = Job(**{**row, "kind": row["kind"] or "", "body": data, "headers": headers, "attempts": row["attempts"] or 0})
+    job = Job(job_id, queue, kind or "", data, key, run_at, attempts or 0, max_attempts, priority, headers, reserved)
     if isinstance(headers, dict):
         return job
-    remains = job._replace(headers={"native_headers": row["headers"]})
+    remains = job._replace(headers={"native_headers": text})
     return SkippedJob(job.id, job.kind, "its headers are not a JSON object", job.key, remains)
 
 
-def _unfinishable(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> list[SkippedJob]:
+def _unfinishable(conn: psycopg.Connection[Any], library: Library, sql: BatchSql, jobs: list[Job]) -> list[SkippedJob]:
     def rehearse(part: list[Job]) -> None:
         with conn.transaction(force_rollback=True):
-            _finish(conn, library, part)
+            _finish(conn, library, sql, part)
 
     refused = bisect_batch(jobs, rehearse, lambda error: isinstance(error, FinishRefused)).refused
     return [_skipped(job, f"{UNFINISHABLE}: {error}") for job, error in refused]
 
 
-def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) -> None:
+def _finish(conn: psycopg.Connection[Any], library: Library, sql: BatchSql, jobs: list[Job]) -> None:
     ids, delayed = [job.id for job in jobs], [job.id for job in jobs if job.reserved]
     conn.execute(statement("adopt/transfer/enter_schema"), {"schema": library.table[0]})
     finished = 0
     try:
         if delayed and library.has("undelay"):
-            conn.execute(library.statement("undelay"), {**library.values(), "ids": delayed})
+            conn.execute(sql.of_library(conn, "undelay"), {**library.values(), "ids": delayed})
         for name in library.finishing():
-            finished = conn.execute(library.statement(name), {**library.values(), "ids": ids}).rowcount
+            finished = conn.execute(sql.of_library(conn, name), {**library.values(), "ids": ids}).rowcount
         conn.execute(statement("adopt/transfer/check_now"), prepare=False)
     except (*JOB_ERRORS, pg.RaiseException) as error:
         raise FinishRefused(error_summary(error)) from error
@@ -328,14 +373,18 @@ def _finish(conn: psycopg.Connection[Any], library: Library, jobs: list[Job]) ->
         )
     if library.has("unfinished"):
         conn.execute(statement("adopt/transfer/leave_schema"))
-        if conn.execute(library.statement("unfinished"), {**library.values(), "ids": ids}).fetchone() != (0,):
+        if conn.execute(sql.of_library(conn, "unfinished"), {**library.values(), "ids": ids}).fetchone() != (0,):
             raise ActionRequired(
                 f"expected done to end the wait of jobs in {table}, got jobs that still wait; nothing was moved"
             )
 
 
 def write(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, moves: list[Move], mode: MoveMode
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    moves: list[Move],
+    mode: MoveMode,
+    sql: BatchSql | None = None,
 ) -> Iterator[tuple[UUID, str]]:
     """Insert the messages into the outbox, and yield the message id and the reason of each one that was left out.
 
@@ -347,7 +396,7 @@ def write(
         """Write the messages that a route matches, and return the message ids of the others."""
         try:
             with conn.transaction():
-                if unrouted := _insert(conn, adoption, part, mode):
+                if unrouted := {one for (one,) in _insert(conn, adoption, part, mode, sql or BatchSql(adoption))}:
                     raise _Unrouted(unrouted)
         except _Unrouted as error:
             routed = [one for one in part if one.message_id not in error.message_ids]
@@ -366,31 +415,49 @@ def is_job_error(error: Exception) -> bool:
     return isinstance(error, JOB_ERRORS)
 
 
+def _write_and_finish(
+    conn: psycopg.Connection[Any], adoption: AdoptionSettings, moves: Sequence[Move], mode: MoveMode, sql: BatchSql
+) -> None:
+    """Insert the messages and finish their jobs in one statement. Raises `BatchRefused` unless all goes well."""
+    try:
+        ((finished, still_waiting),) = _insert(conn, adoption, moves, mode, sql, and_finish=True)
+    except (*JOB_ERRORS, psycopg.ProgrammingError, psycopg.NotSupportedError) as error:
+        raise BatchRefused from error
+    if still_waiting or not finished == len(moves) == len({one.job.id for one in moves}):
+        raise BatchRefused
+
+
 def _insert(
-    conn: psycopg.Connection[Any], adoption: AdoptionSettings, moves: Sequence[Move], mode: MoveMode
-) -> set[UUID]:
-    columns: dict[str, Any] = {
+    conn: psycopg.Connection[Any],
+    adoption: AdoptionSettings,
+    moves: Sequence[Move],
+    mode: MoveMode,
+    sql: BatchSql,
+    *,
+    and_finish: bool = False,
+) -> psycopg.Cursor[Any]:
+    library: Library = adoption.at
+    # One JSON text is several times as quick to build as an array for each column.
+    rows = [
+        (
+            content.kind, content.key, message_headers(adoption, job, content), hex_id, job.run_at,
+            min(max(job.attempts, 0), MAX_ATTEMPTS), job.max_attempts, library.priority_of(job), created_at,
+        )
+        for job, content, hex_id, created_at in moves
+    ]  # fmt: skip
+    bodies, saves = [one.content.body for one in moves], mode.may_return and not mode.shadow
+    asked = {
         "sink": adoption.sink,
-        "kind": [one.content.kind for one in moves],
-        "key": [one.content.key for one in moves],
+        "rows": json.dumps(rows, ensure_ascii=False, check_circular=False),
         "payload": [one.content.payload for one in moves],
-        "body": [one.content.body for one in moves],
-        "headers": [_headers(adoption, one) for one in moves],
-        "message_id": [one.message_id for one in moves],
-        "run_at": [one.job.run_at for one in moves],
-        "attempts": [min(max(one.job.attempts, 0), MAX_ATTEMPTS) for one in moves],
-        "max_attempts": [one.job.max_attempts for one in moves],
-        "priority": [adoption.at.priority_of(one.job) for one in moves],
-        "created_at": [one.created_at for one in moves],
-        "ids": [one.job.id for one in moves],
+        "body": None if bodies.count(None) == len(bodies) else bodies,
+        "ids": [one.job.id for one in moves] if saves else [],
         "adoption": adoption.name,
         "ledger": mode.may_return,
-        "save": mode.may_return and not mode.shadow,
+        "save": saves,
     }
-    insert = SQL(statement("adopt/transfer/insert")).format(
-        save=save_statement(conn, adoption.at, needed=columns["save"])
-    )
-    return {message_id for (message_id,) in conn.execute(insert, columns)}
+    query = sql.insert(conn, saved_columns(conn, library) if saves else (), and_finish=and_finish)
+    return conn.execute(query, {**library.values(), **asked})
 
 
 def message_headers(adoption: AdoptionSettings, job: Job, content: Content) -> dict[str, Any]:
@@ -399,15 +466,14 @@ def message_headers(adoption: AdoptionSettings, job: Job, content: Content) -> d
 
     Later ones override earlier ones. The job's own headers that begin with "relay." are dropped.
     """
-    queue = {} if job.queue is None else {"queue": job.queue}
-    ours = {"adopted_from": adoption.name, "native_id": job.id, **attempt_headers(job.attempts, job.max_attempts)}
     # Headers that begin with "relay." are instructions to sinks, which a job may not give.
-    own = {name: value for name, value in job.headers.items() if not name.startswith("relay.")}
-    return {**own, **queue, **content.headers, **ours}
-
-
-def _headers(adoption: AdoptionSettings, one: Move) -> str:
-    return json.dumps(message_headers(adoption, one.job, one.content), ensure_ascii=False)
+    headers = {name: one for name, one in job.headers.items() if not name.startswith("relay.")} if job.headers else {}
+    if job.queue is not None:
+        headers["queue"] = job.queue
+    headers.update(content.headers, adopted_from=adoption.name, native_id=job.id)
+    if job.attempts or job.max_attempts:
+        headers.update(attempt_headers(job.attempts, job.max_attempts))
+    return headers
 
 
 def error_summary(error: BaseException) -> str:

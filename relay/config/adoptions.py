@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel, Field, SerializeAsAny
 
@@ -18,6 +18,8 @@ from sinks.quantities import Seconds
 
 Identifier = Annotated[str, Field(min_length=1, max_length=63)]
 Text = Annotated[str, Field(min_length=1)]
+AHEAD_WITHOUT_WORKERS: Final = 100_000
+"""The default of `ahead` for an outbox. A sink can work around a slow key only with the messages that it can see."""
 
 
 class AdoptKeys(Frozen):
@@ -42,9 +44,11 @@ class AdoptKeys(Frozen):
     sink: str | None = None
     """The sink that gets the jobs. By default, the routes choose. An adoption with a cut-over requires this key."""
     ahead: Count = 1000
-    """The most jobs of this adoption that may wait in the outbox.
+    """The maximum number of this adoption's jobs that may wait in the outbox for their sink. With `native_workers =
+    "none"`, the default is 100,000.
 
-    Jobs that wait for their scheduled time do not count.
+    Scheduled jobs do not count. Jobs that wait for a retry, a key, a destination or a hold count only while native
+    workers can run the others: at a share below 100%, or if they `"remain"`.
     """
     scheduled: Literal["due", "now"] = "due"
     """When a scheduled job moves: when it is due, or at once. Either way, the job keeps its time."""
@@ -68,7 +72,9 @@ class AdoptKeys(Frozen):
     Jobs with a head start do not count. 0 means no limit.
     """
     batch_messages: Count = 200
-    """The most jobs that one transaction moves."""
+    """The maximum number of jobs that one transaction moves. If you do not set it, batches grow to 2,000 jobs while no
+    native workers run.
+    """
     batch_bytes: Size = 4 * 2**20
     """The most bytes that one transaction moves."""
     message_bytes: Size = 64 * 2**20
@@ -178,7 +184,10 @@ def read_adoption(sources: Sources, name: str) -> AdoptionSettings | None:
     except BadOption as error:
         sources.problem((*path, error.name), error.expected)
         return None
-    return AdoptionSettings(**keys.model_dump(by_alias=True), name=name, options=options, at=at, cutover=cutover)
+    given = keys.model_dump(by_alias=True, exclude_unset=True)
+    if keys.native_workers == "none":
+        given.setdefault("ahead", AHEAD_WITHOUT_WORKERS)
+    return AdoptionSettings(**given, name=name, options=options, at=at, cutover=cutover)
 
 
 def default_adoption(library: str) -> AdoptionSettings:

@@ -1,16 +1,20 @@
 -- Reads jobs' rows by id: for their message ids, for stay_if, and to save them for a rollback.
 
 -- name: row_facts
--- An array for the row j: its timestamps as text, and the position of the first column of stay_if that has a value. A row without
--- timestamps gets the server's start time, which differs after a failover. concat calls no cast, which the owner of a column's
--- type could define.
-array[coalesce(case when array_to_string(array[{times}]::text[], '') <> '' then array_to_string(array[{times}]::text[], ',') end,
-               pg_postmaster_start_time()::text),
-      (select min(c.nth)::text from unnest(array[{stay_if}]::text[]) with ordinality as c (value, nth)
-        where c.value not in ('', 'f', '{{}}', '[]', 'null'))]
+array[{times}, {stays_by}]
+
+-- name: times
+-- A row's timestamps as text. A row without timestamps gets the server's start time, which differs after a failover.
+coalesce(nullif(array_to_string(array[{columns}]::text[], ','), {only_commas}), pg_postmaster_start_time()::text)
+
+-- name: stays_by
+-- The position of the first column of stay_if that has a value.
+(select min(c.nth)::text from unnest(array[{columns}]::text[]) with ordinality as c (value, nth)
+  where c.value not in ('', 'f', '{{}}', '[]', 'null'))
 
 -- name: row_text
-concat(j.{column})
+-- concat calls no cast, which the owner of a column's type could define.
+concat({column})
 
 -- name: columns
 -- The columns of a table, each with whether an insert and an update may set it, and with "json" or "jsonb" if it has that type.

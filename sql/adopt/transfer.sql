@@ -15,35 +15,46 @@ select pg_try_advisory_xact_lock_shared(hashtext('relay cutover of ' || %(adopti
        case when current_setting('idle_in_transaction_session_timeout') = '0'
             then set_config('idle_in_transaction_session_timeout', '30s', true) end
 
+-- name: state
+-- The fields of `_State` in relay/adopt/mover.py. This needs a snapshot from after `begin` has taken its lock.
+select exists (select from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s),
+       exists (select from relay.sinks s where s.name = %(sink)s and (s.resharding or s.paused_reason is not null)),
+       c.share, c.adoption is not null and c.finished_at is null, c.shadow is true, c.changed_at::text,
+       ({adopt/transfer/lock_order}),
+       {has_head_starts}
+  from (select) one
+  left join relay.cutovers c on c.adoption = %(adoption)s
+
+-- name: has_head_starts
+exists (select from relay.reserved_jobs r where r.adoption = %(adoption)s)
+or exists (select from relay.delayed_jobs d where d.adoption = %(adoption)s)
+
 -- name: waiting
--- Returns the number of the adoption's waiting messages, the sink's pause reason, and the state of the cut-over. Ready, claimed,
--- parked and retrying messages count; scheduled ones do not. Each scan reads at most 10 times `most` rows; if other messages fill
--- that, the result is `most`, so no more jobs move. Null: the sink has not been applied.
-with given as materialized (
-  select array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s) as sinks
-), looked as (
-  select count(*) as messages, count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s) as adopted
-    from (select w.headers from relay.outbox w
-           where w.sink = any ((select sinks from given)::text[]) and w.run_at is null limit %(most)s * 10) o
-  union all
-  select count(*), count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s)
-    from (select w.headers from relay.outbox w
-           where w.sink = any ((select sinks from given)::text[]) and w.run_at = 'infinity' limit %(most)s * 10) o
-  union all
-  select 0, count(*) filter (where o.last_error is not null and o.headers ->> 'adopted_from' = %(adoption)s)
-    from (select w.headers, w.last_error from relay.outbox w
-           where w.run_at < 'infinity' order by w.run_at limit %(most)s * 10) o
-)
-select case when cardinality(given.sinks) > 0
-            then greatest(sum(looked.adopted), max(case when looked.messages >= %(most)s * 10 then %(most)s end))::bigint
-       end as waiting,
-       (select case when s.resharding then 'halted' else s.paused_reason end
-          from relay.sinks s where s.name = %(sink)s) as paused,
-       (select c.share from relay.cutovers c where c.adoption = %(adoption)s) as share,
-       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.finished_at is null) as may_return,
-       exists (select from relay.cutovers c where c.adoption = %(adoption)s and c.shadow) as shadow
-  from looked cross join given
- group by given.sinks
+-- For each sink that the adoption can feed: the number of the adoption's ready and claimed messages, and of all messages that were
+-- read. No index finds an adoption's messages, so this reads the newest of each shard, which include those of the last batches.
+select counted.*
+  from relay.sinks s
+ cross join lateral (
+       select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
+         from (select newest.headers
+                 from ({floors/shards}) slice
+                cross join lateral (select w.headers from relay.outbox w
+                                     where w.sink = s.name and w.shard = slice.shard and w.run_at is null and w.id > slice.after
+                                     order by w.id desc limit %(most)s::bigint + %(others)s) newest
+                limit %(most)s::bigint + 10 * %(others)s::bigint) o) counted
+ where s.name = %(sink)s or %(sink)s::text is null and s.name in (select r.sink from relay.routes r)
+
+-- name: parked
+-- Like `waiting`, in one row, for the messages that are parked or wait for a retry.
+select count(*) filter (where o.headers ->> 'adopted_from' = %(adoption)s), count(*)
+  from ((select w.headers from relay.outbox w
+          where w.sink = any (array(select s.name from relay.sinks s where %(sink)s::text is null or s.name = %(sink)s))
+            and w.run_at = 'infinity'
+          limit %(most)s::bigint + 10 * %(others)s::bigint)
+        union all
+        (select case when w.last_error is not null then w.headers end from relay.outbox w
+          where w.run_at >= {floors/due_from} and w.run_at < 'infinity'
+          order by w.run_at limit %(most)s::bigint + %(others)s)) o
 
 -- name: lock_order
 -- Returns whether this relay may move jobs now. If a sink keeps order, only one relay may: a second one would skip the locked
@@ -66,13 +77,13 @@ with taken as materialized (
 select n.id, n.queue, n.kind,
        case when n.size <= %(message_bytes)s and (n.nth = 1 or n.bytes <= %(bytes)s) then n.body end as body,
        n.key, case when n.run_at > clock_timestamp() and not n.reserved then n.run_at::text end as run_at,
-       n.attempts, n.max_attempts, n.priority, n.headers, n.size,
-       n.reserved and n.run_at > now() as reserved
+       n.attempts, n.max_attempts, n.priority, n.headers,
+       n.reserved and n.run_at > now() as reserved, n.size {fact_names}
   from numbered n
  order by n.nth
 
 -- name: insert
--- Inserts the messages in order, and returns those that no route matched. Attempts carry over; a job without a higher limit of
+-- Inserts the messages in order. `rows` has a JSON array for each, without its content. Attempts carry over; a job without a higher limit of
 -- its own gets the sink's max_attempts on top. During a cut-over the batch is recorded in relay.moves, and each message keeps its
 -- native row. The rows are looked up in a JSON object, so that no plan can be quadratic.
 with saved as materialized (
@@ -82,24 +93,40 @@ with saved as materialized (
 ), inserted as (
   insert into relay.outbox (sink, kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority,
                             created_at, native)
-  select %(sink)s::text, m.kind, m.key, m.payload::json, m.body, m.headers::jsonb, m.message_id, m.run_at::timestamptz,
+  select %(sink)s::text, m.kind, m.key, given.payload::json, given.body, m.headers, m.message_id, m.run_at::timestamptz,
          m.attempts,
          case when m.max_attempts > m.attempts then m.max_attempts
               when m.attempts > 0
               then m.attempts + coalesce((select s.max_attempts from relay.sinks s where s.name = %(sink)s), 20) end,
          m.priority, coalesce(m.created_at::timestamptz, clock_timestamp()), ((select jobs from saved) ->> m.native_id)::json
-    from unnest(%(kind)s::text[], %(key)s::text[], %(payload)b::text[], %(body)s::bytea[], %(headers)b::text[],
-                %(message_id)s::uuid[], %(run_at)s::text[], %(attempts)s::integer[], %(max_attempts)s::integer[],
-                %(priority)s::text[], %(created_at)s::text[], %(ids)s::text[])
-           with ordinality
-           as m(kind, key, payload, body, headers, message_id, run_at, attempts, max_attempts, priority, created_at, native_id, nth)
-   order by m.nth
+    from rows from (jsonb_array_elements(%(rows)s::text::jsonb), unnest(%(payload)b::text[]), unnest(%(body)b::bytea[]))
+           with ordinality as given (r, payload, body, nth)
+   cross join lateral (
+         select r ->> 0, r ->> 1, r -> 2, (r ->> 3)::uuid, r ->> 4, (r ->> 5)::integer, (r ->> 6)::integer, r ->> 7, r ->> 8,
+                r -> 2 ->> 'native_id'
+         ) as m (kind, key, headers, message_id, run_at, attempts, max_attempts, priority, created_at, native_id)
+   order by given.nth
   returning id, message_id, sink, headers ->> 'native_id' as native_id
 ), noted as (
   insert into relay.moves (adoption, ids, native_ids)
   select %(adoption)s, array_agg(i.id), array_agg(i.native_id) from inserted i where %(ledger)s having count(*) > 0
 )
+{result}
+
+-- name: unrouted
 select i.message_id from inserted i where i.sink = 'unrouted'
+
+-- name: and_finish
+-- The `result` of `insert` that also finishes the jobs. It returns the numbers of changed rows, and of those that still wait.
+, finished as (
+{finish}
+  returning {waits} as waits
+)
+select count(*), count(*) filter (where f.waits) from finished f
+
+-- name: ids_if_routed
+-- The messages are inserted first, because the table's statistics count even a change that is rolled back. See throttle.py.
+array(select i.native_id from inserted i where not exists ({adopt/transfer/unrouted}))
 
 -- name: check_now
 -- At the commit, a deferred constraint would fail the whole batch, and nothing would show which job it refuses.

@@ -22,6 +22,8 @@ from relay.runtime.timers import Interval
 
 RENEW_INTERVAL_S: Final = 0.25
 """Seconds between renewals of a head start. Also the usual pause between a mover's polls while it has one."""
+MAX_GIVEN_BACK: Final = 10_000
+"""The maximum number of jobs that a stopping mover locks to end their delays. Other delays pass by themselves."""
 
 
 class HeadStart:
@@ -108,5 +110,5 @@ class HeadStart:
 
     def give_all_back(self, conn: psycopg.Connection[Any]) -> int:
         """Do the work of `give_back` for the jobs that the mover would take next."""
-        asked = {"limit": self._adoption.ahead, "spare": 0, "staying": [], "share": 100}
+        asked = {"limit": min(self._adoption.ahead, MAX_GIVEN_BACK), "spare": 0, "staying": [], "share": 100}
         return self.give_back(conn, [job.id for job in take(conn, self._adoption, asked)])

@@ -56,7 +56,7 @@ def copy(conn: psycopg.Connection[Any], adoption: AdoptionSettings, limit: int, 
         if not isinstance(content, SkippedJob):
             # An id of its own: a broker must not take the real job for a duplicate of its copy.
             copies.append(
-                Move(job._replace(run_at=None), content._replace(headers={**content.headers, **mark}), uuid4())
+                Move(job._replace(run_at=None), content._replace(headers={**content.headers, **mark}), uuid4().hex)
             )
     list(write(conn, adoption, copies, mode))
     conn.execute(statement("adopt/cutover/shadow/delete"), {**asked, "copies": rows})

@@ -14,13 +14,14 @@ from relay.adopt.jobs import Content, Job, Untranslatable, raw
 from relay.adopt.library import HeadStartMethod, Library, Place, Tables, TimeColumn, identifier, is_due
 from relay.adopt.own_table import failing_rows
 from relay.adopt.own_table.catalog import Definition, read_definition
-from relay.adopt.own_table.checks import Checks, wrong_types
+from relay.adopt.own_table.checks import NUMBERS, TIMES, Checks, wrong_types
 from relay.adopt.own_table.delay_column import DelayColumn, find_deferred_check, find_delay_column
 from relay.adopt.own_table.failing_rows import FailingRow
-from relay.adopt.own_table.fragments import LOCAL, Fragments, literal_array, part
+from relay.adopt.own_table.fragments import LOCAL, TRUE, Fragments, literal_array, part
 from relay.adopt.own_table.options import Expression, Source, columns_of
 from relay.adopt.own_table.options import TableOptions as TableOptions  # noqa: PLC0414 - its released name
 from relay.adopt.own_table.versions import next_version, version_columns
+from relay.adopt.own_table.write_order import find_write_order
 from relay.basics.statements import statement
 from relay.database.failures import is_row_error
 from sinks.base import BadOption
@@ -57,17 +58,25 @@ class Table(Library):
         options.check()
         self._column_types: Mapping[str, str] = {}
         self._expression_types: Mapping[Source, str] = {}
-        self._rounds_time = False
+        self._rounds_time = self._has_json_body = False
         self._delay: DelayColumn | str = "the table has not been read"
         self._deferred_check: str | None = None
         self.failing: Sequence[FailingRow] | None = None
         """The rows that statements leave out; None while no expression fails. See `Fragments.failing`."""
         self.definition: Definition | None = None
+        self.order_doubt: str | None = None
+        """Why a key's rows may not move in the order in which they were written; None if they do."""
+        self.floor_column: str | None = None
+        """The order column for which a mover can keep a floor; None if there is none. See `relay.adopt.scan_floor`."""
+        self.has_side_effects = True
+        """True if finishing a job can run a trigger or a rule."""
+        self._sorted = options
+        """The options, with the default `order` that suits the table."""
 
     @property
     def sql(self) -> Fragments:
         failing = self.failing
-        return Fragments(self.options, self._types, None if failing is None else [one.name for one in failing])
+        return Fragments(self._sorted, self._types, None if failing is None else [one.name for one in failing])
 
     @property
     def delay_column(self) -> DelayColumn | None:
@@ -104,6 +113,7 @@ class Table(Library):
         if refused:
             return refused
         self._expression_types = types
+        self._has_json_body = self._types.get(self.options.body) in ("json", "jsonb")
         if not self.sql.id_columns():
             return ["id: expected SQL that names a column, got none"]
         plain = Checks(conn, self.table, Fragments(self.options, self._types))
@@ -111,7 +121,29 @@ class Table(Library):
         if not wrong:
             self._delay = find_delay_column(conn, self.table, plain.sql)
             self._deferred_check = find_deferred_check(conn, self.table)
+            self._choose_order()
+            asked = {"schema": self.table[0], "table": self.table[1]}
+            found = conn.execute(statement("adopt/libraries/table/has_side_effects"), asked)
+            self.has_side_effects = found.fetchone() != (False,)
         return wrong
+
+    def _choose_order(self) -> None:
+        given, definition = self.options, self.definition
+        if definition is None:
+            return
+        if given.key:
+            order, self.order_doubt = find_write_order(definition, given)
+            self._sorted = given.model_copy(update={"order": order})
+        ascending = [one for one, is_falling in self._sorted.sorting.items() if isinstance(one, str) and not is_falling]
+        growing = (one for one in ascending if one not in (given.priority, given.key) and definition.is_table)
+        self.floor_column = next((one for one in growing if self._types.get(one) in (*NUMBERS, *TIMES)), None)
+
+    def above_floor(self) -> Composable:
+        """Return the condition that a row's `floor_column` is at least the parameter `floor`."""
+        if (column := self.floor_column) is None:
+            return TRUE
+        above = SQL(statement("adopt/scan_floor/above"))
+        return above.format(column=identifier("t", column), type=SQL(self.sql.id_type(column)))
 
     def hazards(self, conn: psycopg.Connection[Any], filters: Mapping[str, Any]) -> list[str]:
         if self._expression_types:
@@ -255,11 +287,11 @@ class Table(Library):
         given = self.options
         if isinstance(given.body, Expression) and _WHOLE_ROW.search(given.body.sql):
             return []
-        used = set(given.left_behind).union(*(columns_of(source) for _, source in given.sources()))
+        used = set(given.left_behind).union(*(columns_of(source) for _, source in self._sorted.sources()))
         return [name for name in self._column_types if name not in used]
 
     def translate(self, job: Job) -> Content | Untranslatable:
-        content = raw(job)
+        content = raw(job, is_json=self._has_json_body)
         if isinstance(content, Untranslatable):
             return Untranslatable(f'{content.reason}; otherwise = "raw" would send it as bytes')
         return content
@@ -274,6 +306,9 @@ class Table(Library):
         return {
             **dict.fromkeys(("jobs", "stored"), identifier(*self.table)),
             **names,
+            **dict.fromkeys(("facts", "fact_names"), SQL("")),
+            "above_floor": TRUE,
+            "due_soon": self._due_soon(),
             "is_noted": is_noted,
             "is_due": is_due("t", self.time_column()),
             "has_keys": SQL("true" if self.options.key else "false"),
@@ -281,6 +316,14 @@ class Table(Library):
             "failing_reasons": literal_array([one.reason for one in failing]),
             **self._blocking(names["key"]),
         }
+
+    def _due_soon(self) -> Composable:
+        """Return an upper bound of `run_at` at which an index scan can stop, so that it skips the scheduled jobs."""
+        name = self.options.run_at
+        column = self.definition.columns.get(name) if self.definition and isinstance(name, str) else None
+        if column is None or not column.not_null:
+            return TRUE
+        return part("due_soon_local" if column.type == LOCAL else "due_soon", identifier("t", column.name))
 
     def _blocking(self, key: Composable) -> Mapping[str, Composable]:
         """Return the SQL with which a failing row keeps its key and its place, although no expression is evaluated."""
@@ -291,7 +334,7 @@ class Table(Library):
             is_failing = part("is_failing", sql.row_name(), failing=names)
             key = part("key_of_failing", sql.row_name(), key=key, failing=names, keys=literal_array([*keys.values()]))
         # If an expression gives the order, the row's place is unknown, so it blocks all jobs of its key.
-        is_computed = any(isinstance(one, Expression) for one in self.options.sorting)
+        is_computed = any(isinstance(one, Expression) for one in self._sorted.sorting)
         is_unplaced = is_failing if is_computed else SQL("false")
         return {"candidates": sql.candidates(), "is_failing": is_failing, "any_key": key, "is_unplaced": is_unplaced}
 

@@ -96,7 +96,11 @@ class TableOptions(LibraryOptions):
     time_zone: Annotated[str, Field(min_length=1)] | None = None
     """The time zone of the columns of type `timestamp without time zone`."""
     order: tuple[Source, ...] = ()
-    """The columns that give the order in which jobs move, with "-" before a descending one. Default: `run_at`, `id`."""
+    """The columns that give the order in which jobs move, with "-" before a descending one.
+
+    The default is `run_at`, and then `id`. With a `key`, a sequence column takes the place of `id`. If the table has
+    none, the creation time comes before `id`.
+    """
     done: Literal["delete"] | dict[Column, Annotated[Scalar | Expression, _expecting("a value")]] = "delete"
     """What happens to the row of a moved job.
 

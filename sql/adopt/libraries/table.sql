@@ -5,9 +5,9 @@
 -- Safe beside workers that claim with "for update skip locked", or with an update that checks the state: both lock the row. The
 -- configuration defines which rows wait, and their order. A job with a noted delay first gets its own time back.
   select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-         {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
+         {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {facts}
     from {jobs} t
-   where {waiting}
+   where {waiting} and {above_floor} and {due_soon}
      and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
@@ -27,12 +27,13 @@ with ahead as materialized (
                  bool_or(not {not_staying} or {is_failing}) over (partition by {any_key} order by not {is_unplaced}, {order})
                    as is_blocked
             from {jobs} t
-           where {candidates} and (({waiting}) or {is_failing}) and {any_key} = any (%(blocked_keys)s::text[])) a
+           where cardinality(%(blocked_keys)s::text[]) > 0
+             and {candidates} and (({waiting}) or {is_failing}) and {any_key} = any (%(blocked_keys)s::text[])) a
    where not a.is_blocked
 ), first as materialized (
   select {id_parts}, {key} as key
     from {jobs} t
-   where {waiting}
+   where {waiting} and {above_floor} and {due_soon}
      and ({due} or {is_due} and not (%(scheduled)s and {is_noted}))
      and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
      and (%(kinds)s::text[] is null or {kind} like any (%(kinds)s::text[]))
@@ -41,7 +42,7 @@ with ahead as materialized (
      and ({key} is null
           or ({key} <> all (%(blocked_keys)s::text[]) or {id} in (select a.id from ahead a))
              and {key} <> all (array(select {key} from {stored} t
-                                      where {running} and {key} is not null and {is_noted} is not true)))
+                                      where {running} and {above_floor} and {key} is not null and {is_noted} is not true)))
    order by {order}
    limit %(limit)s + %(spare)s  -- others may hold the first ones
 ), locked as materialized (
@@ -51,10 +52,10 @@ with ahead as materialized (
     left join lateral (
       select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
              {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers,
-             ({waiting}) and ({due} or {is_due}) as waits
+             ({waiting}) and ({due} or {is_due}) as waits {facts}
         from {jobs} t where {same_id} offset 0 for update skip locked) j on true
 )
-select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers
+select l.id, l.queue, l.kind, l.body, l.key, l.run_at, l.attempts, l.max_attempts, l.priority, l.headers {fact_names}
   from (select l.*, array_agg(l.of_key) filter (where l.waits is not true) over (rows unbounded preceding) as held
           from locked l) l
  where l.waits and (l.key = any (l.held)) is not true
@@ -70,7 +71,7 @@ with unfinished as materialized (
    limit 1000
 )
 select {id} as id, {queue} as queue, {kind} as kind, {body} as body, {key} as key, {run_at} as run_at,
-       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers
+       {attempts} as attempts, {max_attempts} as max_attempts, {priority} as priority, {headers} as headers {facts}
   from {jobs} t
  where {waiting} and {id} is not null
    and (%(queues)s::text[] is null or {queue} = any (%(queues)s::text[]))
@@ -88,10 +89,26 @@ select j.relay_id as id, {saved} as job
 select {id}, {message_id} from {jobs} t where {among_ids}
 
 -- name: created_at
+select {id}, {adopt/libraries/table/written_at} from {jobs} t where {among_ids}
+
+-- name: written_at
 -- A scheduled job counts from its due time, or it would look late by all the time for which it was scheduled.
-select {id}, case when {created_at} between 'epoch' and now()
-                  then greatest({created_at}, case when {run_at} <= now() then {run_at} end)::text end
-  from {jobs} t where {among_ids}
+case when {created_at} between 'epoch' and now() then greatest({created_at}, case when {run_at} <= now() then {run_at} end)::text end
+
+-- name: facts
+-- Further columns of `take`, which save a mover three statements: the fields of `RowFacts`.
+, {times} as times, {stays_by} as stays_by, {message_id} as message_id, {written_at} as written_at
+
+-- name: fact_names
+, times, stays_by, message_id, written_at
+
+-- name: has_side_effects
+-- Whether an update or a delete can run a trigger or a rule. Deferrable constraints and foreign keys are triggers too.
+select c.relhasrules or c.relkind not in ('r', 'p') or c.relkind = 'r' and c.relhassubclass
+       or exists (select from pg_trigger g
+                   where g.tgrelid = any (c.oid || array(select relid::oid from pg_partition_tree(c.oid))) and g.tgtype & (8 | 16) > 0)
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = %(schema)s and c.relname = %(table)s
 
 -- name: unfinished
 -- A job that still waits after `update` would be sent again and again.

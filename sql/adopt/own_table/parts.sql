@@ -15,6 +15,12 @@ t.{value}
 -- name: digest
 hashtextextended({value}, 0)::text
 
+-- name: due_soon
+{value} <= case when %(scheduled)s then 'infinity' else now() + %(head_start)s * interval '1 s' end
+
+-- name: due_soon_local
+{value} <= case when %(scheduled)s then 'infinity' else now() + %(head_start)s * interval '1 s' end at time zone %(time_zone)s
+
 -- name: empty
 {value} is null
 
