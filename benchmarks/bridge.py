@@ -52,11 +52,12 @@ TARGETS = {
 LAST_WAITING = {
     "events": "select from events where published_at is null order by id desc limit 1",
     "jobs": "select from jobs where status = 'new' order by run_at desc, id desc limit 1",
-    "procrastinate": "select from (select status from procrastinate_jobs order by id desc limit 1) j where status = 'todo'",
+    "procrastinate": "select from (table procrastinate_jobs order by id desc limit 1) j where status = 'todo'",
     "outbox": "select from relay.outbox where sink = 'main' and run_at is null order by shard desc, id desc limit 1",
 }
 ROWS = f"""
-select 'main', floor(random() * 1000)::text, jsonb_build_object('at', %s::float8, 'text', repeat('x', {PAYLOAD_BYTES - 40}))
+select 'main', floor(random() * 1000)::text,
+       jsonb_build_object('at', %s::float8, 'text', repeat('x', {PAYLOAD_BYTES - 40}))
   from generate_series(1, %s)
 """
 BACKLOGS = [

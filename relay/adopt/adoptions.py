@@ -92,11 +92,11 @@ class Adoptions:
         for name, mover in self._movers.items():
             if mover.adoption.at.table[1] in tables or (may_miss_some and name in self._with_trigger):
                 self._with_trigger.add(name)
-                mover.notify(may_miss_some=may_miss_some)
+                mover.sleep.notify(may_miss_some=may_miss_some)
 
     def wake_all(self) -> None:
         for mover in self._movers.values():
-            mover.notify()
+            mover.sleep.notify()
 
     def wait_for_head_starts(self, seconds: float) -> None:
         """Wait for up to `seconds` until the stopping movers have ended their head starts."""

@@ -7,7 +7,6 @@ only one moves jobs at a time.
 
 from __future__ import annotations
 
-import math
 import random
 import threading
 import time
@@ -30,6 +29,7 @@ from relay.adopt.cutover.shadow import copy
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.limits import SinkLimits
+from relay.adopt.pacing import BUSY_PAUSE_S, MIN_PAUSE_S, BatchSize, Sleep
 from relay.adopt.room import Room
 from relay.adopt.scan_floor import ScanFloor
 from relay.adopt.skipped import MAX_SKIPPED, SkipList
@@ -42,18 +42,10 @@ from relay.database.connection import Database
 from relay.database.failures import is_row_error
 from relay.database.scans import NO_FLOORS
 from relay.errors import ActionRequired, DatabaseTooSlow, RelayError
-from relay.runtime.liveness import expect_progress_within
 from relay.runtime.log import log
 from relay.runtime.outage_retries import Backoff
 from relay.runtime.timers import Interval
 
-MIN_PAUSE_S: Final = 0.05
-BUSY_PAUSE_S: Final = 0.004
-"""Minimum seconds between polls while rows arrive so quickly that their writers leave notifications out."""
-BUSY_FOR_S: Final = 1.0
-"""Seconds for which a table counts as busy after a batch, or after its writers have asked for polls."""
-LARGE_BATCH: Final = 2000
-"""The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
 STEPWISE_S: Final = 60.0
 """Seconds for which batches use separate statements, after the database has refused a combined one."""
 MAX_IDLE_PAUSE_S: Final = 2.0
@@ -138,8 +130,7 @@ class Mover:
 
         The next round skips that job.
         """
-        self.notified = threading.Event()
-        """Any thread may set this, to end the pause of an idle mover."""
+        self.sleep = Sleep(wait)
         self.ended = threading.Event()
         """It is set once `run` has left all jobs to native workers and to other relays."""
         has_keys = isinstance(adoption.at, Table) and adoption.at.options.key is not None
@@ -148,30 +139,24 @@ class Mover:
         self._is_outbox = adoption.native_workers == "none" or (adoption.native_workers == "stop" and bool(ordered))
         self._blocks_keys = any(one.after_dead == "block" for one in ordered)
         self.backlog = BacklogWatch(adoption)
-        self._is_noted = False
-        self._database = database
-        self._wait = wait
-        self._moved = moved
+        self._is_noted = self._rehearse = False
+        self._database, self._moved = database, moved
         self._mode = MoveMode(share)
         self._share = share
         self._limits = SinkLimits(sink)
-        self._batch_jobs = adoption.batch_messages
+        self._size = BatchSize(adoption)
         self._room = Room(floors)
         self._sql = BatchSql(adoption)
         self._floor = ScanFloor(adoption, keeps_order=bool(ordered))
-        self._cutover_version: str | None = None
         self._stepwise = Interval(STEPWISE_S)
-        self._moved_at = self._asked_to_poll_at = -math.inf
         self.skip_list = SkipList(adoption.name)
         self._head_start = HeadStart(adoption, database)
         self._reservations = Reservations(adoption, self._limits)
         self._delays = Delays(adoption)
         self._throttle = Throttle(adoption)
         self._last = Batch()
-        self._was_full = False
         self._is_paused = False
         """True if an operator has paused the sink, or has set the share to 0."""
-        self._rehearse = False
         self._backoff = Backoff(0.5, 30.0)
         self._pause = MIN_PAUSE_S
         self._polls_s = deque([0.0], maxlen=2)
@@ -191,40 +176,22 @@ class Mover:
         """The percentage of the jobs that relays took at the last round."""
         return self._mode.share
 
-    def notify(self, *, may_miss_some: bool = False) -> None:
-        """Tell the mover of new rows. With `may_miss_some`, it also polls for a moment. Any thread may call this."""
-        if may_miss_some:
-            self._asked_to_poll_at = time.monotonic()
-        self.notified.set()
-
     def run(self) -> None:
-        was_notified = False
-        while True:
-            self.notified.clear()
+        is_stopping = False
+        while not is_stopping:
+            self.sleep.begin_round()
             pause = self.round()
-            if self.idle and not self.trouble and self._is_recent(min(self._moved_at, self._asked_to_poll_at)):
-                pause = max(BUSY_PAUSE_S, self._idle_poll_s, (time.monotonic() - self._moved_at) / 4)
-                self._pause = MIN_PAUSE_S
-            elif self.idle and not self.trouble:
-                # Any role can notify, so a notification in vain makes the next one wait.
-                least = MIN_PAUSE_S if was_notified else 0.0
-                if self._wait(least):
-                    break
-                expect_progress_within(pause)
-                was_notified, pause = self.notified.wait(max(pause - least, 0.0)), 0.0
+            # Another poll right after a small batch would find nothing, and delay the sink's worker.
+            is_ahead = not pause and self.sleep.must_poll and not self._size.was_full
+            if (self.idle and not self.trouble) or is_ahead:
+                is_stopping = self.sleep.until_rows(pause, self._idle_poll_s)
             else:
-                was_notified = False
-            if self._wait(pause):
-                break
+                is_stopping = self.sleep.wait(pause)
         # If this fails, the head start passes by itself.
         with suppress(RelayError):
             self.leave()
         self.ended.set()
         self._database.close()
-
-    @staticmethod
-    def _is_recent(moment: float) -> bool:
-        return time.monotonic() - moment < BUSY_FOR_S
 
     def leave(self) -> None:
         """End the head start, and give the jobs that have one back to native workers. Raises as `Database` does."""
@@ -270,7 +237,7 @@ class Mover:
         except RelayError as error:
             if isinstance(error, DatabaseTooSlow):
                 # A row that is small on disk can be huge as text.
-                self._batch_jobs = 1
+                self._size.shrink()
             self._set_trouble(table_checks.explain(error, self.adoption.at))
             self.failed = isinstance(error, ActionRequired)
             return self._backoff.next()
@@ -281,15 +248,15 @@ class Mover:
             self.is_blocked = True
             self._pause = min(self._pause * 2, MAX_FULL_PAUSE_S)
             return self._pause
+        return self._after_batch(batch, time.monotonic() - started)
+
+    def _after_batch(self, batch: Batch, took_s: float) -> float:
+        """Account for a committed batch, and return the seconds to wait before the next round."""
         self.is_blocked = False
         self.moved += batch.moved
         self._last = batch
         self._room.add(batch.moved + batch.copied)
-        # Rows beyond `batch_bytes` are locked and measured in vain, so a batch grows only after it was full.
-        if self._was_full or self._batch_jobs < self.adoption.batch_messages:
-            self._batch_jobs = min(2 * self._batch_jobs, self._largest_batch())
-        else:
-            self._batch_jobs = max(batch.moved, self.adoption.batch_messages)
+        self._size.note(batch.moved)
         new = self.skip_list.add(batch.skipped, is_outbox=self._mode.is_outbox)
         self._set_trouble(self._too_many() if batch.skipped and not new else None)
         self.idle = not (batch.moved or batch.copied or new)
@@ -300,9 +267,9 @@ class Mover:
             return self._idle_pause()
         self._pause = BUSY_PAUSE_S
         if batch.moved or batch.copied:
-            self._moved_at = time.monotonic()
+            self.sleep.note_move()
             self._moved()
-        return self._throttle.pause(batch, time.monotonic() - started)
+        return self._throttle.pause(batch, took_s)
 
     def shown(self) -> Mapping[str, Any]:
         """Return the fields that `relay status` shows for this adoption."""
@@ -320,16 +287,9 @@ class Mover:
             **self.backlog.shown(),
         }
 
-    def _largest_batch(self) -> int:
-        adoption = self.adoption
-        if "batch_messages" in adoption.model_fields_set or not self._throttle.is_alone:
-            return adoption.batch_messages
-        # With room for two batches, the sink sends one while the next is moved.
-        return max(adoption.batch_messages, min(LARGE_BATCH, adoption.ahead // 2))
-
     def _undo(self, error: FinishRefused) -> float:
         if self._rehearse:  # The search for the job at fault did not help, so move jobs one at a time.
-            self._batch_jobs = 1
+            self._size.shrink()
             self._set_trouble(f"the database refuses to finish a batch: {error}")
         self.undone, self.idle, self._rehearse = True, False, True
         return MIN_PAUSE_S
@@ -407,7 +367,7 @@ class Mover:
                 return None, Batch()
             if not room:
                 return None, None
-            limit = min(self._batch_jobs, self._largest_batch(), room)
+            limit = min(self._size.limit(is_alone=self._throttle.is_alone), room)
             if state.shadow:
                 return None, copy(conn, self.adoption, limit, self._mode)
             if library.drain_first is not None:
@@ -437,7 +397,7 @@ class Mover:
             floor=self._current_floor(conn, state),
             at_once=isinstance(table, Table) and not table.has_side_effects and self._stepwise.is_due(),
         )  # fmt: skip
-        batch = attempt(spare=3 * limit, rehearse=self._rehearse) if self._was_full else Batch()
+        batch = attempt(spare=3 * limit, rehearse=self._rehearse) if self._size.was_full else Batch()
         if not (batch.moved or batch.skipped):
             batch = attempt(rehearse=self._rehearse)
         if blocks_keys and any(one.key is not None for one in batch.skipped):
@@ -447,17 +407,15 @@ class Mover:
         given_back = self._head_start.give_back(conn, [one.id for one in batch.skipped]) if self.in_cutover else 0
         if batch.moved or ended.jobs or given_back:
             self._throttle.note_move(conn)
-        self._was_full, self._rehearse = batch.moved == limit, False
+        self._size.was_full, self._rehearse = batch.moved == limit, False
         return batch
 
     def _current_floor(self, conn: psycopg.Connection[Any], state: _State) -> str | None:
-        # Head starts, native workers and rollbacks all make earlier rows wait again.
-        is_shared = state.has_head_starts or self._head_start.on or self._throttle.rate or self.share < 100
-        if is_shared or state.cutover_version != self._cutover_version:
-            self._cutover_version = state.cutover_version
+        # Head starts and native workers make earlier rows wait again.
+        if state.has_head_starts or self._head_start.on or self._throttle.rate or self.share < 100:
             self._floor.forget()
             return None
-        return self._floor.current(conn, is_busy=self._is_recent(self._moved_at))
+        return self._floor.current(conn, state.cutover_version, is_busy=self.sleep.is_busy)
 
     def _note_table(self) -> None:
         """Record once that the table feeds the relay, so that it is missed if no relay has its adoption any more."""

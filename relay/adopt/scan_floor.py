@@ -51,25 +51,26 @@ class ScanFloor:
 
     def forget(self) -> None:
         """Scan from the start of the table again."""
-        self._column: str | None = None
+        self._valid_for: tuple[str, str | None] | None = None
         self._floor: str | None = None
         self._horizon: str | None = None
         self._commits = CommitHorizon[str | None](None)
         self._is_cheap = True
         self._raise_timer, self._full_scan = Interval(RAISE_INTERVAL_S), Interval(LONGEST_PAUSE_S)
 
-    def current(self, conn: psycopg.Connection[Any], *, is_busy: bool) -> str | None:
+    def current(self, conn: psycopg.Connection[Any], cutover_version: str | None, *, is_busy: bool) -> str | None:
         """Return the floor as text, or None to scan the whole table. Call this before a batch, in its transaction.
 
         Args:
+            cutover_version: if it has changed, a rollback may have returned rows.
             is_busy: rows have moved lately. An idle table whose scans are cheap is not measured again.
         """
         table = self._adoption.at
         if not isinstance(table, Table) or (column := self._usable_column(table)) is None:
             return None
-        if column != self._column:
+        if (column, cutover_version) != self._valid_for:
             self.forget()
-            self._column, is_busy = column, True
+            self._valid_for, is_busy = (column, cutover_version), True
         if (is_busy or not self._is_cheap) and self._raise_timer.is_due():
             self._raise(conn, table, column)
         return None if self._is_cheap or self._has_nulls else self._floor

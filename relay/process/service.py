@@ -131,14 +131,9 @@ class Service:
         self._supervisor = Supervisor(settings, load, self._context, self._database, only)
         self._watches = Watches(self._supervisor.workers_by_sink, self._supervisor.is_in_database)
         self._wake = self._watches.wake_all
-        self._adoptions = Adoptions(
-            settings,
-            self._context.database,
-            self._context.shutdown.wait,
-            self._wake,
-            only,
-            lambda: self._context.floors(),
-        )  # noqa: PLW0108 - it is set later
+        context = self._context
+        floors = lambda: context.floors()  # noqa: E731, PLW0108 - maintenance replaces that function when it starts
+        self._adoptions = Adoptions(settings, context.database, context.shutdown.wait, self._wake, only, floors)
         self._shutdown = self._context.shutdown
         self._signals: queue.SimpleQueue[int | None] = queue.SimpleQueue()
         """Stop signals, and None for any other: a `get` that a signal interrupts at its time-out never times out."""

@@ -1,0 +1,92 @@
+"""A mover's pace: the size of its batches, and its sleep after it has caught up with its table."""
+
+from __future__ import annotations
+
+import math
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from relay.config.adoptions import AdoptionSettings
+from relay.runtime.liveness import expect_progress_within
+
+LARGE_BATCH: Final = 2000
+"""The default number of jobs per batch while no native workers run, so that nobody waits for their locks."""
+MIN_PAUSE_S: Final = 0.05
+BUSY_PAUSE_S: Final = 0.004
+"""Minimum seconds between polls while rows arrive so quickly that their writers leave notifications out."""
+BUSY_FOR_S: Final = 1.0
+"""Seconds for which a table counts as busy after a batch, or after its writers have asked for polls."""
+
+
+class BatchSize:
+    """The number of jobs that a mover asks for. It doubles after each full batch."""
+
+    def __init__(self, adoption: AdoptionSettings) -> None:
+        self.was_full = False
+        self._jobs = self._usual = self._largest = adoption.batch_messages
+        if "batch_messages" not in adoption.model_fields_set:
+            # With room for two batches, the sink sends one while the next is moved.
+            self._largest = max(self._usual, min(LARGE_BATCH, adoption.ahead // 2))
+
+    def limit(self, *, is_alone: bool) -> int:
+        """Return the size of the next batch. `is_alone` is true if no native workers run."""
+        return self._jobs if is_alone else min(self._jobs, self._usual)
+
+    def shrink(self) -> None:
+        """Start again with single jobs."""
+        self._jobs = 1
+
+    def note(self, moved: int) -> None:
+        # Rows beyond `batch_bytes` are locked and measured in vain, so a large batch that was not full shrinks.
+        self._jobs = min(2 * self._jobs, self._largest if self.was_full else max(moved, self._usual))
+
+
+class Sleep:
+    """Waits for new rows.
+
+    Args:
+        wait: sleeps for the given seconds, and returns True if the process is stopping.
+    """
+
+    def __init__(self, wait: Callable[[float], bool]) -> None:
+        self.wait = wait
+        self._notified = threading.Event()
+        self._was_notified = False
+        self._moved_at = self._asked_to_poll_at = -math.inf
+
+    @property
+    def is_busy(self) -> bool:
+        """True if rows have moved within `BUSY_FOR_S`."""
+        return time.monotonic() - self._moved_at < BUSY_FOR_S
+
+    @property
+    def must_poll(self) -> bool:
+        """True while new rows are likely to come without a notification."""
+        return self.is_busy and time.monotonic() - self._asked_to_poll_at < BUSY_FOR_S
+
+    def notify(self, *, may_miss_some: bool = False) -> None:
+        """End the sleep. `may_miss_some` is true if writers leave notifications out. Any thread may call this."""
+        if may_miss_some:
+            self._asked_to_poll_at = time.monotonic()
+        self._notified.set()
+
+    def begin_round(self) -> None:
+        self._notified.clear()
+
+    def note_move(self) -> None:
+        self._moved_at, self._was_notified = time.monotonic(), False
+
+    def until_rows(self, seconds: float, poll_s: float) -> bool:
+        """Sleep for up to `seconds`, after a poll that took `poll_s`. Return True if the process is stopping."""
+        # Any role can notify, so a notification in vain makes the next one wait.
+        least = MIN_PAUSE_S if self._was_notified else 0.0
+        if self.must_poll:
+            least = max(BUSY_PAUSE_S, poll_s)
+            seconds = min(seconds, (time.monotonic() - self._moved_at) / 4)
+        if self.wait(least):
+            return True
+        expect_progress_within(seconds)
+        self._was_notified = self._notified.wait(max(seconds - least, 0.0))
+        return self.wait(0.0)
