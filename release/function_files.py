@@ -23,6 +23,8 @@ END: Final = "-- End of the generated part.\n"
 RECOMPILE: Final = (
     "-- This fires the trigger that compiles the routes.\nupdate relay.routes set kind = kind where false;\n"
 )
+ALIASES: Final = {"relay.accept_debezium": "relay.capture"}
+"""The second names of trigger functions. Each gets a copy, because one trigger function cannot call another."""
 CATALOG: Final = Path(__file__).with_suffix(".sql").read_bytes()
 
 
@@ -30,7 +32,11 @@ def definitions() -> Iterator[str]:
     """Each function's `create or replace` with its `comment on`, without the comment lines above it."""
     for file in sorted((folder() / "functions").glob("*.sql")):
         for text in re.split(r"(?m)^(?=create (?:or replace )?function )", file.read_text(encoding="utf-8"))[1:]:
-            yield re.sub(r"(\n(--.*)?)+\Z", "\n", text)
+            definition = re.sub(r"(\n(--.*)?)+\Z", "\n", text)
+            yield definition
+            for name, alias in ALIASES.items():
+                if definition.startswith(f"create or replace function {name}("):
+                    yield definition.replace(name, alias)
 
 
 def changed(conn: psycopg.Connection) -> list[str]:

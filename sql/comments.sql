@@ -34,6 +34,7 @@ begin
         ('outbox_tasks', 'Celery: finds a task by its id, to revoke it.'),
         ('outbox_job_ids', 'States of jobs: finds a job by the id that enqueue has returned.'),
         ('outbox_replication', 'Logical replication: the replica identity, until "relay replication finish" drops it.'),
+        ('route_3_skipped', 'Replica sessions: explains why a new message cannot be routed there.'),
         ('route_1_match', 'Every message: checks it, chooses its sinks and its shard, and decides whether to wake a relay.'),
         ('route_2_special', 'Fan-out, deduplication, schedules and notifications: the part of an insert that runs as the owner.'),
         ('check_update', 'Every message: applies the checks of an insert to an update.'),

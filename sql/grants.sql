@@ -47,7 +47,7 @@ begin
     grant execute on function relay.find_job, relay.cancel_job, relay.reschedule_job, relay.has_scheduled_jobs, relay.is_unattended
        to relay_writer;
     grant execute on function relay.job_state, relay.cancel_kind, relay.reschedule_kind to relay_writer;
-    grant execute on function relay.note_source_tables, relay.wake_adoption to relay_writer;
+    grant execute on function relay.note_source_tables, relay.wake_adoption, relay.capture to relay_writer;
     -- Not for relay_consumer: storing a failure writes a message to any sink.
     grant execute on function relay.store_failure, relay.is_key_waiting to relay_writer;
     grant usage on sequence relay.outbox_id_seq to relay_writer;

@@ -38,12 +38,12 @@ CREATE FUNCTION relay.accept_debezium() RETURNS trigger
 declare
   v_options constant jsonb := '{"table.field.event.id": "id", "table.field.event.key": "aggregateid",
     "table.field.event.type": "type", "table.field.event.payload": "payload", "route.by.field": "aggregatetype",
-    "tracing.span.context.field": "tracingspancontext"}';
+    "tracing.span.context.field": "tracingspancontext", "kind": "type", "key": "aggregateid"}';
   v_keyless_tables constant bigint[] := '{}';
   v_present constant text[] := array(
     select a.attname::text from pg_attribute a where a.attrelid = tg_relid and a.attnum > 0 and not a.attisdropped);
   v_names jsonb := '{"id": "id", "aggregateid": "aggregateid", "type": "type", "payload": "payload",
-    "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext"}';
+    "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext", "headers": ""}';
   v_required text[] := '{id,aggregateid,payload}';
   v_argument text;
   v_name text;
@@ -65,9 +65,9 @@ begin
     v_name := coalesce(v_options ->> v_name, v_name);
     if strpos(v_argument, '=') = 0 or not v_names ? v_name then
       raise exception using errcode = 'invalid_parameter_value',
-        message = format('trigger %I on %s: expected arguments like ''aggregateid=COLUMN'', got %L',
+        message = format('trigger %I on %s: expected arguments like ''key=COLUMN'', got %L',
                          tg_name, tg_relid::regclass, v_argument),
-        hint = 'The names are id, aggregatetype, aggregateid, type, payload and tracingspancontext.';
+        hint = 'The names are id, kind (or type), key (or aggregateid), payload, headers, aggregatetype and tracingspancontext.';
     end if;
     v_text := btrim(substr(v_argument, strpos(v_argument, '=') + 1));
     v_names := v_names || jsonb_build_object(v_name, v_text);
@@ -84,7 +84,8 @@ begin
     raise exception using errcode = 'undefined_column',
       message = format('trigger %I on %s: expected a column "%s", got %s',
                        tg_name, tg_relid::regclass, v_names ->> v_name, array_to_string(v_present, ', ')),
-      hint = format('Name the column in the trigger: execute function relay.accept_debezium(''%s=COLUMN'').', v_name);
+      hint = format('Name the column in the trigger: execute function relay.accept_debezium(''%s=COLUMN'').',
+                    case v_name when 'aggregateid' then 'key' when 'type' then 'kind' else v_name end);
   end loop;
 
   -- The other columns are converted without the payload, which may be large, or a text that jsonb does not take.
@@ -118,6 +119,16 @@ begin
   if v_headers ->> 'tracingspancontext' is not null then
     v_headers := relay.read_properties(v_headers ->> 'tracingspancontext') || v_headers;
   end if;
+  v_text := v_columns ->> (v_names ->> 'headers');
+  if v_text not in ('', '[]', 'null') then
+    begin
+      v_headers := v_headers || coalesce((select jsonb_object_agg(h.key, h.value) from jsonb_each(v_text::jsonb) h), '{}');
+    exception
+      -- A value that is not a JSON object must not fail the application's insert.
+      when data_exception then
+        v_headers := v_headers || jsonb_build_object(v_names ->> 'headers', v_text);
+    end;
+  end if;
   v_text := v_columns ->> (v_names ->> 'id');
   if translate(v_text, '-', '') ~* '^([0-9a-f]{32}|\{[0-9a-f]{32}\})$' then
     v_message_id := translate(v_text, '-', '');
@@ -145,7 +156,7 @@ begin
 end
 $_$;
 
-COMMENT ON FUNCTION relay.accept_debezium() IS 'Trigger for a table or view in the layout of Debezium''s outbox event router: makes a message of every new row.';
+COMMENT ON FUNCTION relay.accept_debezium() IS 'Trigger for an outbox table or view of the application: writes a message for every new row.';
 
 CREATE FUNCTION relay.add_attempt(past jsonb, has_failed boolean, attempt bigint, error text, traceback text) RETURNS jsonb
     LANGUAGE plpgsql STABLE
@@ -297,6 +308,133 @@ end
 $$;
 
 COMMENT ON FUNCTION relay.cancel_task(message_id uuid) IS 'Delete the waiting messages of a Celery task, in the caller''s transaction. False: too late, or there are none. Null: this isolation level cannot see new claims.';
+
+CREATE FUNCTION relay.capture() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $_$
+declare
+  v_options constant jsonb := '{"table.field.event.id": "id", "table.field.event.key": "aggregateid",
+    "table.field.event.type": "type", "table.field.event.payload": "payload", "route.by.field": "aggregatetype",
+    "tracing.span.context.field": "tracingspancontext", "kind": "type", "key": "aggregateid"}';
+  v_keyless_tables constant bigint[] := '{}';
+  v_present constant text[] := array(
+    select a.attname::text from pg_attribute a where a.attrelid = tg_relid and a.attnum > 0 and not a.attisdropped);
+  v_names jsonb := '{"id": "id", "aggregateid": "aggregateid", "type": "type", "payload": "payload",
+    "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext", "headers": ""}';
+  v_required text[] := '{id,aggregateid,payload}';
+  v_argument text;
+  v_name text;
+  v_type regtype;
+  v_text text;
+  v_rest record := new;
+  v_columns jsonb;
+  v_headers jsonb;
+  v_payload json;
+  v_body bytea;
+  v_message_id uuid;
+begin
+  if tg_level <> 'ROW' then
+    raise exception using errcode = 'trigger_protocol_violated',
+      message = format('trigger %I on %s: expected "for each row"', tg_name, tg_relid::regclass);
+  end if;
+  foreach v_argument in array coalesce(tg_argv, '{}') loop
+    v_name := regexp_replace(btrim(split_part(v_argument, '=', 1)), '^transforms\.[^.]+\.', '');
+    v_name := coalesce(v_options ->> v_name, v_name);
+    if strpos(v_argument, '=') = 0 or not v_names ? v_name then
+      raise exception using errcode = 'invalid_parameter_value',
+        message = format('trigger %I on %s: expected arguments like ''key=COLUMN'', got %L',
+                         tg_name, tg_relid::regclass, v_argument),
+        hint = 'The names are id, kind (or type), key (or aggregateid), payload, headers, aggregatetype and tracingspancontext.';
+    end if;
+    v_text := btrim(substr(v_argument, strpos(v_argument, '=') + 1));
+    v_names := v_names || jsonb_build_object(v_name, v_text);
+    -- 'NAME=' declares that the table has no such column.
+    v_required := case when v_text = '' and v_name <> 'payload' then array_remove(v_required, v_name) else v_required || v_name end;
+  end loop;
+  if not array[v_names ->> 'type', v_names ->> 'aggregatetype'] && v_present then
+    v_required := v_required || 'type'::text;
+  end if;
+  foreach v_name in array v_required loop
+    continue when v_names ->> v_name = any(v_present);
+    continue when v_name = 'aggregateid' and tg_nargs = 0
+              and hashtextextended(coalesce(pg_partition_root(tg_relid), tg_relid::regclass)::text, 0) = any(v_keyless_tables);
+    raise exception using errcode = 'undefined_column',
+      message = format('trigger %I on %s: expected a column "%s", got %s',
+                       tg_name, tg_relid::regclass, v_names ->> v_name, array_to_string(v_present, ', ')),
+      hint = format('Name the column in the trigger: execute function relay.capture(''%s=COLUMN'').',
+                    case v_name when 'aggregateid' then 'key' when 'type' then 'kind' else v_name end);
+  end loop;
+
+  -- The other columns are converted without the payload, which may be large, or a text that jsonb does not take.
+  if v_names ->> 'payload' = 'payload' then
+    v_type := pg_typeof(new.payload);
+    v_text := new.payload::text;
+    v_rest.payload := null;
+  else
+    execute format('select pg_typeof(($1).%1$I), ($1).%1$I::text', v_names ->> 'payload') into v_type, v_text using new;
+    v_rest := jsonb_populate_record(new, jsonb_build_object(v_names ->> 'payload', null));
+  end if;
+  v_columns := to_jsonb(v_rest);
+  if v_text is null then
+    v_body := '';
+  elsif v_type = 'bytea'::regtype then
+    v_body := v_text::bytea;
+  elsif v_type in ('json'::regtype, 'jsonb'::regtype) then
+    v_payload := v_text;
+  else
+    begin
+      v_payload := v_text;
+    exception
+      when invalid_text_representation then
+        v_body := convert_to(v_text, 'UTF8');
+    end;
+  end if;
+
+  v_headers := v_columns - 'id' - array(select n.value from jsonb_each_text(v_names) n)
+               || jsonb_build_object('aggregatetype', v_columns -> (v_names ->> 'aggregatetype'),
+                                     'tracingspancontext', v_columns -> (v_names ->> 'tracingspancontext'));
+  if v_headers ->> 'tracingspancontext' is not null then
+    v_headers := relay.read_properties(v_headers ->> 'tracingspancontext') || v_headers;
+  end if;
+  v_text := v_columns ->> (v_names ->> 'headers');
+  if v_text not in ('', '[]', 'null') then
+    begin
+      v_headers := v_headers || coalesce((select jsonb_object_agg(h.key, h.value) from jsonb_each(v_text::jsonb) h), '{}');
+    exception
+      -- A value that is not a JSON object must not fail the application's insert.
+      when data_exception then
+        v_headers := v_headers || jsonb_build_object(v_names ->> 'headers', v_text);
+    end;
+  end if;
+  v_text := v_columns ->> (v_names ->> 'id');
+  if translate(v_text, '-', '') ~* '^([0-9a-f]{32}|\{[0-9a-f]{32}\})$' then
+    v_message_id := translate(v_text, '-', '');
+  elsif v_text is not null then
+    -- No message_id is derived from such an id: a sequence gives its numbers out again after a failover.
+    v_headers := v_headers || jsonb_build_object('id', v_text);
+  end if;
+
+  insert into relay.outbox (kind, key, payload, body, headers, message_id)
+  values (coalesce(nullif(v_columns ->> (v_names ->> 'type'), ''), v_headers ->> 'aggregatetype'),
+          v_columns ->> (v_names ->> 'aggregateid'), v_payload, v_body,
+          (select jsonb_object_agg(h.key, h.value) from jsonb_each(v_headers) h where h.value <> 'null'),
+          coalesce(v_message_id, gen_random_uuid()));
+  -- Once in a session. At SERIALIZABLE, two writers that note the table could conflict, so that is left to the relays.
+  if current_setting('relay.noted_' || tg_relid, true) is distinct from 'on'
+     and current_setting('transaction_isolation') <> 'serializable' then
+    if has_function_privilege('relay.note_source_tables()', 'execute') then
+      perform set_config('relay.noted_' || tg_relid, 'on', false) where relay.note_source_tables();
+    end if;
+  end if;
+  if tg_when = 'INSTEAD OF' then
+    return new;
+  end if;
+  return null;
+end
+$_$;
+
+COMMENT ON FUNCTION relay.capture() IS 'Trigger for an outbox table or view of the application: writes a message for every new row.';
 
 CREATE TABLE relay.outbox (
     id bigint NOT NULL,
@@ -2416,6 +2554,21 @@ begin
 end
 $$;
 
+CREATE FUNCTION relay.refuse_skipped_routing() RETURNS trigger
+    LANGUAGE plpgsql
+    SET search_path TO 'pg_catalog', 'pg_temp'
+    AS $$
+begin
+  if current_setting('session_replication_role') = 'replica' then
+    raise exception using errcode = 'not_null_violation',
+      message = 'relay.outbox: cannot route a message while session_replication_role is replica',
+      hint = 'Set it to origin while you write the message. For a trigger on a subscriber, run: '
+             'alter function YOUR_FUNCTION() set session_replication_role = origin';
+  end if;
+  return new;
+end
+$$;
+
 CREATE FUNCTION relay.remember(past text[], last text, next text, attempts integer) RETURNS text[]
     LANGUAGE sql IMMUTABLE PARALLEL SAFE
     RETURN CASE WHEN ((last IS NULL) OR (attempts < 1) OR (NOT (last IS DISTINCT FROM next))) THEN past ELSE (array_append(past, ((('up to attempt '::text || (attempts)::text) || ': '::text) || last)))[GREATEST((COALESCE(cardinality(past), 0) - 18), 1):] END;
@@ -2831,7 +2984,7 @@ COMMENT ON FUNCTION relay.run_schedule(name text, tick text, OUT outcome text, O
 CREATE FUNCTION relay.schema_version() RETURNS integer
     LANGUAGE sql STABLE
     SET search_path TO 'pg_catalog', 'pg_temp'
-    AS $$select 45$$;
+    AS $$select 46$$;
 
 COMMENT ON FUNCTION relay.schema_version() IS 'Number of the newest migration that was applied.';
 
@@ -4800,7 +4953,7 @@ CREATE VIEW relay.triggered_tables AS
                    FROM pg_trigger t
                   WHERE (t.oid = d.objid)
                  OFFSET 0) g)
-          WHERE ((d.refclassid = ('pg_proc'::regclass)::oid) AND (d.refobjid = ('relay.accept_debezium()'::regprocedure)::oid) AND (d.classid = ('pg_trigger'::regclass)::oid))
+          WHERE ((d.refclassid = ('pg_proc'::regclass)::oid) AND (d.classid = ('pg_trigger'::regclass)::oid) AND (d.refobjid = ANY (ARRAY[('relay.capture()'::regprocedure)::oid, ('relay.accept_debezium()'::regprocedure)::oid])))
         ), found(relid, fires) AS (
          SELECT g.tgrelid,
             (g.fires AND (NOT (EXISTS ( SELECT
@@ -4828,7 +4981,7 @@ CREATE VIEW relay.triggered_tables AS
          OFFSET 0) c)
   GROUP BY f.relid, c.name;
 
-COMMENT ON VIEW relay.triggered_tables IS 'The tables and views that have the trigger relay.accept_debezium, or lead to it.';
+COMMENT ON VIEW relay.triggered_tables IS 'The tables and views that have the capture trigger under either name, or lead to it.';
 
 CREATE TABLE relay.withdrawn (
     nth bigint NOT NULL,
@@ -5157,6 +5310,12 @@ COMMENT ON TRIGGER route_1_match ON relay.outbox IS 'Every message: checks it, c
 CREATE TRIGGER route_2_special BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN (((num_nonnulls(new.dedupe_key, new.run_at, new.on_duplicate, new.max_wait, new.claim_token, new.due_at) > 0) OR (new.sink ~~ '%,%'::text))) EXECUTE FUNCTION relay.route_special();
 
 COMMENT ON TRIGGER route_2_special ON relay.outbox IS 'Fan-out, deduplication, schedules and notifications: the part of an insert that runs as the owner.';
+
+CREATE TRIGGER route_3_skipped BEFORE INSERT ON relay.outbox FOR EACH ROW WHEN ((new.shard IS NULL)) EXECUTE FUNCTION relay.refuse_skipped_routing();
+
+ALTER TABLE relay.outbox ENABLE ALWAYS TRIGGER route_3_skipped;
+
+COMMENT ON TRIGGER route_3_skipped ON relay.outbox IS 'Replica sessions: explains why a new message cannot be routed there.';
 
 CREATE TRIGGER stamp_returned AFTER UPDATE OF run_at, due_at, sink, shard ON relay.outbox FOR EACH ROW WHEN (((new.run_at IS NULL) AND ((old.run_at IS NOT NULL) OR (old.sink <> new.sink) OR (old.shard <> new.shard) OR ((old.due_at IS NULL) AND (new.due_at IS NOT NULL))) AND (new.returned_xid IS DISTINCT FROM ((pg_current_xact_id())::text)::bigint))) EXECUTE FUNCTION relay.stamp_returned();
 

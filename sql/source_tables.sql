@@ -67,7 +67,7 @@ delete from relay.source_tables s
 returning s.adoption
 
 -- name: wrong_columns
--- Triggers of relay.accept_debezium with a wrong argument, or whose table lacks a column. The rules are those of that function.
+-- Capture triggers with a wrong argument, or whose table lacks a column. The rules are those of relay.capture().
 with triggers as (
   select g.oid, g.tgname, g.tgrelid, g.tgargs,
          array(select a.attname::text from pg_attribute a
@@ -75,11 +75,13 @@ with triggers as (
     from pg_proc p
     join pg_depend d on d.refclassid = 'pg_proc'::regclass and d.refobjid = p.oid and d.classid = 'pg_trigger'::regclass
    cross join lateral (select * from pg_trigger t where t.oid = d.objid offset 0) g
-   where p.pronamespace = to_regnamespace('relay') and p.proname = 'accept_debezium' and g.tgparentid = 0 and g.tgenabled <> 'D'
-), names (name, option, required) as (
-  values ('id', 'table.field.event.id', true), ('aggregateid', 'table.field.event.key', true),
-         ('type', 'table.field.event.type', false), ('payload', 'table.field.event.payload', true),
-         ('aggregatetype', 'route.by.field', false), ('tracingspancontext', 'tracing.span.context.field', false)
+   where p.pronamespace = to_regnamespace('relay') and p.proname in ('capture', 'accept_debezium')
+     and g.tgparentid = 0 and g.tgenabled <> 'D'
+), names (name, aliases, default_column, required) as (
+  values ('id', '{table.field.event.id}'::text[], 'id', true), ('aggregateid', '{key,table.field.event.key}', 'aggregateid', true),
+         ('type', '{kind,table.field.event.type}', 'type', false), ('payload', '{table.field.event.payload}', 'payload', true),
+         ('aggregatetype', '{route.by.field}', 'aggregatetype', false), ('headers', '{}', '', false),
+         ('tracingspancontext', '{tracing.span.context.field}', 'tracingspancontext', false)
 ), arguments as (
   -- In tgargs each argument ends in a zero byte.
   select t.oid, a.nth, a.text, n.name, btrim(substr(a.text, strpos(a.text, '=') + 1)) as column_name
@@ -89,16 +91,21 @@ with triggers as (
            from regexp_matches(encode(t.tgargs, 'hex'), '((?:[1-9a-f].|0[1-9a-f])*)00', 'g') with ordinality m (found, nth)) a
     left join names n
       on strpos(a.text, '=') > 0
-     and regexp_replace(btrim(split_part(a.text, '=', 1)), '^transforms\.[^.]+\.', '') in (n.name, n.option)
+     and regexp_replace(btrim(split_part(a.text, '=', 1)), '^transforms\.[^.]+\.', '') = any (n.name || n.aliases)
 ), columns as (
-  select t.oid, n.name, coalesce(given.column_name, n.name) as column_name,
-         coalesce(given.column_name, n.name) = any(t.present) as is_present,
+  select t.oid, n.name, coalesce(given.column_name, n.default_column) as column_name,
+         coalesce(given.column_name, n.default_column) = any(t.present) as is_present,
          coalesce(given.column_name <> '' or n.name = 'payload' and given.column_name = '', n.required) as required
     from triggers t cross join names n
     left join lateral (select a.column_name from arguments a where a.oid = t.oid and a.name = n.name order by a.nth desc limit 1) given
       on true
 ), problems as (
   select oid, format('the unknown argument %L', text) as problem from arguments where name is null
+   union all
+  select c.oid, format('the large object "%s" as its payload, of which it sends only the number', c.column_name)
+    from columns c join triggers t using (oid)
+   where c.name = 'payload'
+     and (select a.atttypid from pg_attribute a where a.attrelid = t.tgrelid and a.attname = c.column_name::name) = 'oid'::regtype
    union all
   select c.oid, format('no column "%s"', c.column_name)
     from columns c

@@ -12,7 +12,7 @@ from relay.errors import ActionRequired, UsageError
 
 
 def note_triggers(database: Database) -> None:
-    """Begin to watch the tables that have the trigger `relay.accept_debezium`."""
+    """Begin to watch the tables that have the capture trigger."""
     # Grants that were made by hand may lack this. A relay notes the tables too.
     with suppress(ActionRequired):
         database.query(statement("source_tables/note_triggers"))

@@ -22,7 +22,7 @@ class SourceTable(BaseModel):
     name: str
     """The schema and the table."""
     adoption: str | None = None
-    """None if the table feeds the relay by the trigger `relay.accept_debezium`."""
+    """None if the table feeds the relay by the capture trigger."""
     sink: str | None = None
     """None if the routes choose."""
     backlog: int | None = None
@@ -72,13 +72,13 @@ def read_adopted(database: Database) -> list[SourceTable]:
 
 
 def read_triggered(database: Database) -> Iterator[SourceTable]:
-    """Yield the tables that have or had the trigger `relay.accept_debezium`, as the catalog has them."""
+    """Yield the tables that have or had the capture trigger, as the catalog has them."""
     for name, relid, fires, wrong_columns in database.query(statement("source_tables/triggers")):
         problem: str | None
         if relid is None:
             problem = f"the table is gone{_or_forget(name)}"
         elif fires is None:
-            problem = f"it has lost the trigger relay.accept_debezium; create that again{_or_forget(name)}"
+            problem = f"it has lost the trigger relay.capture (or relay.accept_debezium); recreate it{_or_forget(name)}"
         elif not fires:
             problem = "its trigger does not fire at each insert; enable it, also on each partition"
         else:

@@ -129,7 +129,7 @@ select format('role %s does not exist', name), format('create role %s nologin;',
  where to_regnamespace('relay') is not null and to_regrole(name) is null
 
 -- name: debezium_columns
--- Triggers of relay.accept_debezium with a wrong argument, or whose table lacks a column.
+-- Capture triggers with a wrong argument, or whose table lacks a column.
 select w.problem, null from ({source_tables/wrong_columns}) w order by 1
 
 -- name: trigger_disabled

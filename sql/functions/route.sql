@@ -326,3 +326,19 @@ begin
   return new;
 end
 $$;
+
+-- Explains the NOT NULL violation of a message that relay.route() has not seen. A replicated or restored message has its shard,
+-- and must not be routed again, which is why the other triggers do not fire in a replica session.
+create or replace function relay.refuse_skipped_routing() returns trigger
+language plpgsql set search_path = pg_catalog, pg_temp
+as $$
+begin
+  if current_setting('session_replication_role') = 'replica' then
+    raise exception using errcode = 'not_null_violation',
+      message = 'relay.outbox: cannot route a message while session_replication_role is replica',
+      hint = 'Set it to origin while you write the message. For a trigger on a subscriber, run: '
+             'alter function YOUR_FUNCTION() set session_replication_role = origin';
+  end if;
+  return new;
+end
+$$;

@@ -1,4 +1,4 @@
--- The functions with which applications write messages, and the trigger for Debezium's outbox tables.
+-- The functions with which applications write messages, and the trigger that captures the rows of their own outbox tables.
 
 -- A role may have the privilege to insert only some columns. So this function and relay.enqueue name a column that their first
 -- release lacked only when the caller gives it a value.
@@ -101,9 +101,11 @@ return (
     from regexp_matches(properties, '^[ \t]*([^\s#!=:\\]+)[ \t]*[=:][ \t]*([^\r\n]*)', 'gn') p (found)
 );
 
--- Debezium's outbox tables with other column names. Each argument of the trigger is 'NAME=COLUMN', where NAME is the default
--- name of the column or the connector's option for it. The function runs as the writer, who may have grants of its own: so it
--- needs no new function. sql/source_tables.sql reads the arguments by the same rules.
+-- The capture trigger. One trigger function cannot call another, so `make schema` also generates relay.capture() from this text.
+--
+-- Each argument is 'NAME=COLUMN', where NAME is a field of the message, Debezium's default name of the column, or the connector's
+-- option for it. sql/source_tables.sql reads the arguments by the same rules. The function runs as the writer, who may have
+-- individual grants, so it must not call a new function.
 --
 -- An upgrade from before schema 22 fills in v_keyless_tables. A migration that replaces this function must carry that line over,
 -- as 0043 does.
@@ -113,12 +115,12 @@ as $$
 declare
   v_options constant jsonb := '{"table.field.event.id": "id", "table.field.event.key": "aggregateid",
     "table.field.event.type": "type", "table.field.event.payload": "payload", "route.by.field": "aggregatetype",
-    "tracing.span.context.field": "tracingspancontext"}';
+    "tracing.span.context.field": "tracingspancontext", "kind": "type", "key": "aggregateid"}';
   v_keyless_tables constant bigint[] := '{}';
   v_present constant text[] := array(
     select a.attname::text from pg_attribute a where a.attrelid = tg_relid and a.attnum > 0 and not a.attisdropped);
   v_names jsonb := '{"id": "id", "aggregateid": "aggregateid", "type": "type", "payload": "payload",
-    "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext"}';
+    "aggregatetype": "aggregatetype", "tracingspancontext": "tracingspancontext", "headers": ""}';
   v_required text[] := '{id,aggregateid,payload}';
   v_argument text;
   v_name text;
@@ -140,9 +142,9 @@ begin
     v_name := coalesce(v_options ->> v_name, v_name);
     if strpos(v_argument, '=') = 0 or not v_names ? v_name then
       raise exception using errcode = 'invalid_parameter_value',
-        message = format('trigger %I on %s: expected arguments like ''aggregateid=COLUMN'', got %L',
+        message = format('trigger %I on %s: expected arguments like ''key=COLUMN'', got %L',
                          tg_name, tg_relid::regclass, v_argument),
-        hint = 'The names are id, aggregatetype, aggregateid, type, payload and tracingspancontext.';
+        hint = 'The names are id, kind (or type), key (or aggregateid), payload, headers, aggregatetype and tracingspancontext.';
     end if;
     v_text := btrim(substr(v_argument, strpos(v_argument, '=') + 1));
     v_names := v_names || jsonb_build_object(v_name, v_text);
@@ -159,7 +161,8 @@ begin
     raise exception using errcode = 'undefined_column',
       message = format('trigger %I on %s: expected a column "%s", got %s',
                        tg_name, tg_relid::regclass, v_names ->> v_name, array_to_string(v_present, ', ')),
-      hint = format('Name the column in the trigger: execute function relay.accept_debezium(''%s=COLUMN'').', v_name);
+      hint = format('Name the column in the trigger: execute function relay.accept_debezium(''%s=COLUMN'').',
+                    case v_name when 'aggregateid' then 'key' when 'type' then 'kind' else v_name end);
   end loop;
 
   -- The other columns are converted without the payload, which may be large, or a text that jsonb does not take.
@@ -193,6 +196,16 @@ begin
   if v_headers ->> 'tracingspancontext' is not null then
     v_headers := relay.read_properties(v_headers ->> 'tracingspancontext') || v_headers;
   end if;
+  v_text := v_columns ->> (v_names ->> 'headers');
+  if v_text not in ('', '[]', 'null') then
+    begin
+      v_headers := v_headers || coalesce((select jsonb_object_agg(h.key, h.value) from jsonb_each(v_text::jsonb) h), '{}');
+    exception
+      -- A value that is not a JSON object must not fail the application's insert.
+      when data_exception then
+        v_headers := v_headers || jsonb_build_object(v_names ->> 'headers', v_text);
+    end;
+  end if;
   v_text := v_columns ->> (v_names ->> 'id');
   if translate(v_text, '-', '') ~* '^([0-9a-f]{32}|\{[0-9a-f]{32}\})$' then
     v_message_id := translate(v_text, '-', '');
@@ -220,7 +233,7 @@ begin
 end
 $$;
 comment on function relay.accept_debezium is
-  'Trigger for a table or view in the layout of Debezium''s outbox event router: makes a message of every new row.';
+  'Trigger for an outbox table or view of the application: writes a message for every new row.';
 
 create or replace function relay.is_unattended() returns boolean
 language sql security definer

@@ -17,6 +17,7 @@ from tests.servers.postgres import every_postgres
 pytestmark = every_postgres
 
 ATTACHABLE = {("writer", "relay.accept_debezium"), ("writer", "relay.shadow_job"), ("worker", "relay.shadow_job")}
+ATTACHABLE |= {("writer", "relay.capture")}
 """These run as whoever inserts, so they give nobody a right."""
 ATTACHABLE |= {("writer", "relay.wake_adoption")}  # It only notifies, and reads no row.
 

@@ -31,7 +31,7 @@ PUBLIC_MAY_CALL = {
 }
 PUBLIC_MAY_READ = ("listeners", "notify_budget")
 """Inserts read them. They tell whether relays listen and writers notify, which any role can see by listening too."""
-WRITERS_MAY_ATTACH = {"relay.accept_debezium()", "relay.shadow_job()", "relay.wake_adoption()"}
+WRITERS_MAY_ATTACH = {"relay.capture()", "relay.accept_debezium()", "relay.shadow_job()", "relay.wake_adoption()"}
 WRITERS_MAY_CALL = {
     "relay.cancel(text,text)",
     "relay.cancel_job(text)",
