@@ -59,6 +59,15 @@ select (select c.share from relay.cutovers c where c.adoption = %(adoption)s),
 -- name: names
 select distinct name from relay.source_tables order by name
 
+-- name: with_copies
+-- The source tables that exist: those that are known to the database, and those that only the configuration names so far.
+select distinct n.nspname || '.' || c.relname
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where c.oid in (select t.relid from relay.triggered_tables t)
+    or format('%%I.%%I', n.nspname, c.relname) in (select s.name from relay.source_tables s where s.adoption = '')
+    or n.nspname || '.' || c.relname in (select s.name from relay.source_tables s union all select unnest(%(configured)s::text[]))
+ order by 1
+
 -- name: forget
 delete from relay.source_tables s
  where s.name = %(table)s

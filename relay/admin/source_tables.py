@@ -1,4 +1,4 @@
-"""Changes of the list of source tables, which `relay/telemetry/source_tables.py` watches."""
+"""Reads and changes the list of source tables, which `relay/telemetry/source_tables.py` watches."""
 
 from __future__ import annotations
 
@@ -6,9 +6,11 @@ from contextlib import suppress
 
 from relay.admin import audit
 from relay.basics.statements import statement
+from relay.config.adoptions import usable_adoption
 from relay.config.key_paths import nearest
+from relay.config.sources import Sources
 from relay.database.connection import Database
-from relay.errors import ActionRequired, UsageError
+from relay.errors import ActionRequired, ConfigError, UsageError
 
 
 def note_triggers(database: Database) -> None:
@@ -16,6 +18,21 @@ def note_triggers(database: Database) -> None:
     # Grants that were made by hand may lack this. A relay notes the tables too.
     with suppress(ActionRequired):
         database.query(statement("source_tables/note_triggers"))
+
+
+def tables_with_copies(database: Database, sources: Sources) -> list[str]:
+    """Return the application's tables that may hold sent or unsent messages, even if no relay has read them yet."""
+    configured, unresolved = [], []
+    for name in sources.at("adopt") or ():
+        try:
+            configured.append(".".join(usable_adoption(sources.copy(), name).at.table))
+        except ConfigError:
+            unresolved.append(f"[adopt.{name}]")
+    try:
+        found = [name for (name,) in database.query(statement("source_tables/with_copies"), {"configured": configured})]
+    except ActionRequired:  # Grants that were made by hand may not cover the list.
+        found = configured
+    return [*found, *unresolved]
 
 
 def forget(database: Database, table: str) -> str:

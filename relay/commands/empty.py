@@ -8,6 +8,7 @@ from relay.commands import Globals
 from relay.commands.connection import SCAN_TIMEOUT_S, database_of
 from relay.commands.options import reason
 from relay.commands.output import confirm, print_notice, print_result
+from relay.runtime.terminal import shown
 
 
 @click.command()
@@ -20,12 +21,18 @@ def empty(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
     """Delete all messages from a copy of a database, such as a dump of production on staging.
 
     Run it as the schema's owner, before you start a relay there. Sinks, routes, holds and the audit log stay. So do
-    large payloads in S3, which the original needs, and the jobs in the tables of an adopted library.
+    large payloads in S3, which the original needs, and the rows of source tables, which the command names.
     """
     from relay.admin import empty as work
+    from relay.admin.source_tables import tables_with_copies
 
-    with database_of(options, "relay empty", SCAN_TIMEOUT_S, needs="owner") as (database, _):
+    with database_of(options, "relay empty", SCAN_TIMEOUT_S, needs="owner") as (database, settings):
         found = work.contents(database)
+        if tables := tables_with_copies(database, settings.sources):
+            print_notice(
+                f"Warning: these source tables are not emptied: {shown(', '.join(tables))}. An adoption still sends "
+                "their waiting rows. Delete those, or remove the adoption, before you start a relay."
+            )
         server = database.connection().info
         what = (
             f"{found.pending:,} pending, {found.dead:,} dead and {found.history:,} delivered messages "
@@ -36,4 +43,4 @@ def empty(options: Globals, dry_run: bool, yes: bool, as_json: bool) -> None:
                 confirm(f"Delete {what}? This cannot be undone.")
             work.empty(database, found, print_notice)
     said = f"would delete {what}" if dry_run else f"deleted {what}"
-    print_result(said, found._asdict() | {"dry_run": dry_run}, as_json=as_json)
+    print_result(said, found._asdict() | {"dry_run": dry_run, "source_tables": tables}, as_json=as_json)

@@ -47,11 +47,12 @@ def erase(
 
     Choose them by MESSAGE (a message_id, a jid, or the id of one of its copies), --key or --header; all conditions
     must match. The copies of all sinks are erased, unless you give --sink. The audit log gets neither the key nor the
-    header's value. Brokers and backups keep what they have.
+    header's value. Source tables, brokers and backups keep what they have.
     """
     from relay.admin import audit, erase_search
     from relay.admin import erase as work
     from relay.admin.messages import header_values
+    from relay.admin.source_tables import tables_with_copies
     from relay.admin.stored_payloads import StoredPayloads, open_storages
 
     ids, message_ids = split([*named, *more])
@@ -69,6 +70,11 @@ def erase(
         open_storages(settings, sink) as storages,
     ):
         warn_if_unknown_sink(database, sink)
+        if tables := tables_with_copies(database, settings.sources):
+            print_notice(
+                f"Warning: nothing is erased from these source tables: {shown(', '.join(tables))}. An adoption still "
+                "sends their waiting rows. Delete the matching rows there, and then run this again."
+            )
         selection = erase_search.select(database, wanted, ids, progress)
         payloads = StoredPayloads(storages, database, selection) if storages else None
         unknown = [one for one in applied_sinks(database) if one not in settings.shards and sink in (None, one)]
@@ -107,7 +113,7 @@ def erase(
             f"Warning: pg_stats still has content of {', '.join(statistics)} from before an upgrade: "
             "relay docs guides/erase.md#statistics-from-before-an-upgrade"
         )
-    _show(result, mentions, dry_run=dry_run, as_json=as_json)
+    _show(result, mentions, tables, dry_run=dry_run, as_json=as_json)
     _check_complete(result)
 
 
@@ -147,7 +153,7 @@ def _lines(counts: Counter[tuple[str, Place]]) -> list[str]:
     ]
 
 
-def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: bool) -> None:
+def _show(result: Erasure, mentions: dict[str, int], tables: list[str], *, dry_run: bool, as_json: bool) -> None:
     from relay.admin.erase_search import PLACES
 
     counts = result.erased
@@ -168,6 +174,7 @@ def _show(result: Erasure, mentions: dict[str, int], *, dry_run: bool, as_json: 
                 "keys_blocked": len(result.blocked),
                 "keys_unblocked": len(result.unblocked),
                 "mentions": mentions,
+                "source_tables": tables,
                 "objects": objects,
                 "objects_left": left,
                 "objects_unlabelled": unlabelled,
