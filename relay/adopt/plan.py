@@ -19,13 +19,15 @@ from relay.adopt.inventory import read_inventory
 from relay.adopt.libraries.table import Table
 from relay.adopt.library import Library
 from relay.adopt.obstacles import no_table
+from relay.adopt.own_table.capture import Capture, plan_capture, read_facts
 from relay.adopt.own_table.catalog import read_definition
-from relay.adopt.own_table.contents import draft_contents, draft_id
+from relay.adopt.own_table.contents import draft_contents, draft_id, draft_topic
 from relay.adopt.own_table.discovery import is_queue
 from relay.adopt.own_table.draft import Draft
-from relay.adopt.own_table.outbox import draft_outbox, first_warning
+from relay.adopt.own_table.outbox import IS_CAPTURED, draft_outbox, first_warning
 from relay.adopt.own_table.sample import Sample
 from relay.adopt.own_table.waiting_rows import draft_waiting
+from relay.adopt.own_table.write_order import find_counters, find_write_order
 from relay.adopt.skipped import Skipped
 from relay.adopt.sql_text import names_in
 from relay.adopt.toml_text import escaped, section
@@ -89,6 +91,8 @@ class Plan:
     """The SQL condition to add to the workers' claim; None unless `head_start_by` chooses it."""
     warning: str | None = None
     """What the user must know before reading on."""
+    capture: Capture | None = None
+    """The alternative to adopting an outbox in which no column records the order of writing."""
 
 
 class Planner:
@@ -192,11 +196,13 @@ class Planner:
                 part(draft)
             if draft.is_outbox:
                 draft_outbox(draft)
+        sink = plan_sinks.for_own_table(draft.keys, self._sink_type, self._existing)
+        if template := plan_sinks.topic_template(self._existing, sink):
+            draft_topic(draft, template)
         place = {**({} if table[0] == Table.schema else {"schema": table[0]}), "table": table[1]}
         keys = {key: draft.keys[key] for key in KEY_ORDER if key in draft.keys}
         name = self._free_name("-".join(place.values()))
         self._names.add(name)
-        sink = plan_sinks.for_own_table(keys, self._sink_type, self._existing)
         plan = Plan(name, Table.name, Table.title, ".".join(table), "", [], [], [])
         cutover: dict[str, Any] = {}
         again = "in this draft, add it to relay.toml, and run the plan again"
@@ -214,7 +220,7 @@ class Planner:
                 plan = self._plan(adoption, plan_sinks.stand_in(self._existing, sink, name))
         plan.guesses = {key: draft.guesses[key] for key in keys if key in draft.guesses}
         plan.questions += [*plan_sinks.questions(self._existing, sink, keys), *draft.notes]
-        plan.warning = first_warning(draft) if draft.is_outbox else None
+        plan.warning = plan.warning or first_warning(draft)
         plan.left_behind = keys.get("left_behind", [])
         self._configure(plan, sink, escaped(place), escaped(keys), cutover)
         return plan
@@ -264,9 +270,25 @@ class Planner:
         if adoption.native_workers == "none":
             wake = SQL(statement("adopt/transfer/wake_trigger").strip()).format(jobs=Identifier(*library.table))
             plan.changes.append(f"A new row waits up to 2 s for an idle relay, unless you run: {wake.as_string()};")
-        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in (*library.cautions(), *warnings, *withheld)]
+        doubts = dict.fromkeys([*self._check_order(plan, adoption), *library.cautions(), *warnings, *withheld])
+        plan.questions = [f"{one[0].upper()}{one[1:]}." for one in doubts]
         plan.questions += head_start.questions(adoption)
         return plan
+
+    def _check_order(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
+        """Return any doubt about the order of a custom table, and add the advice on the capture trigger to `plan`."""
+        library = adoption.at
+        if not isinstance(library, Table) or (definition := library.definition) is None:
+            return []
+        with self._database.transaction() as conn:
+            facts = read_facts(conn, library.table)
+        doubt = find_write_order(definition, library.options).doubt
+        if facts.is_captured:
+            plan.warning = IS_CAPTURED
+        elif doubt and adoption.native_workers == "none" and not find_counters(definition, library.options):
+            # With a problem, the settings from which the trigger is derived may be wrong.
+            plan.capture = None if plan.problem else plan_capture(adoption, definition, facts)
+        return [doubt] if doubt else []
 
     def _add_grants(self, plan: Plan, adoption: AdoptionSettings) -> list[str]:
         """Add all that the owner must run, so that a member of relay_worker can take every step, and gets its share.

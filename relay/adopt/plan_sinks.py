@@ -33,6 +33,15 @@ FOR_OWN_TABLES: Final[Mapping[str, Mapping[str, Any]]] = {
     "local": {"handlers": HANDLERS_TO_FILL_IN, "concurrency": 1},
 }
 """The sink types that a plan can draft for a table of your own, with their keys apart from the broker's address."""
+TOPIC_SETTINGS: Final = {
+    "kafka": ("topic", "{kind}"),
+    "redis-stream": ("stream", "{sink}"),
+    "rabbitmq": ("routing_key", "{kind}"),
+    "nats": ("subject", ""),
+    "sns": ("topic", ""),
+    "sqs": ("queue", ""),
+}
+"""The setting that names an event's destination, and its default, by sink type."""
 WITHOUT_LIMIT: Final = {
     "sidekiq": "Sidekiq retries a failed job {retry} times",
     "celery": "Celery retries a failed job only as the task's own options say",
@@ -123,6 +132,16 @@ def questions(existing: Sources, suggested: Mapping[str, Any], keys: Mapping[str
         "After how many attempts do your workers, or their clean-up, give a job up? The table shows no limit. "
         f'Set max_attempts = {{ sql = "N" }}. Otherwise {instead}.'
     ]
+
+
+def topic_template(existing: Sources, suggested: Mapping[str, Any]) -> str | None:
+    """Return the template of the topic that a custom table's events go to; None if its sink is not for events."""
+    sink = _keys_in_use(existing, suggested)
+    if sink["type"] not in TOPIC_SETTINGS or sink.get("envelope") == "celery":
+        return None
+    setting, default = TOPIC_SETTINGS[sink["type"]]
+    is_debezium = sink.get("envelope") == "debezium"
+    return str(sink.get(setting, "outbox.event.{header.aggregatetype}" if is_debezium else default))
 
 
 def _keys_in_use(existing: Sources, suggested: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -81,6 +81,28 @@ def _is_draft(found: Plan) -> bool:
     return found.library == "table" and f"[adopt.{found.name}]" in found.configuration
 
 
+def _capture_lines(found: Plan) -> list[str]:
+    if (capture := found.capture) is None:
+        return []
+    guide = "relay docs guides/existing-outbox.md"
+    cause = "No column records the order of writing, so polling can reorder a key's events."
+    if capture.obstacles:
+        remedy = f"Add a sequence column instead: {guide}#add-a-sequence-column"
+        return [f"{cause} The trigger relay.capture() does not fit:", *capture.obstacles, remedy]
+    compare = ["relay", "compare", found.table, *(f"--column={one}" for one in capture.arguments)]
+    return [
+        f"{cause} Recommended: the trigger relay.capture(), instead of an adoption.",
+        *capture.cautions,
+        f"Configure only the sink and routes to it, and follow {guide}#switch-to-the-capture-trigger",
+        f"With Kafka, check the records first: {shlex.join(compare)}",
+        "The switch, while the sink is paused:",
+        *(f"  {line}" for line in capture.sql.splitlines()),
+        "The rollback, while the poller is stopped:",
+        *(f"  {line}" for line in capture.rollback.splitlines()),
+        f"The rest of this plan is for the alternative, an adoption: {guide}#add-a-sequence-column",
+    ]
+
+
 def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
     version = "" if found.version is None else f", schema version {found.version}"
     waiting = "" if found.waiting is None else f": {counted(found.waiting, 'job')} waiting"
@@ -94,6 +116,7 @@ def _print_plan(found: Plan, *, is_one_of_several: bool) -> None:
         "Before all else": [found.warning] if found.warning else [],
         "Problem": [found.problem] if found.problem else [],
         "Already configured": found.existing,
+        "Order of events": _capture_lines(found),
         "Add to relay.toml": found.configuration.splitlines(),
         "Check": [*(guesses if found.guesses else []), *found.questions],
         "Columns that stay behind": [", ".join(found.left_behind)] if found.left_behind else [],

@@ -81,6 +81,7 @@ def own(conn: psycopg.Connection, text: str, me: str) -> None:
 def test_code_of_a_table_s_owner_runs_as_whoever_inserts(world: World, when: str) -> None:
     """A trigger that ran as its owner would hand that one's rights, maybe a superuser's, to whoever may write."""
     me = world.names["writer"]
+    function = "capture('headers=other')" if when == "after" else "accept_debezium()"
     with world.connect("writer") as conn:
         own(conn, CODE, me)
         for type_, value in VALUES.items():
@@ -102,7 +103,7 @@ def test_code_of_a_table_s_owner_runs_as_whoever_inserts(world: World, when: str
                 if when == "view":
                     target = f"{me}.v"
                     conn.execute(f"create view {target} as select * from {name}".encode())
-                conn.execute(f"{kind.format(target)} for each row execute function relay.accept_debezium()".encode())
+                conn.execute(f"{kind.format(target)} for each row execute function relay.{function}".encode())
                 values = {name: PLAIN.get(name, "'x'") for name in COLUMNS} | {column: value.replace("{me}", me)}
                 sql = f"insert into {target} ({', '.join(values)}) values ({', '.join(values.values())})"
                 # Some of it is no text, no UUID or too much of either.

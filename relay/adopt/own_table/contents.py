@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 
 from relay.adopt.jobs import Parsed
+from relay.adopt.own_table import large_objects
 from relay.adopt.own_table import vocabulary as words
 from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.checks import BODIES, NUMBERS
@@ -41,7 +42,8 @@ def draft_id(draft: Draft) -> None:
 def draft_contents(draft: Draft) -> None:
     """Add the keys about a job's contents to `draft`, and list the columns that remain. Call this last."""
     kind = _kind(draft)
-    if column := draft.take(words.QUEUE, TEXTS):
+    topics = [*draft.matching(words.TOPIC, TEXTS), *draft.matching(words.LIKE_TOPIC if draft.is_outbox else (), TEXTS)]
+    if column := next(draft.taken([*draft.matching(words.QUEUE, TEXTS), *topics]), None):
         draft.set("queue", column.name)
         if not {"state", "failed", "where"} & draft.keys.keys():
             draft.ask("queue", "Does one of the queues keep failed jobs? Then leave it out with where.")
@@ -60,6 +62,30 @@ def draft_contents(draft: Draft) -> None:
         draft.set("left_behind", list(draft.free))
     if useful := [one.name for one in draft.free.values() if _is_useful(one)]:
         draft.ask("left_behind", f"Can consumers do without {', '.join(useful)}? If not, add it to body or headers.")
+
+
+def draft_topic(draft: Draft, template: str) -> None:
+    """Make the column with an event's topic its kind, for a sink that derives the topic from `template`."""
+    keys, topic, kind = draft.keys, draft.column_of("queue"), draft.keys.get("kind")
+    if not (draft.is_outbox or (topic and words.TOPIC.search(words.plain(topic.name)))):
+        return
+    is_kind_topic = isinstance(kind, str) and words.TOPIC.search(words.plain(kind))
+    if topic and kind and kind != topic.name and not is_kind_topic and "{header.queue" not in template:
+        # Consumers still need the event's type, so it becomes a header.
+        if isinstance(kind, str):
+            parts = [_json_object([draft.definition.columns[kind]])]
+            if isinstance(headers := keys.get("headers"), str):
+                parts.append(_own_headers(draft.definition.columns[headers]))
+            elif headers:
+                parts.append(headers["sql"])
+            draft.set("headers", sql(" || ".join(parts)))
+        draft.guesses.pop("kind", None)
+        draft.set("kind", topic.name)
+    source = keys.get("kind") or keys["kind_is"]
+    draft.notes.append(
+        f'Which topic do the events go to today? The sink sends them to "{template}", and their kind is '
+        f"{source if isinstance(source, str) else source['sql']}. If that is wrong, change kind, or add another sink."
+    )
 
 
 def _kind(draft: Draft) -> Column | None:
@@ -121,11 +147,16 @@ def _payload_columns(draft: Draft, own: Sequence[Column]) -> list[Column]:
 
 
 def _body(draft: Draft) -> Column | None:
-    """Draft the key `body`. Returns its column; None if the payload is built from several."""
+    """Draft the key `body`. Returns its column; None if the payload is built from several, or is a large object."""
     own = [one for one in draft.free.values() if _is_useful(one) and one.name not in draft.id_columns]
     named = _payload_columns(draft, own)
+    likely = named[:1] or [one for one in own if words.is_body(one.name) or len(own) == 1]
+    if large := next(draft.taken(filter(draft.sample.has_large_objects, likely)), None):
+        question = f"Is the large object the whole payload, in JSON, and may the relay read it? {large_objects.GUIDE}"
+        draft.set("body", sql(large_objects.content_of(large)), question)
+        return None
     if not named or {words.plain(one.name) for one in named} >= {"args", "kwargs"}:
-        parts = list(draft.taken(named or own))
+        parts = list(draft.taken(one for one in named or own if not draft.sample.has_large_objects(one)))
         draft.set("body", sql(_json_object(parts)), "Is this the payload that your consumers expect?")
         return None
     column = next(draft.taken(named))
@@ -140,6 +171,8 @@ def _body(draft: Draft) -> Column | None:
         draft.set("otherwise", "raw")
     elif column.type not in JSONS and not draft.sample.contents(column):
         draft.ask("body", f'Does {column.name} hold JSON? If not, set otherwise = "raw".')
+        if column.type in TEXTS:
+            draft.ask("body", f"If it is mapped with JPA's @Lob, see {large_objects.GUIDE}")
     return column
 
 
@@ -162,7 +195,8 @@ def _as_json(column: Column, wanted: str) -> str:
 
 
 def _headers(draft: Draft) -> None:
-    column = next(draft.taken(one for one in draft.matching(words.HEADERS, BODIES) if _has_json(draft, one)), None)
+    named = [one for one in draft.matching(words.HEADERS, BODIES) if not draft.sample.has_large_objects(one)]
+    column = next(draft.taken(one for one in named if _has_json(draft, one)), None)
     others = draft.take_all(
         lambda one: _is_useful(one) and words.HEADER.search(words.plain(one.name)) and one.name not in draft.id_columns
     )
@@ -173,10 +207,14 @@ def _headers(draft: Draft) -> None:
         if not others and column.type in JSONS and not has_lists:
             draft.set("headers", column.name)
             return
-        own = _as_json(column, "jsonb")
-        parts.insert(0, f"case jsonb_typeof({own}) when 'object' then {own} else '{{}}' end")
+        parts.insert(0, _own_headers(column))
     if parts:
         draft.set("headers", sql(" || ".join(parts)))
+
+
+def _own_headers(column: Column) -> str:
+    own = _as_json(column, "jsonb")
+    return f"case jsonb_typeof({own}) when 'object' then {own} else '{{}}' end"
 
 
 def _json_object(columns: Sequence[Column]) -> str:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from relay.adopt.own_table import vocabulary as words
 from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.checks import NUMBERS
-from relay.adopt.own_table.draft import MOMENTS, Draft
+from relay.adopt.own_table.draft import MOMENTS, Draft, sql
+from relay.adopt.own_table.options import TableOptions
 from relay.adopt.own_table.sample import condition
+from relay.adopt.own_table.write_order import find_counters, find_write_order
 
 ENOUGH_OVERTAKERS: Final = 5
 """The fewest jobs that must have overtaken others in one direction to prove it."""
@@ -17,16 +19,33 @@ CLEAR_MAJORITY: Final = 10
 
 
 def draft_order(draft: Draft) -> None:
-    """Add the key `order` to `draft`, unless the default is right: the due time, and then the id."""
+    """Add the key `order` to `draft`, unless it is simply the due time and then the id."""
     keys = draft.keys
-    key = "created_at" if "run_at" not in keys and (len(draft.id_columns) > 1 or _has_random_id(draft)) else "run_at"
-    column = draft.column_of(key)
-    order = list(filter(None, [column.name if column else keys.get(key)]))
-    order += [name for name in draft.id_columns if name not in order]
+    order = _write_order(draft) if draft.is_outbox or "key" in keys else _due_order(draft)
     if priority := draft.column_of("priority"):
         order = [*_by_priority(draft, priority), *order]
     if order != [*filter(None, [keys.get("run_at")]), *draft.id_columns]:
         draft.set("order", order)
+
+
+def _write_order(draft: Draft) -> list[Any]:
+    settings = {name: draft.keys.get(name) for name in ("id", "key")}
+    # Unlike its conversion to a timestamp, the column itself can use an index.
+    for name in ("run_at", "created_at"):
+        settings[name] = column.name if (column := draft.column_of(name)) else draft.keys.get(name)
+    options = TableOptions.model_validate(settings)
+    # An outbox's due time usually only spaces out retries.
+    if draft.is_outbox and (counters := find_counters(draft.definition, options)):
+        return counters[:1]
+    return [one if isinstance(one, str) else sql(one.sql) for one in find_write_order(draft.definition, options).order]
+
+
+def _due_order(draft: Draft) -> list[Any]:
+    keys = draft.keys
+    key = "created_at" if "run_at" not in keys and (len(draft.id_columns) > 1 or _has_random_id(draft)) else "run_at"
+    column = draft.column_of(key)
+    order = list(filter(None, [column.name if column else keys.get(key)]))
+    return order + [name for name in draft.id_columns if name not in order]
 
 
 def _has_random_id(draft: Draft) -> bool:

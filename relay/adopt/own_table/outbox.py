@@ -13,12 +13,20 @@ SENDS_BY_ITSELF: Final = (
     "Does the application also send these events by itself, right after the commit? Turn that off before a relay "
     "takes the table, or most events arrive twice."
 )
+MAY_BE_OUTBOX: Final = (
+    "Is this an outbox, whose rows are only sent to a broker? The draft treats it as a job queue. For an outbox, set "
+    f'native_workers = "none", and see {GUIDE}. {SENDS_BY_ITSELF}'
+)
+IS_CAPTURED: Final = "The capture trigger already sends this table's new rows. An adoption can send them a second time."
 _KEY_CANDIDATE: Final = re.compile(r"(aggregate|entity|subject|stream|partition).*|.+(?<!uu)id")
 
 
-def first_warning(draft: Draft) -> str:
+def first_warning(draft: Draft) -> str | None:
     """Return what the user must know before all else: whether the application sends by itself."""
     names = set(map(words.plain, draft.definition.columns))
+    if not draft.is_outbox:
+        has_topic = any(words.TOPIC.search(name) or name in ("aggregateid", "exchange", "routingkey") for name in names)
+        return MAY_BE_OUTBOX if has_topic or not words.JOBS.search(words.plain(draft.table)) else None
     if {"listenerid", "serializedevent"} <= names:
         return (
             "This is the event registry of Spring Modulith. The application sends each event by itself after the "
@@ -45,17 +53,13 @@ def draft_outbox(draft: Draft) -> None:
             f"Which key do the records have today? {where} a field of the headers or the payload. Set key, and order = "
             '"key" in the sink. Without a key, events reach any partition in any order.'
         )
-    # A time is usually that of the transaction's start, which is not the order in which a key's events were written.
-    serials = [one.name for one in draft.definition.columns.values() if (one.default or "").startswith("nextval(")]
-    if serials and "priority" not in draft.keys and (serials[:1] != draft.id_columns or "order" in draft.keys):
-        draft.set("order", serials[:1])
     order = draft.keys.get("order") or [*filter(None, [draft.keys.get("run_at")]), *draft.id_columns]
     by = ", ".join(one if isinstance(one, str) else one["sql"] for one in order)
     draft.notes += [
         "Does the present producer mark or delete every row that it has sent? One that reads the WAL, or keeps its "
         "position elsewhere, does not. Then do that after you stop it, or the relay sends all those rows again.",
-        f"In which order were the events of one key written? They move by {by}. If that can tie within a transaction, "
-        "or can differ from their order, add a bigserial column and name it in order.",
+        f"In which order were the events of one key written? They move by {by}. Polling keeps their order only "
+        "with a column that a sequence fills at the insert. Without one, set key, and the plan offers relay.capture().",
         "Which format do your consumers expect? The draft sends the body as it is. If the present producer wraps it, "
         f"or sets the topic or headers, do the same in SQL. With Kafka, relay compare shows each difference: {GUIDE}",
     ]

@@ -12,6 +12,7 @@ from relay.adopt.jobs import Parsed, Untranslatable, parse
 from relay.adopt.library import identifier
 from relay.adopt.own_table.catalog import Column
 from relay.adopt.own_table.fragments import AND, TRUE, literal_array, part, raw
+from relay.adopt.own_table.large_objects import has_large_objects
 from relay.adopt.transfer import LenientText
 from relay.basics.statements import statement
 
@@ -66,6 +67,9 @@ class Sample:
         """Return some values of a column, each parsed as JSON."""
         values = self._read("contents", column)
         return [parse(one.encode(errors="surrogateescape") if isinstance(one, str) else bytes(one)) for one in values]
+
+    def has_large_objects(self, column: Column) -> bool:
+        return has_large_objects(self._conn, self._table, column)
 
     def frequent(self, column: Column) -> list[str]:
         """Return the most frequent values of a column, as text."""

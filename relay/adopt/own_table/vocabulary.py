@@ -38,11 +38,16 @@ HEADERS: Final = _words("headers metadata meta attributes properties")
 HEADER: Final = re.compile(r"tenant|aggregate|trace|correlation|causation|organi[sz]ation|source|contenttype|.id$")
 MESSAGE_ID: Final = _words("messageid eventid uuid guid idempotencykey")
 QUEUE: Final = _words("queue queuename qname topic destination channelname")
+TOPIC: Final = re.compile(r"(?<!reply)(?<!replyto)(?<!source)topic(name)?$|^destination(name)?$")
+"""Matches a column that says where in a broker an event goes."""
+LIKE_TOPIC: Final = _words("channel routingkey")
 KEY: Final = _words(
     "partitionkey orderingkey messagekey eventkey recordkey aggregateid groupkey messagegroupid streamid key"
 )
-OUTBOX: Final = re.compile(r"outbox|event")
+OUTBOX: Final = re.compile(r"outbox|event|publish(ed)?(messages?)?$|(outgoing|outbound)messages?$")
 """Matches the name of a table of events."""
+JOBS: Final = re.compile(r"job|task")
+"""Matches the name of a table whose rows are run by workers."""
 DEBEZIUMS_COLUMNS: Final = frozenset({"aggregatetype", "aggregateid", "payload"})
 PRIORITY: Final = _words("priority prio")
 RUN_AT: Final = _words(
@@ -148,6 +153,11 @@ def plain(name: str) -> str:
     return re.sub(r"[\W_]", "", name).lower()
 
 
+def is_body(column: str) -> bool:
+    """Return whether a column is named like a payload."""
+    return plain(column) in (*BODY, *BODY_OR_TEXT) or bool(LIKE_BODY.search(plain(column)))
+
+
 def meaning_of_state(state: str) -> str | None:
     """Return the key of `STATES` that has this state, or None."""
     return next((meaning for meaning, states in STATES.items() if plain(state) in states), None)
@@ -164,7 +174,7 @@ def meaning_of_mark(column: str) -> str | None:
 def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
     """Return whether a table's rows are probably events that some producer sends to a broker."""
     names = set(map(plain, columns))
-    has_no_workers = names.isdisjoint((*ATTEMPTS, *RUN_AT))
+    has_no_workers = names.isdisjoint((*ATTEMPTS, *RUN_AT)) or not JOBS.search(plain(table))
     is_published = any(name.removeprefix("is").startswith("published") for name in names)
     is_named = OUTBOX.search(plain(table)) or table.startswith("watermill_")
     return bool(is_named) or names >= DEBEZIUMS_COLUMNS or (is_published and has_no_workers)
@@ -173,9 +183,7 @@ def looks_like_outbox(table: str, columns: Iterable[str]) -> bool:
 def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     """Return whether a table is probably a queue or an outbox, judging by its name and the types of its columns."""
     names, name = {plain(column) for column in types}, plain(table)
-    has_body = any(one in (*BODY, *BODY_OR_TEXT) or LIKE_BODY.search(one) for one in names) or any(
-        one in ("json", "jsonb") for one in types.values()
-    )
+    has_body = any(map(is_body, names)) or any(one in ("json", "jsonb") for one in types.values())
     has_attempts, has_queue, has_run_at = (not names.isdisjoint(one) for one in (ATTEMPTS, QUEUE, RUN_AT))
     has_lease = any(LOCKED_UNTIL.search(one) or meaning_of_mark(one) == "running" for one in names)
     has_state = any(STATE.search(one) or meaning_of_mark(one) == "done" for one in names)
@@ -190,7 +198,7 @@ def looks_like_queue(table: str, types: Mapping[str, str]) -> bool:
     is_call = not names.isdisjoint(CLEAR_KIND) and (has_state or not names.isdisjoint(BODY))
     if _QUEUE_WORD.search(name) and has_body and (has_attempts or has_lease or has_run_at or is_call):
         return True
-    if re.search("event|message|notification|webhook|mail", name):
+    if re.search("event|message|notification|webhook|mail|publish(ed)?$|outgoing|outbound", name):
         is_addressed = has_queue or not names.isdisjoint(KIND)
         return has_state and (has_attempts or has_lease or (has_body and is_addressed))
     if has_body and has_queue:

@@ -4,6 +4,13 @@
 -- Some values of a column with JSON, text or bytes. A long one is left out.
 select s.value from (select {value} as value from {jobs} t where {column} is not null limit 200) s where octet_length(s.value) < 100000
 
+-- name: large_objects
+-- Whether most of the first texts are numbers of large objects. In a database without any, this reads no row of the table.
+select 2 * count((select m.oid from pg_largeobject_metadata m
+                   where m.oid = case when s.value ~ '^[0-9]+$' then least(s.value::bigint, 4294967295)::oid end)) > count(*)
+  from (select substr({column}, 1, 11) collate "C" as value from {jobs} t
+         where {column} is not null and exists (select from pg_largeobject_metadata) limit 200) s
+
 -- name: frequent
 -- The most frequent values of a column among the first rows.
 select s.value from (select concat({column}) as value from {jobs} t where {column} is not null limit 100000) s

@@ -1,0 +1,43 @@
+-- The switch from a poller to the capture trigger. `relay adopt plan` runs only `facts`, and prints the rest.
+
+-- name: facts
+-- Whether the table has the trigger already, whether a subscription fills it, and the keys by which it is partitioned.
+select exists (select from pg_trigger g join pg_proc p on p.oid = g.tgfoid
+                where g.tgrelid = c.oid and p.pronamespace = to_regnamespace('relay') and p.proname in ('capture', 'accept_debezium')),
+       exists (select from pg_subscription_rel s where c.oid in (s.srrelid, pg_partition_root(s.srrelid)::oid)),
+       coalesce((select string_agg(pg_get_partkeydef(t.relid), ' ') from pg_partition_tree(pg_partition_root(c.oid)) t), '')
+  from pg_class c join pg_namespace n on n.oid = c.relnamespace
+ where n.nspname = %(schema)s and c.relname = %(table)s
+
+-- name: switch
+begin;
+set local lock_timeout = '1s';
+create function {function}() returns trigger language plpgsql as {quote}
+  begin {finish} return new; end {quote};
+create trigger relay_sent {timing} insert on {table} for each row execute function {function}();
+create trigger relay after insert on {table} for each row execute function relay.capture({arguments});
+commit;
+
+-- name: rollback
+begin;
+set local lock_timeout = '1s';
+drop trigger relay on {table};
+drop trigger relay_sent on {table};
+drop function {function}();
+commit;
+
+-- name: mark
+new.{column} := {value};
+
+-- name: now
+now()
+
+-- name: now_local
+now() at time zone {zone}
+
+-- name: computed
+(select {value}
+   from (select new.*) t)
+
+-- name: delete
+delete from {table} t where ({stored}) = ({new});
