@@ -97,7 +97,7 @@ def _capture_lines(found: Plan) -> list[str]:
         f"With Kafka, check the records first: {shlex.join(compare)}",
         "The switch, while the sink is paused:",
         *(f"  {line}" for line in capture.sql.splitlines()),
-        "The rollback, while the poller is stopped:",
+        "The rollback. Keep the poller stopped until the sink is empty:",
         *(f"  {line}" for line in capture.rollback.splitlines()),
         f"The rest of this plan is for the alternative, an adoption: {guide}#add-a-sequence-column",
     ]

@@ -51,7 +51,7 @@ def draft_outbox(draft: Draft) -> None:
         where = f"It may be {' or '.join(likely)}, or" if likely else "It may be"
         draft.notes.append(
             f"Which key do the records have today? {where} a field of the headers or the payload. Set key, and order = "
-            '"key" in the sink. Without a key, events reach any partition in any order.'
+            '"key" in the sink. Without a key, events reach any partition in any order. Then run the plan again.'
         )
     order = draft.keys.get("order") or [*filter(None, [draft.keys.get("run_at")]), *draft.id_columns]
     by = ", ".join(one if isinstance(one, str) else one["sql"] for one in order)
@@ -59,7 +59,7 @@ def draft_outbox(draft: Draft) -> None:
         "Does the present producer mark or delete every row that it has sent? One that reads the WAL, or keeps its "
         "position elsewhere, does not. Then do that after you stop it, or the relay sends all those rows again.",
         f"In which order were the events of one key written? They move by {by}. Polling keeps their order only "
-        "with a column that a sequence fills at the insert. Without one, set key, and the plan offers relay.capture().",
+        "with a column that a sequence fills at the insert.",
         "Which format do your consumers expect? The draft sends the body as it is. If the present producer wraps it, "
         f"or sets the topic or headers, do the same in SQL. With Kafka, relay compare shows each difference: {GUIDE}",
     ]

@@ -19,8 +19,10 @@ create trigger relay after insert on {table} for each row execute function relay
 commit;
 
 -- name: rollback
+-- By itself, DROP TRIGGER locks the partitions before their parent, which can deadlock with a writer.
 begin;
 set local lock_timeout = '1s';
+lock table {table};
 drop trigger relay on {table};
 drop trigger relay_sent on {table};
 drop function {function}();

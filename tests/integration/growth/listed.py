@@ -78,5 +78,6 @@ NOT_RUN = {
         "It is one scan, for a command that a person runs once before a switch or a replay.",
         *("adopt/compare/converted", "adopt/compare/pending", "replay/examples"),
     ),
+    "adopt/own_table/capture/switch": "The plan only prints it.",
     "dashboard/may_read_headers": "It asks only for privileges.",
 }
